@@ -80,6 +80,10 @@ class Deliveries:
         """Return whether a message was sent to `reader`, given that the reader's position has passed it."""
         return any(span.has(subject, sequence) for span in self._spans.get(reader, ()))
 
+    def spans_of(self, readers: Iterable[int]) -> list[list[Span] | None]:
+        """Return a value that changes whenever `was_sent` does for one of `readers`."""
+        return [self._spans.get(reader) for reader in readers]
+
     async def adopt(self, subject: str, readers: Iterable[int], through: int) -> None:
         """List a durable publication. If it is new to the record, it was served up to `through` without one."""
         async with self._changing:

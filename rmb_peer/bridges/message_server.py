@@ -10,16 +10,17 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import takewhile
 from typing import TYPE_CHECKING
 
 from rmb_peer.bridges.core.pacing import Batching
 from rmb_peer.bridges.core.packed_records import Packed, pack
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.records import Origin
-from rmb_peer.bridges.core.requests import MessagesRequest, Reply, share_digest
+from rmb_peer.bridges.core.requests import NUMBER_MAX, MessagesRequest, Reply, share_digest
 from rmb_peer.bridges.core.signatures import Signing
 from rmb_peer.bridges.core.start import ALL, NEW, Start
-from rmb_peer.bridges.core.subjects import intersection, overlap, without_covered
+from rmb_peer.bridges.core.subjects import intersection, overlap, uncovered, without_covered
 from rmb_peer.bridges.deliveries import Deliveries, Span
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
 from rmb_peer.bridges.key_server import answer_keys
@@ -41,8 +42,9 @@ from rmb_peer.protocol.live_sets import includes
 if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
-FLOWS_MAX = 256
-"""Maximum number of subscriber read sessions (flows), each of which keeps a cursor in a stream.
+FLOWS_MAX = 1024
+ALL_FLOWS_MAX = 8192
+"""Maximum number of read sessions (flows) of one twin, and of all twins. Each keeps a cursor in a stream.
 
 Beyond that, the twin with the most sessions loses its least recently used one, and gets a new cursor with its next
 request.
@@ -56,6 +58,9 @@ UNUSED_S_MAX = 90.0
 duplicates. `UNUSED_S_MAX` is the most seconds that a reader may be idle. Readers beyond these limits are closed
 whenever a new reader is created.
 """
+
+UNWATCHED_S_MAX = 2.0
+"""Pause between a flow's reads after which the messages that have left the stream count as missed."""
 
 ERROR_S_MAX = 10.0
 """Seconds for which an error in reading a NATS stream is shown in the bridge status.
@@ -81,6 +86,7 @@ class _Flow:
         batching: decides the time and size of the next response.
         unproven: a new share of a queue, which counts as sent once the subscriber shows that it uses this flow.
         proofs: until then, where the latest responses have ended.
+        read_s: when the latest read ended.
     """
 
     filters: tuple[str, ...]
@@ -92,6 +98,7 @@ class _Flow:
     proofs: deque[int] = field(default_factory=lambda: deque(maxlen=64))
     batching: Batching = field(default_factory=Batching)
     used_s: float = field(default_factory=time.monotonic)
+    read_s: float = field(default_factory=time.monotonic)
     busy: asyncio.Lock = field(default_factory=asyncio.Lock)
     why_removed: str = "too many are open"
 
@@ -167,7 +174,7 @@ class MessageServer:
             question = MessagesRequest.from_bytes(data)
             if question.network != self._network:
                 raise NotPublished(f"this bridge belongs to the network {self._network!r}")
-            allowed = self._allowed(twin, question)
+            allowed = self._allowed(twin, question, question.stream)
             if not question.stream:
                 return Reply(streams=sorted(allowed), share=self._whole_share(question, allowed)).to_bytes()
             if question.stream not in allowed:
@@ -194,18 +201,24 @@ class MessageServer:
         self.counts["messages sent"] += reply.count
         return reply.to_bytes()
 
-    def _allowed(self, twin: int, question: MessagesRequest) -> dict[str, tuple[str, ...]]:
+    def _allowed(self, twin: int, question: MessagesRequest, only_stream: str = "") -> dict[str, tuple[str, ...]]:
         """Map each offered stream's name to the subject filters that `twin` asked for in `question` and is allowed to
-        read.
+        read. `only_stream` saves a hub the comparison with its other streams, if the twin may read that one.
         """
         shared: dict[str, list[str]] = {}
         refused = False
-        for stream, subject, readers in self._offered(question.author):
+        is_guest = self.is_guest(twin)
+        for stream, subject, readers in self._offered(question.author, only_stream):
+            is_reader = includes(readers, twin, is_guest=is_guest)
+            if only_stream and not is_reader:
+                continue
             both = [one for asked in question.filters if (one := intersection(asked, subject))]
-            if both and not includes(readers, twin, is_guest=self.is_guest(twin)):
+            if both and not is_reader:
                 refused = True
             elif both:
                 shared.setdefault(stream, []).extend(both)
+        if only_stream and not shared:  # the error depends on the other offers
+            return self._allowed(twin, question)
         if refused and not shared:
             raise NotReadable(
                 f"{peer_name(twin)} may not read {' '.join(question.filters)}: ask the publisher to add it"
@@ -234,9 +247,10 @@ class MessageServer:
         }
         return without_covered(both for one in filters for other in copied if (both := intersection(one, other)))
 
-    def _offered(self, author: bytes) -> Iterator[tuple[str, str, Readers]]:
+    def _offered(self, author: bytes, only_stream: str) -> Iterator[tuple[str, str, Readers]]:
         if author == self.author:
-            yield from ((one.stream, one.subject, one.readers) for one in self.publications)
+            own = [one for one in self.publications if not only_stream or one.stream == only_stream]
+            yield from ((one.stream, one.subject, one.readers) for one in own)
         for follower in self._followers_of(author):
             for stream in follower.copies:
                 yield stream, follower.subscription.subject, follower.subscription.readers
@@ -267,14 +281,15 @@ class MessageServer:
             for other in abandoned:  # within the lock, or the flow's second request would overtake this one
                 await other.close()
             try:
-                cursor, source = await self._ensure_open(flow, question)
+                cursor, source = await self._ensure_open(twin, flow, question)
                 if self._flows.get(key) is not flow:
                     raise StreamGone("evicted")
                 self._confirm(twin, question, flow)
                 if not flow.turn and isinstance(cursor, Peeker) and question.author == self.author:
                     await self._record_delivery(twin, question, flow)
                 after = flow.through
-                records, packed = await self._gather(cursor, source, flow.batching, question, arrived_s)
+                records, packed = await self._gather(cursor, source, flow, question, arrived_s)
+                flow.read_s = time.monotonic()
                 flow.through = source.through(cursor)
                 if flow.through > after and self._flows.get(key, flow).filters != filters:
                     raise StreamGone("replaced")  # the earlier filters may have passed over a newly shared message
@@ -289,7 +304,7 @@ class MessageServer:
                     removed = await source.take_lacking(after, [one.copies[source.name].progress for one in feeding])
                 self.counts += source.dropped
                 source.dropped.clear()
-            except (NatsUnavailable, StreamGone):
+            except (NatsUnavailable, StreamGone, JetStreamRefused):
                 await flow.close()  # the next request opens a new cursor
                 if self._flows.get(key) is not flow:  # not a fault of the stream
                     raise OriginAway(f"the cursor was closed because {flow.why_removed}: try again") from None
@@ -347,7 +362,7 @@ class MessageServer:
             flow.unproven = None if is_added else span
 
     async def _gather(
-        self, cursor: Cursor | Peeker, source: Source, batching: Batching, question: MessagesRequest, arrived_s: float
+        self, cursor: Cursor | Peeker, source: Source, flow: _Flow, question: MessagesRequest, arrived_s: float
     ) -> tuple[list[tuple[bytes, bytes]], Packed | None]:
         """Wait for the stream's next messages, and return them as signed records for the response to `question`.
 
@@ -355,16 +370,21 @@ class MessageServer:
         one compact encoding.
         """
         clock = asyncio.get_running_loop().time
+        batching = flow.batching
         until_s = arrived_s + question.wait_s
         if (pause_s := min(batching.read_at_s(question), until_s) - clock()) > 0:
             await asyncio.sleep(pause_s)
-        was_behind = isinstance(cursor, Cursor) and cursor.pending and question.author == self.author
-        expected = cursor.position + 1
+        log = source if isinstance(cursor, Cursor) and isinstance(source, OwnStream) else None
+        if log and time.monotonic() - flow.read_s > UNWATCHED_S_MAX and not cursor.pending:
+            await self._note_first(log, NUMBER_MAX)
+        was_behind = log and cursor.pending
+        expected = flow.through + 1
         rest = source.rest if isinstance(source, BookmarkedStream) else ()  # which begins with a record
         while messages := rest or await cursor.read(batching.bytes_max(question), max(0.0, until_s - clock())):
             if was_behind and messages[0].sequence > expected:  # the stream's limits may have overtaken this reader
-                facts = await stream_facts(self._connection, source.name)
-                source.first = min(facts.first or facts.last, messages[0].sequence)
+                await self._note_first(source, messages[0].sequence)
+            elif messages[0].sequence < source.first:  # the cursor got it before it expired
+                source.first = messages[0].sequence
             was_behind = False
             batching.read(len(messages), cursor.pending, clock())
             converting = partial(self._convert, source, messages, question)
@@ -373,7 +393,16 @@ class MessageServer:
                 batching.packed(packed.plain_bytes or len(packed.body), len(packed.body))
             if records or packed:  # otherwise, none of the messages was a record of this author
                 return records, packed
+        if was_behind:
+            await self._note_first(source, NUMBER_MAX)
+        if log and question.wait_s:
+            await log.pass_others(self._connection, flow.filters)
         return source.records(()), None  # which tells a mirror that it has sent everything
+
+    async def _note_first(self, source: Source, next_read: int) -> None:
+        """Tell the subscriber where the stream now begins. It counts the unread messages before that as expired."""
+        facts = await stream_facts(self._connection, source.name)
+        source.first = min(facts.first or facts.last + 1, next_read)
 
     def _convert(
         self, source: Source, messages: Sequence[StreamMessage], question: MessagesRequest
@@ -411,15 +440,16 @@ class MessageServer:
         for replaced in evicted:
             replaced.why_removed = "the shared subjects have changed"
         flow = self._flows[key] = _Flow(filters)
-        alike = [one for one, other in self._flows.items() if one[:3] == key[:3] and other.filters == filters]
-        unused = [one for one, other in self._flows.items() if flow.used_s - other.used_s > UNUSED_S_MAX]
-        evicted += [self._flows.pop(one) for one in {*alike[:-ALIKE_FLOWS_MAX], *unused}]
-        if len(self._flows) > FLOWS_MAX:
+        own = [one for one in self._flows if one[0] == key[0]]
+        alike = [one for one in own if one[:3] == key[:3] and self._flows[one].filters == filters]
+        unused = takewhile(lambda one: flow.used_s - self._flows[one].used_s > UNUSED_S_MAX, self._flows)
+        evicted += [self._flows.pop(one) for one in {*(alike[:-ALIKE_FLOWS_MAX] or own[:-FLOWS_MAX]), *unused}]
+        if len(self._flows) > ALL_FLOWS_MAX:
             ((largest, _),) = Counter(twin for twin, *_ in self._flows).most_common(1)
             evicted.append(self._flows.pop(next(one for one in self._flows if one[0] == largest)))
         return flow, evicted
 
-    async def _ensure_open(self, flow: _Flow, question: MessagesRequest) -> tuple[Cursor | Peeker, Source]:
+    async def _ensure_open(self, twin: int, flow: _Flow, question: MessagesRequest) -> tuple[Cursor | Peeker, Source]:
         if isinstance(flow.source, MirroredStream) and flow.source.is_outdated:
             await flow.close()
         if flow.cursor is None or flow.source is None:
@@ -432,7 +462,20 @@ class MessageServer:
                 await cursor.close()
                 raise
             flow.cursor = cursor
+            if isinstance(cursor, Peeker) and question.author == self.author:
+                cursor.was_kept = partial(self._was_kept, twin, question.stream, flow.filters)
+                if not cursor.may_have_missed(flow.source.first):
+                    flow.source.first = 0
         return flow.cursor, flow.source
+
+    def _was_kept(self, twin: int, stream: str, filters: Sequence[str], after: int, before: int) -> bool:
+        """Return whether durable consumers have kept the messages on `filters` between two sequences for `twin`."""
+        kept = [
+            one.subject
+            for one, durable in self.durables.items()
+            if one.stream == stream and twin in (one.readers or ()) and durable.has_kept(filters, after, before)
+        ]
+        return not uncovered(filters, kept)
 
     async def _open_published(self, flow: _Flow, question: MessagesRequest) -> tuple[Source, Cursor | Peeker]:
         """Open a stream that this bridge publishes, at the position that a subscriber requested.
@@ -453,7 +496,10 @@ class MessageServer:
         flow.through = position.sequence
         transforms = await self._transforms(facts.name)
         source = OwnStream(self._network, self._key, facts, position, transforms, question.signing)
-        return source, reader(self._connection, facts, flow.filters, flow.through)
+        cursor = reader(self._connection, facts, flow.filters, flow.through)
+        if isinstance(cursor, Peeker):
+            cursor.caught_up_ns = position.time_ns or facts.incarnation_ns
+        return source, cursor
 
     async def _transforms(self, stream: str) -> bool:
         return "subject_transform" in (await self._connection.api(f"STREAM.INFO.{stream}"))["config"]

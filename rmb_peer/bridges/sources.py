@@ -25,11 +25,13 @@ from rmb_peer.bridges.core.records import (
 )
 from rmb_peer.bridges.core.requests import NUMBER_MAX, MessagesRequest, share_digest
 from rmb_peer.bridges.core.signatures import DIGEST_BYTES, Signing, Verifier, sign
-from rmb_peer.bridges.core.stores import is_kv_stream
+from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream
 from rmb_peer.bridges.core.subjects import matches
+from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
 from rmb_peer.bridges.nats.peeker import Peeker
-from rmb_peer.bridges.nats.stream import Holes, StreamFacts
+from rmb_peer.bridges.nats.stamps import message_at
+from rmb_peer.bridges.nats.stream import Holes, StreamFacts, dated_facts, nanoseconds
 from rmb_peer.runtime.former_names import keep_former_names
 
 keep_former_names(__name__)
@@ -123,6 +125,23 @@ class OwnStream:
             are_small = max(map(len, records), default=0) <= SMALL_RECORD_BYTES
             self.signing = Signing.LARGE_GROUPS if are_small else Signing.GROUPS
         return list(zip(records, sign(self._key, records, self.signing), strict=True))
+
+    async def pass_others(self, connection: NatsConnection, filters: Sequence[str]) -> None:
+        """Move to the stream's end if only other subjects follow, so that their expiry does not look like a loss.
+
+        The stream's leader is asked, because a consumer may lag. In a bucket, a gap would cause a comparison.
+        """
+        if is_kv_stream(self.name) or is_object_stream(self.name):
+            return
+        facts, last_write = await dated_facts(connection, self.name)
+        time_ns = nanoseconds(last_write)
+        if facts.incarnation_ns != self.incarnation_ns or facts.last <= self._last or time_ns <= self.time_ns:
+            return
+        for filter_ in filters:
+            if await message_at(connection, self.name, filter_, after=self._last):
+                return
+        self._last = facts.last
+        self.time_ns = time_ns
 
     def _is_copy(self, message: StreamMessage) -> bool:
         """Return whether a NATS message with replication headers really came from another site.

@@ -88,7 +88,7 @@ class Sites:
     def durable(self, subject):
         server = self.there.server
         durable = Durable(self.there.connection, server.author, "S", subject, [2], server.deliveries("S"))
-        server.durables[Publication(subject, "S")] = durable
+        server.durables[Publication(subject, "S", frozenset({2}))] = durable
         return durable
 
 
@@ -107,6 +107,7 @@ async def sites(request, tmp_path, monkeypatch):
     monkeypatch.setattr(subscriber, "RETRY_S_FIRST", 0.01)
     monkeypatch.setattr("rmb_peer.bridges.nats.peeker.LOOK_EVERY_S", 0.02)
     monkeypatch.setattr("rmb_peer.bridges.nats.durable.ACK_EVERY_S", 0.02)
+    monkeypatch.setattr("rmb_peer.bridges.nats.durable.HEARTBEAT_S", 0.02)
     async with sides(tmp_path) as (there, here):
         await make_stream(there.connection, "S", "s.>", retention=getattr(request, "param", "limits"))
         await make_stream(here.connection, "T", "s.>")
@@ -199,14 +200,14 @@ async def test_a_further_publication_deletes_no_waiting_job(sites, knows_shares)
         sites.share("s.a", "s.b")
         async with running(sites.durable("s.b")) as second:
             if not knows_shares:
-                await until(lambda: "bridge rewind --to 1" in second.last_error)
+                await until(lambda: "message 1 on " in second.passed_over)
                 await sites.say("b1")
                 await sites.take("b1")
                 await until_left(sites.there.connection, 1)
                 await rewind(follower, "S", parse_start("1"))
             await sites.take("b0")
             await until_left(sites.there.connection, 0)
-            await until(lambda: not second.last_error)
+            await until(lambda: not second.last_error and not second.passed_over)
 
 
 @pytest.mark.slow
@@ -220,9 +221,9 @@ async def test_a_job_before_the_start_stays_queued_when_the_stream_is_read_again
     async with running(sites.durable("s.>")) as durable, sites.following("s.*"):
         await sites.take("b0")
         await until_left(sites.there.connection, 1)
-        await until(lambda: "message 1 on 's.a' stays queued" in durable.last_error)
+        await until(lambda: "message 1 on 's.a' stays queued" in durable.passed_over)
         await sites.there.connection.api("STREAM.PURGE.S")
-        await until(lambda: not durable.last_error and not durable.waiting)
+        await until(lambda: not (durable.last_error or durable.passed_over or durable.waiting))
 
 
 async def test_what_a_reader_passed_without_its_share_stays_unsent_after_a_restart():

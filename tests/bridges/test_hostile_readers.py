@@ -74,7 +74,7 @@ def hostile_request(rng, author):
 
 @pytest.mark.slow
 async def test_hostile_requests_disturb_neither_the_bridge_nor_another_reader(tmp_path, relay, monkeypatch):
-    monkeypatch.setattr(message_server, "FLOWS_MAX", FLOWS)
+    monkeypatch.setattr(message_server, "ALL_FLOWS_MAX", FLOWS)
     async with (
         nats_server(tmp_path / "nats") as nats,
         connected(NatsLogin((nats.url,))) as connection,

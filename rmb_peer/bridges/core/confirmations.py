@@ -66,6 +66,11 @@ class Confirmations:
                 asked: (filters, one) for asked, (filters, one) in known.items() if now_s - one.heard_s < EXPIRE_S
             }
 
+    def stored_at_most(self) -> int:
+        """Return a sequence above which no message `is_stored`."""
+        ends = (max((one.sequence for _, one in known.values()), default=0) for known in self._readers.values())
+        return min(ends, default=0)
+
     def is_stored(self, subject: str, sequence: int, timestamp_ns: int) -> bool:
         """Return whether every configured reader has stored this message, so that NATS may remove it.
 

@@ -36,6 +36,9 @@ class Budget:
     """A FIFO semaphore that counts bytes of memory, with one reservation per asyncio task.
 
     A task that asks for more than the total gets the whole budget.
+
+    Attributes:
+        cursors, peekers: the open readers of each kind. The more there are, the less each may use while it waits.
     """
 
     def __init__(self, total_bytes: int = BUDGET_BYTES) -> None:
@@ -44,6 +47,8 @@ class Budget:
         self._timers: dict[asyncio.Task[Any], asyncio.TimerHandle] = {}
         self._waiting: deque[tuple[asyncio.Task[Any], int, asyncio.Future[None]]] = deque()
         self._queueing = asyncio.Lock()
+        self.cursors = set[object]()
+        self.peekers = set[object]()
 
     async def reserve(self, size_bytes: int) -> None:
         """Reserve `size_bytes` for the current task from the memory limit shared by a NATS connection's readers.

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from rmb_peer.bridges.core.headers import Headers, parse_stored
 from rmb_peer.bridges.core.subjects import common_filter, matches, overlap
+from rmb_peer.bridges.nats.budget import BUDGET_BYTES
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.pulls import Pulls
 from rmb_peer.bridges.nats.pulls import StreamGone as StreamGone
@@ -38,7 +39,8 @@ WAITING_BYTES = 64 * 1024
 """Byte limit of a JetStream pull request that waits for new messages.
 
 These bytes do not count against the memory limit shared by all stream readers of a NATS connection. Every idle reader
-may have such a request open, so counting them could use up that limit.
+may have such a request open, so counting them could use up that limit. Many readers share a second
+`BUDGET_BYTES` instead: one burst answers all their requests, and NATS disconnects a client that falls behind.
 """
 
 _NS = 1_000_000_000
@@ -157,6 +159,7 @@ class Cursor:
             await self.close()  # the server may have created it
             raise
         self._pulls.use(info)
+        self._connection.budget.cursors.add(self)
         self._undelivered = info["num_pending"]
         self._deliveries = 0
 
@@ -215,7 +218,8 @@ class Cursor:
                         return self._pop_ready(bytes_max)
                     budget.release()
                 else:
-                    await pulls.request(BATCH_MESSAGES, WAITING_BYTES, left_s)
+                    share_bytes = BUDGET_BYTES // max(1, len(budget.cursors))
+                    await pulls.request(BATCH_MESSAGES, min(WAITING_BYTES, share_bytes), left_s)
             while pulls.is_open and self._undelivered:  # the server has more messages ready
                 if not await pulls.wait(SETTLE_S_MAX):
                     break
@@ -285,6 +289,7 @@ class Cursor:
     async def close(self) -> None:
         """Delete this reader's JetStream consumer. If NATS is unreachable, the consumer expires by itself."""
         self._pulls.close()
+        self._connection.budget.cursors.discard(self)
         self._connection.budget.release()
         self._ready.clear()
         self._ready_bytes = 0

@@ -2,18 +2,23 @@
 
 The consumer receives only the headers, and delays its acknowledgements. Subscribers get the messages from a separate
 reader (`Peeker`) that can read from any position, so a lost response or a restart needs no redelivery.
+
+A message that a reader has passed over, as with `start = "new"`, is never acknowledged. A work queue's consumer cannot
+begin after it, so the consumer's `max_ack_pending` grows by one for each.
 """
 
 import asyncio
 import logging
 import math
 import random
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import Any
 
 from nats.protocol.command import pub_cmd
 
 from rmb_peer.bridges.core.confirmations import Confirmation, Confirmations
-from rmb_peer.bridges.core.requests import MessagesRequest
+from rmb_peer.bridges.core.requests import NUMBER_MAX, MessagesRequest
+from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.deliveries import Deliveries
 from rmb_peer.bridges.nats.connection import (
     RETRY_S_FIRST,
@@ -25,7 +30,7 @@ from rmb_peer.bridges.nats.connection import (
 from rmb_peer.bridges.nats.cursor import AckMetadata, Cursor, place_of
 from rmb_peer.bridges.nats.durable_names import DurableNames
 from rmb_peer.bridges.nats.peeker import Peeker
-from rmb_peer.bridges.nats.pulls import Pulls, StreamGone
+from rmb_peer.bridges.nats.pulls import HEARTBEAT_S, Pulls, StreamGone
 from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.restarts import unexpected
 from rmb_peer.direct.core.peers import peer_name
@@ -45,6 +50,10 @@ ACK_WAIT_S = 10
 CHECK_OTHERS_EVERY_S = 10.0
 """Seconds between checks of the consumers that a former key may have left, while there are any."""
 
+PASSED_MAX = 100_000
+"""Maximum number of passed-over messages behind which a queue still drains. Each takes memory here and in NATS."""
+
+_REDELIVERIES_MAX = 5000  # per `ACK_WAIT_S`
 _NOT_UNIQUE = 10100
 _PULL_MESSAGES = 1000
 _PULL_BYTES = 256 * 1024
@@ -60,6 +69,7 @@ class Durable:
         name: the consumer name.
         last_error: why messages are not retained or not acknowledged; empty otherwise.
         unused_consumers: other consumers of a bridge that hold these messages, and that no bridge reads.
+        passed_over: which message stays queued because a reader began after it; empty if there is none.
     """
 
     def __init__(
@@ -88,10 +98,15 @@ class Durable:
         self._readers = tuple(readers)
         self._confirmations = Confirmations(self._readers)
         self._deliveries = deliveries
-        self._passed_over = ""
+        self.passed_over = self._no_room = ""
         self._held: dict[int, tuple[str, str, AckMetadata]] = {}
+        self._passed: dict[int, tuple[str, str, AckMetadata]] = {}
+        self._spans: object = None
+        self._config: dict[str, Any] = {}
+        self._room = self._lost_through = 0
+        self._slowdown = 1
         self._not_redelivered: set[int] = set()
-        self._forget_s = 0.0
+        self._forgot_s = 0.0
         self._undelivered = 0
         self._has_changed = False
 
@@ -101,12 +116,17 @@ class Durable:
 
         Messages published since NATS last delivered one to this consumer are not counted yet.
         """
-        return len(self._held) + self._undelivered
+        return len(self._held) + len(self._passed) + self._undelivered
 
     @property
     def absent_readers(self) -> list[int]:
         """The readers for which messages wait, and which have not read the stream recently."""
-        return self._confirmations.absent() if self.waiting else []
+        return self._confirmations.absent() if self._held or self._undelivered else []
+
+    def has_kept(self, filters: Sequence[str], after: int, before: int) -> bool:
+        """Return whether no unconfirmed message on `filters` is known in the gap that a reader has found."""
+        in_gap = (subject for sequence, (subject, _, _) in self._held.items() if after < sequence < before)
+        return after >= self._lost_through and not any(matches(one, subject) for subject in in_gap for one in filters)
 
     def confirm(
         self,
@@ -121,7 +141,7 @@ class Durable:
         `cursor` is the stream reader that serves this subscriber; nothing beyond its position counts. `question`
         says which of the twin's subscriptions this is.
         """
-        if isinstance(cursor, Peeker):
+        if twin in self._readers and isinstance(cursor, Peeker):
             now_s = asyncio.get_running_loop().time()
             subscriptions = ((), ()) if question is None else (question.filters, question.overlapping)
             self._confirmations.add(
@@ -143,6 +163,7 @@ class Durable:
                 await self._serve(pulls)
             except (NatsUnavailable, JetStreamRefused, StreamGone) as error:
                 is_taken = isinstance(error, JetStreamRefused) and error.code == _NOT_UNIQUE
+                self._lost_through = NUMBER_MAX if is_taken else self._lost_through
                 advice = "remove the other consumer of these subjects with `nats consumer rm`; its messages stay"
                 self._report(f"{error}: {advice}" if is_taken else str(error))
             except Exception as error:  # noqa: BLE001 - must not end other publications
@@ -167,9 +188,15 @@ class Durable:
         }
         request = {"stream_name": self._stream, "config": config}
         info = await self._connection.api(f"CONSUMER.CREATE.{self._stream}.{self.name}", request)
+        was_used = info["delivered"]["consumer_seq"] > 0
+        self._lost_through = min(facts.last, max([self._lost_through, *(() if was_used else self._held)]))
         self._held, self._undelivered = {}, info["num_pending"] + info["num_ack_pending"]
+        self._passed = {}
+        self._config = info["config"]
+        self._room = 0
+        self._slowdown = 1
+        self.passed_over = self._no_room = ""
         if self._deliveries is not None:
-            was_used = info["delivered"]["consumer_seq"] > 0
             await self._deliveries.adopt(self._subject, self._readers, facts.last if was_used else 0)
         await pulls.subscribe()
         pulls.use(info)
@@ -190,7 +217,8 @@ class Durable:
             while True:
                 if not pulls.is_open:
                     await pulls.request(_PULL_MESSAGES, _PULL_BYTES, _PULL_S)
-                await pulls.wait(ACK_EVERY_S)
+                may_be_confirmed = self._held and not self._confirmations.absent()
+                await pulls.wait(ACK_EVERY_S if self._has_changed or may_be_confirmed else HEARTBEAT_S)
                 await self._check_others()
                 self._forget_removed()
                 if self._has_changed:
@@ -200,9 +228,29 @@ class Durable:
                         await self._connection.calling(lambda _: client.write(acks))
                         await self._connection.calling(lambda _: client.flush())  # a denial arrives before this ends
                         ack_error = str(denials[0]) if denials else ""
-                    self._report(ack_error or self._passed_over or self._why_stuck())
+                    await self._make_room()
+                    self._report(ack_error or self._no_room or self._why_stuck())
         finally:
             client.on_denied.discard(on_denied)
+
+    async def _make_room(self) -> None:
+        """Let NATS deliver as many messages as if none was passed over, and redeliver a large number less often."""
+        room = len(self._passed)
+        slowdown = 1 + (room + len(self._held)) // _REDELIVERIES_MAX
+        if (room, slowdown) == (self._room, self._slowdown):
+            return
+        self._room = room
+        self._slowdown = slowdown
+        window = self._config["max_ack_pending"]
+        limits = {"max_ack_pending": window + min(room, PASSED_MAX), "ack_wait": self._config["ack_wait"] * slowdown}
+        request = {"stream_name": self._stream, "config": self._config | limits, "action": "update"}
+        reason = f"the limit is {PASSED_MAX}" if room > PASSED_MAX else ""
+        try:
+            await self._connection.api(f"CONSUMER.CREATE.{self._stream}.{self.name}", request)
+        except JetStreamRefused as error:
+            reason = error.text if room >= window else ""
+        advice = "run `bridge rewind` at the reader that began after them, or remove them here"
+        self._no_room = reason and f"the queue cannot drain behind {room} unsent messages ({reason}): {advice}"
 
     async def _check_others(self) -> None:
         now_s = asyncio.get_running_loop().time()
@@ -214,17 +262,20 @@ class Durable:
     def _forget_removed(self) -> None:
         """Stop tracking messages that NATS no longer redelivers, as after a purge. One that still exists comes back."""
         now_s = asyncio.get_running_loop().time()
-        if now_s >= self._forget_s:
-            self._held = {
-                sequence: one for sequence, one in self._held.items() if sequence not in self._not_redelivered
-            }
+        if now_s >= self._forgot_s + 2 * ACK_WAIT_S * self._slowdown:
+            for sequence in self._not_redelivered:
+                if self._held.pop(sequence, None):
+                    self._lost_through = max(self._lost_through, sequence)
+                elif self._passed.pop(sequence, None):
+                    self._spans = None  # `passed_over` may name this message
             self._has_changed |= bool(self._not_redelivered)
-            self._not_redelivered = set(self._held)
-            self._forget_s = now_s + 2 * ACK_WAIT_S
+            self._not_redelivered = {*self._held, *self._passed}
+            self._forgot_s = now_s
 
     def _hold(self, message: Raw) -> None:
         metadata = place_of(message.reply)
-        self._held[metadata.sequence] = (message.subject, message.reply, metadata)
+        tracked = self._passed if metadata.sequence in self._passed else self._held
+        tracked[metadata.sequence] = (message.subject, message.reply, metadata)
         self._not_redelivered.discard(metadata.sequence)
         self._undelivered = metadata.pending
         self._has_changed = True
@@ -235,22 +286,33 @@ class Durable:
         If an acknowledgement is lost, it is sent again after the server redelivers the message.
         """
         self._confirmations.expire(asyncio.get_running_loop().time())
-        self._passed_over = ""
+        if self._deliveries is not None and (spans := self._deliveries.spans_of(self._readers)) != self._spans:
+            self._spans = spans  # a reader may have gone back
+            self._held = self._passed | self._held
+            self._passed = {}
+            self.passed_over = ""
+        last = self._confirmations.stored_at_most()
         confirmed = [
             sequence
             for sequence, (subject, _, metadata) in self._held.items()
-            if self._confirmations.is_stored(subject, sequence, metadata.timestamp_ns)
-            and self._was_sent(subject, sequence)
+            if sequence <= last and self._confirmations.is_stored(subject, sequence, metadata.timestamp_ns)
         ]
-        return b"".join(pub_cmd(self._held.pop(sequence)[1], "", b"") for sequence in confirmed)
+        acks = []
+        for sequence in confirmed:
+            subject, reply, metadata = self._held.pop(sequence)
+            if self._was_sent(subject, sequence):
+                acks.append(pub_cmd(reply, "", b""))
+            else:
+                self._passed[sequence] = (subject, reply, metadata)
+        return b"".join(acks)
 
     def _was_sent(self, subject: str, sequence: int) -> bool:
-        """Return whether all readers were sent a message that they have confirmed; otherwise note the error."""
+        """Return whether all readers were sent a message that they have confirmed; otherwise note who was not."""
         for reader in self._readers:
             if self._deliveries is not None and not self._deliveries.was_sent(reader, subject, sequence):
-                self._passed_over = self._passed_over or (
+                self.passed_over = self.passed_over or (
                     f"message {sequence} on {subject!r} stays queued, because {peer_name(reader)} began to read that "
-                    f"subject after it: run `bridge rewind --to {sequence}` there, or remove such messages here"
+                    "subject after it"
                 )
                 return False
         return True

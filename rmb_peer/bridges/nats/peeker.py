@@ -6,7 +6,8 @@ consumers acknowledge before they are read here are lost, and are counted; `dura
 
 import asyncio
 import base64
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from rmb_peer.bridges.core.headers import parse_stored
@@ -18,6 +19,9 @@ from rmb_peer.transport.nats_client import INVALID_BYTE, Client
 
 LOOK_EVERY_S = 0.25
 """Polling interval while the stream has no new messages; without a consumer the server sends no notification."""
+
+FAST_READERS_MAX = 100
+"""Number of readers on one connection beyond which they poll less often, so that their total rate stays the same."""
 
 MESSAGES_MAX = 500
 """Maximum number of messages per read; each one costs a request."""
@@ -41,6 +45,8 @@ class Peeker:
         pending: an upper bound on the matching messages still to read.
         newest_ns: the timestamp of the newest message known to be in the stream. If the stream is recreated under the
             same name, the new stream's messages do not count.
+        was_kept: returns whether durable consumers have kept all matching messages between two sequences.
+        caught_up_ns: no unread message is older than this.
     """
 
     def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:
@@ -56,6 +62,8 @@ class Peeker:
         self._created = ""
         self._last = self._missed = self._counted_through = self._probes_left = 0
         self._reads_all_subjects = False
+        self.was_kept: Callable[[int, int], bool] = lambda after, before: False
+        self.caught_up_ns = self._looked_ns = self._dropped_before = 0
 
     async def open(self) -> None:
         """Prepare for reading by fetching the NATS stream's creation time and its first and last sequence numbers.
@@ -64,6 +72,7 @@ class Peeker:
         """
         state = await self._refresh()
         self._client = await self._connection.client()
+        self._connection.budget.peekers.add(self)
         if state["messages"]:
             self._counted_through = state["first_seq"] - 1  # the subscriber counts these as expired
         elif not self.position:
@@ -74,12 +83,19 @@ class Peeker:
 
         This reader has no JetStream consumer to delete.
         """
+        self._connection.budget.peekers.discard(self)
         self._connection.budget.release()
+
+    def may_have_missed(self, before: int) -> bool:
+        """Return whether a message that was removed between `position` and `before` may have matched the filters."""
+        if self._reads_all_subjects or self.position + 1 < self._dropped_before:
+            return True
+        return not self.was_kept(self.position, before)
 
     def take_missed(self) -> int:
         """Return how many messages NATS removed from the stream before this reader got them, and reset that count.
 
-        The subject of a removed message is unknown, so this includes messages that did not match the filters.
+        The subject of a removed message is unknown, so each gap that `may_have_missed` one counts in full.
         """
         missed, self._missed = self._missed, 0
         return missed
@@ -98,9 +114,12 @@ class Peeker:
             state = await self._refresh()
             messages = await self._read_stored(bytes_max) if self.position < self._last else []
             self.pending = min(max(0, self._last - self.position), state["messages"])
+            if self.position >= self._last:
+                self.caught_up_ns = self._looked_ns
             if messages or self._missed > missed or clock() >= until:
                 return messages
-            await asyncio.sleep(LOOK_EVERY_S)
+            pause_s = LOOK_EVERY_S * len(self._connection.budget.peekers) / FAST_READERS_MAX
+            await asyncio.sleep(max(LOOK_EVERY_S, min(pause_s, until - clock())))
 
     async def _refresh(self) -> dict[str, Any]:
         """Fetch and return the `state` part of JetStream's stream info, such as the message count and last sequence.
@@ -117,6 +136,9 @@ class Peeker:
         self.newest_ns = max(self.newest_ns, nanoseconds(state["last_ts"]))
         subjects = info["config"].get("subjects") or (">",)
         self._reads_all_subjects = all(any(covers(one, subject) for one in self._filters) for subject in subjects)
+        self._looked_ns = nanoseconds(info["ts"]) if "ts" in info else time.time_ns()
+        if _may_have_dropped(info, self._looked_ns - self.caught_up_ns):
+            self._dropped_before = state["first_seq"]
         return state
 
     async def _info(self) -> dict[str, Any]:
@@ -140,6 +162,7 @@ class Peeker:
                     break
                 messages.append(nearest)
                 self.position, self.newest_ns = nearest.sequence, max(self.newest_ns, nearest.timestamp_ns)
+                self.caught_up_ns = nearest.timestamp_ns
                 size_bytes += nearest.size_bytes
         finally:
             budget.keep(size_bytes)
@@ -161,10 +184,12 @@ class Peeker:
         returns the total.
         """
         at = max(self.position, self._counted_through)
-        if self._reads_all_subjects:
-            self._missed += max(0, before - at - 1)
+        if at + 1 >= before or not self.may_have_missed(before):
             return
-        if at + 1 < before and not (state := (await self._info())["state"]).get("num_deleted"):
+        if self._reads_all_subjects:
+            self._missed += before - at - 1
+            return
+        if not (state := (await self._info())["state"]).get("num_deleted"):
             self._missed += max(0, min(before, state["first_seq"]) - at - 1)  # no gaps after the first message
             return
         while at + 1 < before and self._probes_left:
@@ -191,6 +216,14 @@ class Peeker:
             base64.b64decode(message.get("data", "")),
             1,
         )
+
+
+def _may_have_dropped(info: dict[str, Any], age_ns: int) -> bool:
+    """Return whether a stream's limits may have removed a message of this age. Half full, it may have been full."""
+    config = info["config"]
+    state = info["state"]
+    is_crowded = 0 < config["max_msgs"] <= 2 * state["messages"] or 0 < config["max_bytes"] <= 2 * state["bytes"]
+    return bool(0 < config["max_age"] <= age_ns or (is_crowded and config["discard"] == "old"))
 
 
 def reader(connection: NatsConnection, facts: StreamFacts, filters: Sequence[str], after: int) -> Cursor | Peeker:
