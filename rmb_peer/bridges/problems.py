@@ -44,6 +44,9 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             cause = f"stream {entry['stream']} grows, because no bridge reads its consumer {name}"
             remedy = f"unless another site's bridge uses it, run `nats consumer rm {entry['stream']} {name}`"
             yield Problem("consumer_unused", Severity.WARNING, cause, remedy)
+        if cause := entry.get("durable", {}).get("passed_over"):
+            remedy = "run `bridge rewind --to` with that number at the reader, or remove such messages here"
+            yield Problem("messages_left_queued", Severity.WARNING, f"stream {entry['stream']}: {cause}", remedy)
         if entry.get("durable", {}).get("can_block_lease"):
             cause = f"stream {entry['stream']} can fill the NATS account; standbys then serve only publications"
             remedy = "give it `discard: new` and a `max_bytes` below the account's limit, or set `redis`"

@@ -275,6 +275,7 @@ class Streams:
                 "waiting": durable.waiting,
                 "absent_readers": durable.absent_readers,
                 "unused_consumers": durable.unused_consumers,
+                "passed_over": durable.passed_over,
             }
             if self._has_nats_lease:
                 status["durable"]["can_block_lease"] = self._checks.is_unlimited(one)

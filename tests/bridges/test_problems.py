@@ -79,6 +79,12 @@ def consumer_unused(bridge, patch):
     patch.setattr(bridge._streams, "status", lambda now_s: {"published": [entry], "subscribed": []})
 
 
+def messages_left_queued(bridge, patch):
+    entry = {"subject": "a", "stream": "A", "readers": [7], "last_error": ""}
+    entry["durable"] = {"consumer": "rmb-bridge-0", "waiting": 1, "passed_over": "message 1 on 'a' stays queued"}
+    patch.setattr(bridge._streams, "status", lambda now_s: {"published": [entry], "subscribed": []})
+
+
 def queue_unlimited(bridge, patch):
     entry = {"subject": "a", "stream": "A", "readers": [7], "last_error": ""}
     entry["durable"] = {"consumer": "rmb-bridge-0", "waiting": 0, "can_block_lease": True}
@@ -167,6 +173,7 @@ SEVERITIES = {
     share_partial: "warning",
     reader_absent: "warning",
     consumer_unused: "warning",
+    messages_left_queued: "warning",
     copy_outdated: "warning",
     objects_kept: "warning",
     queue_unlimited: "warning",
