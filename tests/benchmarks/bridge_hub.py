@@ -11,6 +11,7 @@ import argparse
 import asyncio
 import json
 import logging
+import os
 import sys
 from contextlib import AsyncExitStack
 from itertools import product
@@ -23,7 +24,7 @@ from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.subscription import CopyOptions
-from rmb_peer.sdk import DirectClient
+from rmb_peer.protocol.identity import Identity
 from tests.benchmarks.machine import cpu_s, peak_resident_bytes
 from tests.support.bridge_programs import running
 from tests.support.nats import connected, make_stream, nats_server
@@ -58,9 +59,9 @@ def shop_entries(role, twin):
     return {"subscribe": (SubscriptionSettings(">", f"shop{twin}", twin=1, options=options),)}
 
 
-async def register(relay, secret):
-    async with DirectClient(secret, [relay.url], register=True) as client:
-        return client.twin.id
+def registry_entry(twin, secret, relay):
+    identity = Identity.from_secret(secret, "sr25519", os.urandom)
+    return {"id": twin, "account": identity.account.hex(), "relays": [relay], "pk": identity.public_key.hex()}
 
 
 async def start_hub(stack, folder, text, http):
@@ -81,7 +82,13 @@ async def count(connection, streams):
 async def measure(stack, role, pairs):
     """Return the hub's costs, and the problems of all bridges."""
     folder = Path(stack.enter_context(TemporaryDirectory()))
-    relay = await RelayProcess.start(folder / "relay")
+    twins = list(range(2, 2 + pairs // len(STREAMS)))
+    secrets = {twin: new_secret() for twin in (1, *twins)}
+    address = f"127.0.0.1:{server_port()}"
+    entries = [registry_entry(twin, secret, address) for twin, secret in secrets.items()]
+    (folder / "twins.json").write_text(json.dumps({"twins": entries}))
+    registry = f"file:{folder / 'twins.json'}"
+    relay = await RelayProcess.start(folder / "relay", "--listen", address, "--domain", address, "--registry", registry)
     stack.push_async_callback(relay.end)
     monitor = f"127.0.0.1:{server_port()}"
     hub_nats = await stack.enter_async_context(nats_server(folder / "hub-nats", f'http: "{monitor}"'))
@@ -91,8 +98,6 @@ async def measure(stack, role, pairs):
     source, target = (at_shops, at_hub) if role == "collects" else (at_hub, at_shops)
     http = await stack.enter_async_context(aiohttp.ClientSession())
 
-    secrets = [new_secret() for _ in range(1 + pairs // len(STREAMS))]
-    _, *twins = [await register(relay, secret) for secret in secrets]
     copies = STREAMS if role == "collects" else [f"shop{twin}" for twin in twins]
     for name in STREAMS:
         await make_stream(source, name, f"{name}.>", retention="workqueue" if role == "queues" else "limits")
@@ -100,18 +105,18 @@ async def measure(stack, role, pairs):
         await make_stream(target, name, f"{name}.>")
 
     (folder / "me").touch(0o600)
-    (folder / "me").write_text(secrets[0])
-    text = f'relay = "{relay.url}"\nmnemonic-file = "me"\nredis = "embedded"\n'
-    text += f'[bridge.nats]\nserver = "{hub_nats.url}"\n'
+    (folder / "me").write_text(secrets[1])
+    text = f'relay = "{relay.url}"\nregistry = "{registry}"\nmnemonic-file = "me"\nredis = "embedded"\n'
+    text += f'data = "{folder / "hub"}"\n[bridge.nats]\nserver = "{hub_nats.url}"\n'
     for entry in hub_entries(role, twins):
         text += f"[[bridge.{'subscribe' if role == 'collects' else 'publish'}.subjects]]\n"
         text += "".join(f"{key} = {json.dumps(value)}\n" for key, value in entry.items())
     hub = await start_hub(stack, folder, text, http)
     shops = []
-    for twin, secret in zip(twins, secrets[1:], strict=True):
-        login = NatsLogin((shop_nats.url,))
-        settings = BridgeSettings(nats=login, relays=(relay.url,), data=folder / str(twin), **shop_entries(role, twin))
-        shops.append(await stack.enter_async_context(running(settings, secret)))
+    common = {"nats": NatsLogin((shop_nats.url,)), "relays": (relay.url,), "registry": registry}
+    for twin in twins:
+        settings = BridgeSettings(data=folder / str(twin), **common, **shop_entries(role, twin))
+        shops.append(await stack.enter_async_context(running(settings, secrets[twin])))
     stack.push_async_callback(hub.kill)
     for shop in shops:
         stack.callback(shop.stop)
@@ -130,6 +135,7 @@ async def measure(stack, role, pairs):
     costs["processor s"] = cpu_s(hub.process.pid)
     costs["peak MiB"] = peak_resident_bytes(hub.process.pid) / 2**20
     shown = await run_peer("bridge", "status", "--json", "--config", str(folder / "gateway.toml"))
+    assert shown.out, shown.err
     statuses = [json.loads(shown.out), *(shop.status() for shop in shops)]
     skipped = [entry["skipped"] for status in statuses for entry in status["subscribed"] if entry["skipped"]["total"]]
     return costs, [problem for status in statuses for problem in status["problems"]] + skipped
