@@ -139,12 +139,12 @@ class _NotMirrored(NotReadable):
 
 
 class _Held(NotStored):
-    """The rest of a response waits for a queue. `retry` tries to store it; `has_moved` says that a part was stored."""
+    """The last `count` messages of a response wait for a queue. `retry` tries to store them."""
 
-    def __init__(self, retry: Callable[[], Awaitable[None]], *, has_moved: bool) -> None:
+    def __init__(self, retry: Callable[[], Awaitable[None]], count: int) -> None:
         super().__init__("jobs wait for a queue")
         self.retry = retry
-        self.has_moved = has_moved
+        self.count = count
 
 
 class Follower:
@@ -498,7 +498,7 @@ class Follower:
                 self._list_removed(copy, made)
                 made = replace(made, records=made.records[done:], removed=0)
             retry = partial(self._store_or_hold, stream, made, signatures, from_author=from_author)
-            raise _Held(retry, has_moved=done > 0) from None
+            raise _Held(retry, len(made.records)) from None
         self.waiting.pop(stream, None)
         self._list_removed(copy, made)
 
@@ -512,15 +512,18 @@ class Follower:
         clock = asyncio.get_running_loop().time
         until_s = clock() + HOLD_S
         backoff = Backoff(IDLE_S, RETRY_S_MAX, random.random)
+        later = max(0, self.pending.get(stream, 0) - held.count)
         while clock() < until_s:
-            if held.has_moved:
-                backoff.reset()
+            self.pending[stream] = later + held.count
             await asyncio.sleep(backoff.next_s())
             try:
                 if not await self._is_target_changed(stream):
                     await held.retry()
+                    self.pending[stream] = later
                 return
             except _Held as again:
+                if again.count < held.count:
+                    backoff.reset()
                 held = again
             except Exception as error:  # noqa: BLE001 - must not end other streams or subscriptions
                 self._failed(stream, error)
@@ -823,6 +826,7 @@ class Follower:
 
     def _failed(self, stream: str, error: Exception) -> None:
         self.counts["failed"] += 1
+        self.waiting.pop(stream, None)
         self._report(stream, _reason(error))
 
     def _report(self, stream: str, why: str) -> None:

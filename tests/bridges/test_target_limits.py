@@ -137,6 +137,7 @@ async def test_jobs_wait_for_the_worker_across_a_restart_and_cross_the_link_once
         await until(sites.problems, equals=waiting)
         await until(sites.work, equals=list(range(30)))
         await until(sites.problems, equals={})
+        assert sites.each("behind_messages") == [0]
         assert sites.each("counts") == [{"stored": 25}]
         assert sites.there.server.counts["messages sent"] == 25
 
