@@ -23,6 +23,7 @@ from typing import Any
 
 from rmb_peer.bridges.core.changes import KEY_BYTES_MAX
 from rmb_peer.bridges.core.object_safety import unsafe_key
+from rmb_peer.bridges.core.parts import SMALL_BYTES
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.fields import BadSetting, Fields
 from rmb_peer.bridges.s3.headers import WriteOptions
@@ -116,6 +117,7 @@ class BucketSubscription:
         repair: whether objects that disappear from the local bucket are fetched again; `None` for the
             subscription's default (`SubscribedBucket.repairs`).
         write: storage class, encryption and tags of the local objects.
+        small_sidecars: if false, a copy of up to 256 KiB gets a mark in its metadata instead of sidecars.
     """
 
     remote: str
@@ -135,6 +137,7 @@ class BucketSubscription:
     max_delete: DeleteLimit | None = None
     repair: bool | None = None
     write: WriteOptions = field(default_factory=WriteOptions)
+    small_sidecars: bool = True
 
     @property
     def delete_limit(self) -> DeleteLimit | None:
@@ -145,6 +148,10 @@ class BucketSubscription:
     def source(self) -> str:
         """The publisher's display name: its author key in hex, or `twin N`."""
         return self.author.hex() if self.author is not None else f"twin {self.twin}"
+
+    def wants_sidecars(self, size: int) -> bool:
+        """Return whether a copy of `size` bytes is to have sidecars. No bridge requests a small object's hash tree."""
+        return self.small_sidecars or size > SMALL_BYTES
 
     def follows_deletion(self, key: str) -> bool:
         """Return whether a deletion of `key` at the publisher applies to the local copy."""
@@ -320,6 +327,7 @@ def of_toml(
                 max_delete=entry.checked("max-delete", DeleteLimit.parse) if "max-delete" in entry else None,
                 repair=entry.switch("repair", True) if "repair" in entry else None,
                 write=_write_options(entry),
+                small_sidecars=entry.switch("small-sidecars", True),
             )
         )
         entry.refuse_unknown()

@@ -69,6 +69,7 @@ class LocalObjects:
             found, tree = await hashing.run(bucket, key, version)
             stack.callback(tree.unlink, missing_ok=True)
             self._hashed_bytes += size
-            if found == root and store_tree and size > GROUP_BYTES and tree.stat().st_size <= PUT_BYTES_MAX:
+            needs_tree = store_tree and size > GROUP_BYTES and self.wanted.wants_sidecars(size)
+            if found == root and needs_tree and tree.stat().st_size <= PUT_BYTES_MAX:
                 await self.store.put(bucket, outboard_key(key), stack.enter_context(tree.open("rb")))
         return found == root

@@ -1,20 +1,22 @@
 """Recognition of a subscription's own objects where its database does not know them.
 
 The database lags behind the local bucket after a stop during a write, a restore, or a standby's turn. An object is the
-subscription's own if it has the ETag or the content that its sidecar, the database or an intended write names. The
-database is corrected for a key before its change is recorded, so `overwrite`, `deletes` and `max-delete` apply.
+subscription's own if it has the ETag or the content that its sidecar, its mark, the database or an intended write
+names. The database is corrected for a key before its change is recorded, so `overwrite`, `deletes` and `max-delete`
+apply.
 """
 
 import asyncio
 import json
 import logging
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
 from rmb_peer.bridges.core.changes import GONE, Change
+from rmb_peer.bridges.core.copy_marks import has_room, mark, marked_root
 from rmb_peer.bridges.core.sidecars import META_BYTES_MAX, META_TYPE, PREFIX, Meta, meta_key
 from rmb_peer.bridges.objects.audit import KEYS_MAX, KeyFilter
 from rmb_peer.bridges.objects.database import Database
@@ -95,12 +97,12 @@ class Ownership:
     """
 
     def __init__(
-        self, authors: Collection[bytes], local: LocalObjects, database: Database, notes: SubscribedBucket,
+        self, authors: Sequence[bytes], local: LocalObjects, database: Database, notes: SubscribedBucket,
         may_be_unknown: Callable[[str], bool], counts: Counter[str], *, may_write: bool, has_standbys: bool,
     ) -> None:  # fmt: skip
         """`may_be_unknown(key)` is false if a listing showed no unrecorded object there, which saves a lookup.
 
-        `authors` are the current and earlier keys of the publisher.
+        `authors` are the publisher's current key, and then its earlier ones.
         With `may_write`, the hash tree of an object that is recognized by its content is written to the bucket.
         With `has_standbys`, a sidecar without `owned` counts too, since a process of 0.5.0 may have been active.
         """
@@ -117,6 +119,16 @@ class Ownership:
         with database.change() as rows:
             for statement in _INTENTS:
                 rows.execute(statement)
+
+    def mark_for(self, one: PendingObject) -> Headers:
+        """Return the metadata that marks the copy of `one` as the subscription's own; none if it needs a sidecar.
+
+        A copy that is to outlive its source gets no mark, because only rewriting the object could remove that.
+        """
+        policy = self._policy
+        if policy.wants_sidecars(one.size) or not policy.deletes or not has_room(one.headers):
+            return ()
+        return (mark(self._authors[0], policy.remote, one.key, one.root),)
 
     def intend(self, objects: Sequence[PendingObject]) -> None:
         """Record that `objects` are about to be written. Recording the result of a write removes its intent."""
@@ -154,9 +166,11 @@ class Ownership:
 
     async def give_up(self, key: str) -> None:
         """Note in its sidecar that a copy outlives its source, so that no later comparison deletes it."""
-        if meta := await self._sidecar(key):
-            data = replace(meta, is_owned=False).to_json()
-            with suppress(AccessDenied):  # an archive may forbid every change to what it has stored
+        with suppress(AccessDenied):  # an archive may forbid every change to what it has stored
+            there = await self._local.head(key)
+            marked = self._marked(key, *there) if there else None
+            if meta := marked or await self._sidecar(key):
+                data = replace(meta, is_owned=False).to_json()
                 await self._local.store.put(self._policy.local, meta_key(self._policy.prefix + key), data, META_TYPE)
 
     async def own_among(self, keys: Sequence[str]) -> list[tuple[str, str | None]]:
@@ -180,7 +194,11 @@ class Ownership:
             for key in page:
                 sidecars.add(key)
         async for page in self._local.store.pages(policy.local, policy.prefix, leave_out=PREFIX):
-            etags = {key.removeprefix(policy.prefix): page[key].etag for key in page if meta_key(key) in sidecars}
+            etags = {
+                key.removeprefix(policy.prefix): version.etag
+                for key, version in page.items()
+                if meta_key(key) in sidecars or not policy.wants_sidecars(version.size)
+            }
             held = await asyncio.to_thread(self._held_etags, list(etags))
             await self._correct([_Copy(key, None) for key in etags if held.get(key) != etags[key]], (_ADD, _SET_COPY))
 
@@ -229,8 +247,6 @@ class Ownership:
 
     async def _compare(self, one: _Object, held_etag: str | None, version: Version, headers: Headers) -> _Copy | None:
         policy = self._policy
-        if has_headers(headers, one.headers, tags=policy.write.tags):
-            headers = one.headers
         may_adopt = (
             policy.overwrite and held_etag is not None and one.root != GONE
         )  # a standby's sidecar may be missing
@@ -246,11 +262,20 @@ class Ownership:
                 return meta
         return None
 
+    def _marked(self, key: str, version: Version, headers: Headers) -> Meta | None:
+        """Return the subscription's mark among `headers` as a sidecar. It names no ETag: the content may differ."""
+        bucket = self._policy.remote
+        root = marked_root(headers, self._authors, bucket, key)
+        return Meta(root, version.size, key, bucket, True, self._authors[0], signature=b"", etag="") if root else None
+
     async def _recognize(
         self, one: _Object, version: Version, headers: Headers, contents: Sequence[tuple[bytes, int]] = ()
     ) -> _Copy | None:
         """Describe this version of `one` if it is the subscription's own, or has a hash and size in `contents`."""
         key = one.key
+        marked = self._marked(key, version, headers)
+        if has_headers(headers, one.headers, tags=self._policy.write.tags):
+            headers = one.headers
         meta = await self._sidecar(key)
         if meta and meta.etag == version.etag:
             is_owned = self._has_standbys if meta.is_owned is None else meta.is_owned
@@ -260,9 +285,12 @@ class Ownership:
                 self._log_kept(key)
         elif meta and meta.is_owned:  # moving a bucket can change its ETags
             contents = [*contents, (meta.root, meta.size)]
+        if marked and not (meta and meta.is_owned is False and meta.root == marked.root):
+            contents = [*contents, (marked.root, marked.size)]
         for root, size in {*contents, *await asyncio.to_thread(self.written, key)}:
             if await self._local.has_content(key, version, root, size, store_tree=self._may_write):
-                return _Copy(key, version.etag, root, size, headers, needs_sidecar=True)
+                is_marked = meta is None and marked is not None and marked.root == root
+                return _Copy(key, version.etag, root, size, headers, needs_sidecar=not is_marked)
         return None
 
     def _log_kept(self, key: str) -> None:

@@ -44,6 +44,8 @@ It drops to one while objects are being hashed or fetched.
 
 RETRY_S = 10.0
 
+_FULL = ("QuotaExceeded", "XMinioAdminBucketQuotaExceeded", "XMinioStorageFull")
+
 _LOG = get_logger("bridge")
 
 
@@ -78,7 +80,7 @@ class Sidecars:
     ) -> None:
         """Manage the sidecars (files with each object's hashes) of `bucket`, and report write errors to `failed`.
 
-        With `is_optional`, a write that S3 denies is not an error: it sets `is_read_only`, which stops all writes.
+        With `is_optional`, a denied write or a full bucket is no error: it sets `is_read_only`, which stops all writes.
         """
         self._is_optional = is_optional
         self.is_read_only = False
@@ -136,17 +138,22 @@ class Sidecars:
     async def put_tree(self, key: str, tree: bytes | BinaryIO) -> bool:
         """Write the BLAKE3 hash tree of the object `key` to the S3 bucket as a separate file, and return true.
 
-        Return false instead if the bucket is read-only.
+        Return false instead if the bucket is read-only or the write fails: a publisher can do without that file.
         """
-        return await self._put(outboard_key(key), tree, ())
+        try:
+            return await self._put(outboard_key(key), tree, ())
+        except StoreError as error:
+            if not self.last_error:  # or a lasting error would be logged for each object
+                self._failed(str(error))
+            return False
 
     async def _put(self, sidecar: str, data: bytes | BinaryIO, headers: Headers) -> bool:
         if self.is_read_only:
             return False
         try:
             await self._store.put(self._bucket, sidecar, data, headers)
-        except AccessDenied as error:
-            if not self._is_optional:
+        except StoreError as error:
+            if not self._is_optional or not (isinstance(error, AccessDenied) or error.code in _FULL):
                 raise
             self._become_read_only(str(error))
             return False

@@ -151,7 +151,7 @@ class BucketFollower:
         self.comparison = Comparison(self.local, notes, self._lost)
         self.audit = Audit(self.comparison, replace(wanted, repair=notes.repairs))
         self._ownership = Ownership(
-            {author, *earlier_keys}, self.local, database, notes, self.comparison.may_be_unknown, self.counts,
+            (author, *earlier_keys), self.local, database, notes, self.comparison.may_be_unknown, self.counts,
             may_write=single_run is None or single_run.planned is None, has_standbys=has_standbys,
         )  # fmt: skip
         self.feed.before_recording = self._adopt_changes
@@ -461,9 +461,10 @@ class BucketFollower:
             self.failures.failed(f"twin {twin} sent content with the wrong hash for {one.key}", one)
             return None
         key = self.subscription.prefix + one.key
+        headers = one.headers + self._ownership.mark_for(one)
         try:
-            etag = await self._store_for(one).put(self.subscription.local, key, content, one.headers)
-            if outboard:
+            etag = await self._store_for(one).put(self.subscription.local, key, content, headers)
+            if outboard and self.subscription.wants_sidecars(one.size):
                 await self._store.put(self.subscription.local, outboard_key(key), outboard)
         except StoreError as error:
             self.failures.failed(str(error), one)
@@ -551,8 +552,9 @@ class BucketFollower:
         if fetch is not None and one.size > COPY_BYTES_MAX:
             made = await fetch.copy(source, etag)
         else:
-            made = await self._store_for(one).copy(bucket, key, source, etag, one.headers)
-        if one.size > GROUP_BYTES and source != (bucket, key):
+            headers = one.headers + self._ownership.mark_for(one)
+            made = await self._store_for(one).copy(bucket, key, source, etag, headers)
+        if one.size > GROUP_BYTES and self.subscription.wants_sidecars(one.size) and source != (bucket, key):
             outboard = source[0], outboard_key(source[1])
             with suppress(ObjectGone):  # only needed to serve the object to other bridges
                 version, _ = await self._store.head(*outboard)
@@ -661,8 +663,13 @@ class BucketFollower:
 
     async def _mark_stored(self, objects: Sequence[tuple[PendingObject, str]], how: str) -> None:
         self.counts[how] += len(objects)
-        await asyncio.to_thread(self.notes.held, objects)
-        self.sidecars.wake()
+        is_written = how in ("fetched", "copied")
+        marked = {one: etag for one, etag in objects if is_written and self._ownership.mark_for(one)}
+        if marked:
+            await asyncio.to_thread(self.notes.held, list(marked.items()), needs_sidecar=False)
+        if others := [(one, etag) for one, etag in objects if one not in marked]:
+            await asyncio.to_thread(self.notes.held, others)
+            self.sidecars.wake()
         self.failures.forget(rows := [one.id for one, _ in objects])
         self.comparison.just_stored(rows)
         if how in ("fetched", "copied"):

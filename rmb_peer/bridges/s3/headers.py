@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from rmb_peer.bridges.core import copy_marks
 from rmb_peer.bridges.core.sidecars import PREFIX
 
 Headers = tuple[tuple[str, str], ...]
@@ -87,8 +88,10 @@ def has_headers(stored: Headers, announced: Headers, *, tags: bool) -> bool:
     """Return whether an object with the metadata `stored` has the metadata `announced`; its tags only with `tags`.
 
     A default type equals none: servers add or drop it, and publishers up to 0.5.0 do not announce it.
+    A copy's own mark is no difference.
     """
     differences = set(stored) ^ {header for header in announced if header[0] != TAGS or tags}
+    differences -= {header for header in stored if header[0].lower() == copy_marks.NAME}
     return not differences or any(differences == {("content-type", default)} for default in DEFAULT_TYPES)
 
 

@@ -1,12 +1,18 @@
-"""A botocore session that saves 6 MB by loading the AWS service models as plain dictionaries without documentation."""
+"""A botocore session that needs less memory and processor time.
+
+It saves 6 MB by loading the AWS service models as plain dictionaries without documentation.
+"""
 
 import gzip
 import json
 from contextlib import suppress
+from datetime import datetime
+from email.utils import parsedate_to_datetime
 from pathlib import Path
 from typing import Any
 
 from botocore.session import get_session
+from botocore.utils import parse_timestamp
 
 
 def lean_session() -> Any:
@@ -18,7 +24,18 @@ def lean_session() -> Any:
     with suppress(AttributeError, ValueError):
         loader = session.get_component("data_loader")
         loader.file_loader = _LeanLoader(loader.file_loader)
+        session.get_component("response_parser_factory").set_parser_defaults(timestamp_parser=_timestamp)
     return session
+
+
+def _timestamp(text: str) -> Any:
+    """Parse the two formats that S3 uses directly. botocore's general parser takes most of a listing's time."""
+    with suppress(ValueError):
+        if text.endswith("Z"):
+            return datetime.fromisoformat(text)
+        if text.endswith(" GMT"):
+            return parsedate_to_datetime(text)
+    return parse_timestamp(text)
 
 
 class _LeanLoader:

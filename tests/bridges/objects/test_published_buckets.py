@@ -98,6 +98,19 @@ async def test_a_read_only_source(store, pair, is_configured):
     assert bool(writes) != is_configured
 
 
+@pytest.mark.parametrize(("code", "is_full"), [("XMinioAdminBucketQuotaExceeded", True), ("Other", False)])
+async def test_a_source_that_fails_every_write_still_publishes(store, pair, code, is_full):
+    a, b = pair
+    a.rule = lambda request: rejection(400, code) if request.method == "PUT" else None
+    objects = {"small": noise(20_000), "medium": noise(400_000), "large": noise(2 << 20)}
+    for key, content in objects.items():
+        await store.put(a.bucket, key, content)
+    async with a.publishing(a.bucket) as publisher, b.following(a, a.bucket, b.bucket):
+        await becomes(store, b.bucket, objects)
+        await until(lambda: bool(publisher.last_error) != is_full)
+        assert publisher.details()["read_only"] == is_full
+
+
 async def test_a_long_file_name(store, pair):
     """Its tree gets a short name, and is still found where older bridges stored it."""
     a, b = pair
