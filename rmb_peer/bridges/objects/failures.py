@@ -7,7 +7,7 @@ from collections.abc import Hashable, Iterable
 from typing import NamedTuple
 
 from rmb_peer.bridges.core.parts import SMALL_BYTES, part_bytes
-from rmb_peer.bridges.core.refusals import Refusals
+from rmb_peer.bridges.core.rejections import Rejections
 from rmb_peer.bridges.objects.ownership import KeyInUse
 from rmb_peer.bridges.objects.subscriber_db import PendingObject
 from rmb_peer.bridges.restarts import short
@@ -71,7 +71,7 @@ class Failures:
         self.feed = STARTING
         self.sidecar = ""
         self._retries: dict[int, _Retry] = {}
-        self._refusals: defaultdict[int, Refusals] = defaultdict(Refusals)
+        self._rejections: defaultdict[int, Rejections] = defaultdict(Rejections)
         self._progress: Hashable = None
         self._moved_s = time.monotonic()
 
@@ -91,7 +91,7 @@ class Failures:
         delay_s = RETRY_S_FIRST + RETRY_S_PER_MIB * min(one.size, part_bytes(one.size)) / 2**20
         last = self._last_retry(one)
         if one.size:
-            self._refusals[_lane_of(one.size)].add(time.monotonic(), delay_s, is_repeat=last is not None)
+            self._rejections[_lane_of(one.size)].add(time.monotonic(), delay_s, is_repeat=last is not None)
         if last:
             delay_s = 2 * last.delay_s
         delay_s = min(delay_s, RETRY_S_MAX)
@@ -100,11 +100,11 @@ class Failures:
     def stored(self, objects: Iterable[PendingObject]) -> None:
         """End the pause of the lanes whose `objects` the local bucket has accepted."""
         for lane in {_lane_of(one.size) for one in objects if one.size}:
-            self._refusals.pop(lane, None)
+            self._rejections.pop(lane, None)
 
     def is_paused(self, size: int) -> bool:
         """Return whether the lane for objects of `size` bytes may fetch only probes."""
-        return self._refusals[_lane_of(size)].is_paused
+        return self._rejections[_lane_of(size)].is_paused
 
     def is_due(self, one: PendingObject) -> bool:
         """Return whether `one` may be tried now. A new change of a postponed object waits only for a paused lane."""
@@ -112,7 +112,7 @@ class Failures:
         last = self._last_retry(one)
         if last and last.due_s > now_s:
             return False
-        return not one.size or self._refusals[_lane_of(one.size)].allows(now_s, is_repeat=last is not None)
+        return not one.size or self._rejections[_lane_of(one.size)].allows(now_s, is_repeat=last is not None)
 
     def _last_retry(self, one: PendingObject) -> _Retry | None:
         last = self._retries.get(one.id)

@@ -9,7 +9,7 @@ from blake3 import blake3
 
 from rmb_peer.bridges.core import parts
 from rmb_peer.bridges.core.object_requests import BytesQuestion, Piece, read_bytes_answer
-from rmb_peer.bridges.core.refusals import REFUSALS_MAX
+from rmb_peer.bridges.core.rejections import REJECTIONS_MAX
 from rmb_peer.bridges.objects import failures
 from rmb_peer.bridges.objects import publisher as publisher_module
 from rmb_peer.bridges.objects.subscriber import MEDIUM_UNDER_WAY
@@ -152,16 +152,16 @@ async def reject_backlog(pair, count, size):
     return rejected
 
 
-async def test_a_refusing_target_pauses_downloads_but_no_other_work(pair, monkeypatch):
+async def test_a_rejecting_target_pauses_downloads_but_no_other_work(pair, monkeypatch):
     monkeypatch.setattr(failures, "RETRY_S_FIRST", NEVER_S)
     a, b = pair
     async with a.publishing("out"), b.following(a, "out", "into") as follower:
         await until(lambda: follower.is_complete)
         rejected = await reject_backlog(pair, 20, parts.SMALL_BYTES + 1)
-        await until(lambda: len(rejected) >= REFUSALS_MAX and follower.notes.totals().wanted == 20)
+        await until(lambda: len(rejected) >= REJECTIONS_MAX and follower.notes.totals().wanted == 20)
         await a.store.put("out", "small", b"another lane")
         await until(lambda: follower.notes.totals().held > len(OBJECTS) and follower.large is None)
-        assert len(rejected) <= REFUSALS_MAX + MEDIUM_UNDER_WAY
+        assert len(rejected) <= REJECTIONS_MAX + MEDIUM_UNDER_WAY
         await reject_backlog(pair, 20, SMALL)
         await until(lambda: follower.failures.is_paused(SMALL))
         await a.store.delete("out", "a")

@@ -2,19 +2,19 @@
 
 import pytest
 
-from rmb_peer.bridges.core.refusals import Refusals
+from rmb_peer.bridges.core.rejections import Rejections
 
 
 @pytest.mark.parametrize(("delay_s", "longest_s"), [(1, 128), (16, 600)])
 def test_probes_slow_down_and_repeats_delay_no_new_object(delay_s, longest_s):
-    refusals = Refusals()
+    rejections = Rejections()
     for _ in range(200):
-        refusals.add(0, delay_s, is_repeat=True)
+        rejections.add(0, delay_s, is_repeat=True)
     probes_s = []
     for now_s in range(3600):
-        assert refusals.allows(now_s, is_repeat=False)
-        if refusals.allows(now_s, is_repeat=True):
-            refusals.add(now_s, delay_s, is_repeat=True)
+        assert rejections.allows(now_s, is_repeat=False)
+        if rejections.allows(now_s, is_repeat=True):
+            rejections.add(now_s, delay_s, is_repeat=True)
             probes_s.append(now_s)
     assert probes_s[:2] == [delay_s, 3 * delay_s]
     assert probes_s[-1] - probes_s[-2] == longest_s

@@ -1,6 +1,6 @@
 """When to pause downloads because the local bucket rejects them, and when to probe it with one object."""
 
-REFUSALS_MAX = 5
+REJECTIONS_MAX = 5
 """Number of downloads in a row that cannot be stored, from which on only probes are fetched."""
 
 GROWTH_MAX = 128
@@ -8,7 +8,7 @@ PROBE_S_MAX = 600.0
 """Limits on the delay between probes: as a multiple of an object's first retry delay, and in seconds."""
 
 
-class Refusals:
+class Rejections:
     """An unbroken series of downloads that could not be stored.
 
     First attempts and repeats have separate backoffs, so that objects that always fail do not delay new ones.
@@ -22,7 +22,7 @@ class Refusals:
     @property
     def is_paused(self) -> bool:
         """Whether objects may be fetched only one at a time, when `allows` says so."""
-        return self._count >= REFUSALS_MAX
+        return self._count >= REJECTIONS_MAX
 
     def add(self, now_s: float, delay_s: float, *, is_repeat: bool) -> None:
         """Record that an object with the first retry delay `delay_s` could not be stored."""
