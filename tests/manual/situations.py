@@ -642,6 +642,7 @@ async def lisbon_publishes_and_this_site_subscribes(reader, code):
         here["subscribe"]["buckets"] = [{"bucket": "reports", "twin": "lisbon", "local-bucket": "copies"}]
     reader.write_config("gateway.toml", {"bridge": here})
     reader.write_config("lisbon.toml", {"bridge": there}, "lisbon")
+    reader.uses_relay = True  # also after `rmb-peer dev`
     await reader.bring_up()
     await reader.start("publisher", "rmb-peer bridge --config lisbon.toml", BRIDGE_READY)
 
