@@ -672,7 +672,7 @@ class BucketFollower:
             self.sidecars.wake()
         self.failures.forget(rows := [one.id for one, _ in objects])
         self.comparison.just_stored(rows)
-        if how in ("fetched", "copied"):
+        if is_written:
             self.failures.stored(one for one, _ in objects)
 
 
