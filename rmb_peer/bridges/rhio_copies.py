@@ -26,11 +26,11 @@ class RhioCopies:
         self.doubtful = 0
         self._lacks_oldest = False
 
-    async def search(self, target: Target, streams: Iterable[StreamFacts], author: bytes) -> bool:
+    async def search(self, target: Target, streams: Iterable[StreamFacts], author: bytes, subjects: str) -> bool:
         """Read the target `streams`, and return whether they have rhio's copies of messages by `author`."""
         for facts in streams:
             self._lacks_oldest |= facts.first > 1 and facts.retention == "limits"
-            async with aclosing(target.messages_since(StreamPosition(facts.name, 0))) as messages:
+            async with aclosing(target.messages_since(StreamPosition(facts.name, 0), subjects)) as messages:
                 async for message in messages:
                     headers = message.headers
                     if value_of(headers, PUBLIC_KEY) == author.hex().encode() and value_of(headers, ORIGIN) is None:

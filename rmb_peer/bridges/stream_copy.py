@@ -73,6 +73,7 @@ class StreamCopy:
         self.hops = 1
         self._was_restored = False
         self._lacks_record = False
+        self._unsearched = subscription.target_filter  # the subjects on which the targets may hold unlisted copies
         self.blocked: tuple[Record, str] | None = None
         self.last_message_s = self.last_written_s = 0.0
 
@@ -116,12 +117,13 @@ class StreamCopy:
         went_back = [await self._check(facts) for facts in targets]
         await self._search_rhio(targets)
         self._was_restored |= progress.is_restored
+        unknown = {facts.name: await self._writers.unknown_through(facts, progress) for facts in targets}
         if progress.is_restored or self._lacks_record:
-            await self._report_repeats(targets)
+            await self._report_repeats(unknown)
         progress.overflowed = False
         self._is_queue = any(facts.retention != "limits" for facts in targets)
         for facts in targets:
-            async with aclosing(self._unlisted_in(facts.name)) as records:
+            async with aclosing(self._unlisted_in(facts)) as records:
                 async for record in records:
                     if any(went_back):  # older messages were not lost: they had expired in the target
                         went_back.clear()
@@ -135,7 +137,15 @@ class StreamCopy:
         for facts, last_write in targets.items():
             if facts.name == progress.run.target and facts.last < progress.run.last:
                 await self._pass_removed_end(facts, nanoseconds(last_write))
+        self._unsearched = ""
+        progress.stopped_at = {}
         if not self._record.is_entered:
+            await self.save()
+
+    async def close(self) -> None:
+        """Save where the targets end, so that the next start need not search what others have written."""
+        if not self._unsearched and self._target.connection.up.is_set():
+            self.progress.stopped_at = {facts.name: facts.last for facts in await self._targets()}
             await self.save()
 
     async def _adopt_earlier_loss(self) -> None:
@@ -176,7 +186,9 @@ class StreamCopy:
         progress = self.progress
         if self._rhio is None and (self._lacks_record or progress.follows_rhio) and not is_kv_stream(self._stream):
             copies = RhioCopies()
-            progress.follows_rhio = await copies.search(self._target, targets, self._subscription.author)
+            progress.follows_rhio = await copies.search(
+                self._target, targets, self._subscription.author, self._subscription.target_filter
+            )
             self._rhio = copies
 
     def note_pending(self, pending: int) -> None:
@@ -198,24 +210,29 @@ class StreamCopy:
             return True
         return False
 
-    def _unlisted_in(self, target: str) -> AsyncGenerator[Record, None]:
-        """Yield the copies that the stream `target` has received since the last save."""
+    def _unlisted_in(self, facts: StreamFacts) -> AsyncGenerator[Record, None]:
+        """Yield the copies that a target has received since the last save."""
+        target = facts.name
         since = self.progress.local.get(target, 0)
-        since = min([since, *(local.get(target, since) for local in self._record.unsearched)])
-        return self._copies_in(StreamPosition(target, since))
+        if self._record.unsearched or since < self.progress.written.get(target, 0):
+            since = min([since, *(local.get(target, since) for local in self._record.unsearched)])
+            return self._copies_in(StreamPosition(target, since))
+        is_current = not self._unsearched and target in self.progress.local
+        since = facts.last if is_current else max(since, self.progress.stopped_at.get(target, 0))
+        return self._copies_in(StreamPosition(target, since), self._unsearched or self._subscription.target_filter)
 
-    async def _copies_in(self, after: StreamPosition) -> AsyncGenerator[Record, None]:
+    async def _copies_in(self, after: StreamPosition, subjects: str = ">") -> AsyncGenerator[Record, None]:
         """Yield the copies in a target stream, under any of the twin's keys."""
         for author in await self._record.authors():
-            records = self._target.stored_since(after, author, self._stream, self._record.is_others_copy)
+            records = self._target.stored_since(after, author, self._stream, self._record.is_others_copy, subjects)
             async with aclosing(records):
                 async for record in records:
                     yield record
 
-    async def _report_repeats(self, targets: Iterable[StreamFacts]) -> None:
+    async def _report_repeats(self, unknown: Mapping[str, int]) -> None:
         """Report the messages that the targets received after the saved progress, and that no search can find."""
         local = self.progress.local
-        names = [facts.name for facts in targets if not is_kv_stream(facts.name)]
+        names = [name for name in unknown if not is_kv_stream(name) and (unknown[name] or self.progress.is_restored)]
         if count := sum([await removed_after(self._target.connection, name, local.get(name, 0)) for name in names]):
             count += self._rhio.at_risk if self._rhio else 0
             self._counts["may be repeated"] += count
@@ -266,6 +283,8 @@ class StreamCopy:
         searched = min(progress.local.get(facts.name, 0), facts.last)
         newest = await self._newest_in(facts.name) if facts.retention == "limits" else None
         progress.local[facts.name] = 0
+        progress.stopped_at = {}
+        self._unsearched = ">"  # `target-subject` may have changed
         progress.chunks_checked = 0
         progress.written_ns.pop(facts.name, None)
         if progress.written.pop(facts.name, None) is None:
@@ -307,7 +326,7 @@ class StreamCopy:
         """
         name = facts.name
         if facts.retention != "limits":
-            await self._writers.tell_others(name)
+            await self._writers.tell_others(facts)
         if facts.last < progress.local.get(name, 0):
             return True
         written = progress.written.get(name)
@@ -363,6 +382,7 @@ class StreamCopy:
         ends = {facts.name: 0 if is_object_stream(facts.name) else facts.last for facts in await self._targets()}
         self.progress.restart(start, is_repeat=True)
         self.progress.local.update(ends)
+        self._unsearched = ">"
         self.blocked = None
         await self.save()
 
@@ -394,7 +414,8 @@ class StreamCopy:
         expired = first - 1 - after - progress.ahead.count_below(first)
         self._counts["expired before they were read"] += expired
         progress.advance(replace(made.start, sequence=first - 1))  # a retry must not count them again
-        if expired and has_begun and not is_kv_stream(self._stream):  # a bucket drops the values that were replaced
+        # A KV bucket or object store drops what was replaced.
+        if expired and has_begun and not (is_kv_stream(self._stream) or is_object_stream(self._stream)):
             self.list_missed(after + 1, expired, "expired")
 
     def list_missed(self, sequence: int, count: int, fate: str, site: str = "the source") -> None:
@@ -428,7 +449,9 @@ class StreamCopy:
                 await self.save()
             while wanted := await self._without_outdated(wanted):
                 try:
+                    self._unsearched = self._subscription.target_filter
                     await self._publish(wanted, stop, made.share, from_author=from_author)
+                    self._unsearched = ""
                     break
                 except NotStored as error:
                     if error.record is None:

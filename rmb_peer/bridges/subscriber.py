@@ -306,6 +306,12 @@ class Follower:
             tasks, self._tasks = self._tasks, {}
             await end_tasks([watching, *tasks.values()])
             self._target.close()
+            await finish(self._close_copies(), STORE_GRACE_S)
+
+    async def _close_copies(self) -> None:
+        """Save that copying has stopped cleanly. If that fails, the next start searches the targets."""
+        closing = (asyncio.wait_for(copy.close(), STORE_GRACE_S) for copy in self.copies.values())
+        await asyncio.gather(*closing, return_exceptions=True)
 
     async def _start_without_author(self, outage: Exception) -> None:
         """Start the streams that the mirrors list, or else the saved ones, which this site may serve as a mirror."""

@@ -92,9 +92,9 @@ def assert_bounded(follower, positions):
     assert not any("Error: " in why for why in follower._errors.values()), "an unexpected exception"
     assert all(0 <= window.buffered_bytes <= BUFFER_BYTES_MAX for window in follower._windows.values())
     assert len(asyncio.all_tasks()) < 20 + 10 * subscriber.STREAMS_MAX
-    progress = [json.loads(text) for name, text in positions.items() if not name.startswith("stream ")]
+    progress = [json.loads(text) for name, text in positions.items() if not name.startswith(("stream ", "known "))]
     assert len(progress) <= subscriber.STREAMS_MAX
-    assert len(positions) <= 2 * len(progress)  # and one record for each
+    assert len(positions) <= 2 * len(progress) + 2  # one record for each, and one for each target
     for saved in (one.get("rereading", one) for one in progress):
         assert len(saved["skipped"]) <= SKIPPED_MAX
         assert len(saved["ahead"]) <= 2 * RANGES_MAX

@@ -165,6 +165,7 @@ class Progress:
         chunks_checked: in an object store, the target's sequence up to which the chunks are known to be in order.
         run: the latest stored records, as far as their sequences are consecutive at both source and target.
         narrowest: if subjects were added, those that were always copied, and the newest timestamp before the addition.
+        stopped_at: for each target stream, its end at a clean stop. No search is needed up to there.
     """
 
     position: Position = field(default_factory=Position)
@@ -200,6 +201,7 @@ class Progress:
     run: Run = field(default_factory=Run)
     narrowest: Mark | None = None
     kept_ns: int = 0
+    stopped_at: dict[str, int] = field(default_factory=dict)
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
@@ -237,6 +239,7 @@ class Progress:
             "stored_ns": self.stored_ns,
             "late_ns": self.late_ns,
             "chunks_checked": self.chunks_checked,
+            "stopped_at": self.stopped_at,
             "run": astuple(self.run),
             "narrowest": self.narrowest and astuple(self.narrowest),
         }
@@ -286,6 +289,7 @@ class Progress:
             stored_ns=saved.get("stored_ns", 0),
             late_ns=saved.get("late_ns", 0),
             chunks_checked=saved.get("chunks_checked", 0),
+            stopped_at=saved.get("stopped_at", {}),
             run=Run(*saved.get("run", ())),
             narrowest=Mark.from_json(saved["narrowest"]) if saved.get("narrowest") else None,
         )

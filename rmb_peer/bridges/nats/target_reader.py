@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from rmb_peer.bridges.core.records import Record, from_stored, is_unchanged
 from rmb_peer.bridges.core.signatures import Verifier
+from rmb_peer.bridges.core.subjects import intersection
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.cursor import StreamMessage
 from rmb_peer.bridges.nats.peeker import reader
@@ -30,6 +31,7 @@ class TargetReader:
         author: bytes,
         stream: str,
         is_ignored: Callable[[str, str], bool] = lambda subject, stored_as: False,
+        subjects: str = ">",
     ) -> AsyncGenerator[Record, None]:
         """Yield the messages that were copied from `author`'s remote `stream` and are stored locally after `place`.
 
@@ -43,7 +45,7 @@ class TargetReader:
             StreamGone: the target stream no longer exists.
         """
         verifier = Verifier(author)
-        async with aclosing(self.messages_since(place)) as messages:
+        async with aclosing(self.messages_since(place, subjects)) as messages:
             async for message in messages:
                 found = from_stored(message.subject, message.headers, message.payload)
                 if found is None or (found[0].author, found[0].stream) != (author, stream):
@@ -53,12 +55,15 @@ class TargetReader:
                 if is_unchanged(*found, verifier):  # a program may have copied the headers
                     yield found[0]
 
-    async def messages_since(self, place: StreamPosition) -> AsyncGenerator[StreamMessage, None]:
-        """Yield all that a local stream holds after `place`. Raise the errors of `stored_since`."""
+    async def messages_since(self, place: StreamPosition, subjects: str = ">") -> AsyncGenerator[StreamMessage, None]:
+        """Yield what a local stream holds after `place`: at least all that was published on `subjects`."""
         facts = await stream_facts(self.connection, place.stream)
         if facts.last <= place.sequence:
             return
-        cursor = reader(self.connection, facts, (), place.sequence)
+        config = (await self.connection.api(f"STREAM.INFO.{place.stream}"))["config"]
+        captured = () if subjects == ">" or config.get("subject_transform") else config.get("subjects", ())
+        filters = list(filter(None, (intersection(one, subjects) for one in captured)))
+        cursor = reader(self.connection, facts, filters, place.sequence)
         try:
             await cursor.open()
             while messages := await cursor.read(1024 * 1024, 0):

@@ -1,0 +1,68 @@
+"""A subscription neither reads nor doubts what others have written to its target."""
+
+import pytest
+
+from rmb_peer.bridges.core.progress import as_restored
+from rmb_peer.bridges.nats.target import Target
+from tests.bridges.test_beginnings import copied_through
+from tests.bridges.test_changed_filters import sites as sites
+from tests.support.nats import make_stream
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def searched(monkeypatch):
+    """The payloads that searches have read from the target."""
+    payloads = []
+    messages_since = Target.messages_since
+
+    async def recording(*arguments):
+        for message in [one async for one in messages_since(*arguments)]:
+            payloads.append(message.payload)
+            yield message
+
+    monkeypatch.setattr(Target, "messages_since", recording)
+    return payloads
+
+
+async def test_a_start_a_retry_and_a_clean_restart_read_nothing(sites, searched):
+    write = sites.here.connection.request
+    await write("s.b", b"other subject")
+    await sites.say("a0")
+    async with sites.following("s.a") as follower:
+        await copied_through(sites, follower, 1)
+        await write("s.a", b"before a retry")
+        async with follower.paused("S") as copy:
+            await copy.load()
+        await sites.say("a1")
+        await copied_through(sites, follower, 2)
+        await write("s.a", b"before the stop")
+    async with sites.following("s.a"):
+        assert not searched
+
+
+@pytest.mark.parametrize(
+    "config", [{}, {"retention": "workqueue"}, {"subject_transform": {"src": "s.>", "dest": "t.>"}}]
+)
+async def test_copies_after_an_outdated_clean_stop_are_found(sites, config):
+    await sites.here.connection.api("STREAM.DELETE.T")
+    await make_stream(sites.here.connection, "T", "s.>", **config)
+    states = []
+    for number in range(3):
+        await sites.say(f"a{number}")
+        async with sites.following("s.a"):
+            assert sites.published() == 1
+        states.append(dict(sites.saved))
+        sites.saved.update(states[0])
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_a_further_subscription_announces_repeats_only_after_a_restore_of_the_site(sites, is_restored):
+    await sites.say("a0")
+    async with sites.following("s.a"):
+        await sites.take("a0")
+    if is_restored:
+        sites.saved.update({name: as_restored(text) for name, text in sites.saved.items()})
+    async with sites.following("s.b") as follower:
+        assert follower.counts["may be repeated"] == is_restored
