@@ -6,7 +6,7 @@ with it, or that precede its start. The record changes only when a reader starts
 
 import asyncio
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate
 from typing import Any, NamedTuple
 
@@ -44,6 +44,9 @@ class Span(NamedTuple):
         return cls(tuple(asked), tuple(share), after, through, marks)
 
 
+_Change = Callable[[list[str], dict[int, list[Span]]], None]
+
+
 def _continued(spans: Sequence[Span], new: Span) -> list[Span]:
     """Return `spans` after the subscription of `new` got its share: subjects that it has lost end, and none begins."""
     result = []
@@ -72,6 +75,7 @@ class Deliveries:
         self._positions = positions
         self._name = f"delivered {stream}"
         self._changing = asyncio.Lock()
+        self._waiting: dict[_Change, None] = {}
         self._is_loaded = False
         self._subjects: list[str] = []
         self._spans: dict[int, list[Span]] = {}
@@ -84,32 +88,48 @@ class Deliveries:
         """Return a value that changes whenever `was_sent` does for one of `readers`."""
         return [self._spans.get(reader) for reader in readers]
 
-    async def adopt(self, subject: str, readers: Iterable[int], through: int) -> None:
+    async def adopt(self, subject: str, readers: Sequence[int], through: int) -> None:
         """List a durable publication. If it is new to the record, it was served up to `through` without one."""
-        async with self._changing:
-            await self._load()
-            if subject not in self._subjects:
+
+        def change(subjects: list[str], by_reader: dict[int, list[Span]]) -> None:
+            if subject not in subjects:
+                subjects.append(subject)
                 earlier = Span((), (subject,), 0, through)
-                spans = {reader: [*self._spans.get(reader, ()), earlier] for reader in readers if through}
-                await self._save([*self._subjects, subject], self._spans | spans)
+                by_reader |= {reader: [*by_reader.get(reader, ()), earlier] for reader in readers if through}
+
+        await self._apply(change)
 
     async def add(self, reader: int, span: Span, *, is_certain: bool) -> bool:
         """Record the open `span`, and return whether that was done.
 
         Unless it `is_certain`, a changed share only ends the subjects that it lacks.
         """
-        async with self._changing:
-            await self._load()
-            spans = self._spans.get(reader, [])
+        is_added = False
+
+        def change(subjects: list[str], by_reader: dict[int, list[Span]]) -> None:
+            nonlocal is_added
+            spans = by_reader.get(reader, [])
             if not is_certain:
                 spans = _continued(spans, span)
             alike = [one for one in spans if one._replace(after=span.after) == span]
             is_added = is_certain or bool(alike) or all(one.asked != span.asked for one in spans)
             if is_added and all(span.after < one.after for one in alike):
                 spans = [*(one for one in spans if one not in alike), span]
-            if spans != self._spans.get(reader):
-                await self._save(self._subjects, self._spans | {reader: _latest(spans)})
-            return is_added
+            by_reader[reader] = _latest(spans)
+
+        await self._apply(change)
+        return is_added
+
+    async def _apply(self, change: _Change) -> None:
+        """Save `change` together with all that wait, as when a hub's readers begin at once. None holds unless saved."""
+        self._waiting[change] = None
+        try:
+            async with self._changing:
+                if change in self._waiting:
+                    await self._load()
+                    await self._save(list(self._waiting))
+        finally:
+            self._waiting.pop(change, None)
 
     async def _load(self) -> None:
         if not self._is_loaded and self._positions is not None and (text := await self._positions.load(self._name)):
@@ -120,8 +140,14 @@ class Deliveries:
             }
         self._is_loaded = True
 
-    async def _save(self, subjects: list[str], spans: dict[int, list[Span]]) -> None:
-        if self._positions is not None:
+    async def _save(self, changes: list[_Change]) -> None:
+        subjects = self._subjects.copy()
+        spans = self._spans.copy()
+        for change in changes:
+            change(subjects, spans)
+        if self._positions is not None and (subjects, spans) != (self._subjects, self._spans):
             await self._positions.save(self._name, json.dumps({"subjects": subjects, "spans": spans}))
         self._subjects = subjects
         self._spans = spans
+        for change in changes:
+            self._waiting.pop(change, None)

@@ -6,7 +6,7 @@ last response ended without a new consumer. Requests are long polls that return 
 
 import asyncio
 import time
-from collections import Counter, OrderedDict, defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -143,7 +143,7 @@ class MessageServer:
         self._connection = connection
         self.publications = tuple(publications)
         self.followers = tuple(followers)
-        self._flows: OrderedDict[tuple[int, str, bytes, bytes], _Flow] = OrderedDict()
+        self._flows: dict[tuple[int, str, bytes, bytes], _Flow] = {}  # the least recently used first
         self.counts: Counter[str] = Counter()
         self.last_errors: dict[str, str] = {}
         self.durables: dict[Publication, Durable] = {}
@@ -271,7 +271,7 @@ class MessageServer:
         if flow is None or flow.filters != filters:
             flow, abandoned = self._new_flow(key, filters)
         else:
-            self._flows.move_to_end(key)
+            self._flows[key] = self._flows.pop(key)
             flow.used_s = time.monotonic()
             if flow.unproven is not None and question.after in flow.proofs:
                 await self.deliveries(question.stream).add(twin, flow.unproven, is_certain=True)
@@ -463,19 +463,26 @@ class MessageServer:
                 raise
             flow.cursor = cursor
             if isinstance(cursor, Peeker) and question.author == self.author:
-                cursor.was_kept = partial(self._was_kept, twin, question.stream, flow.filters)
+                cursor.keepers = self._keepers(twin, question.stream, flow.filters)
                 if not cursor.may_have_missed(flow.source.first):
                     flow.source.first = 0
         return flow.cursor, flow.source
 
-    def _was_kept(self, twin: int, stream: str, filters: Sequence[str], after: int, before: int) -> bool:
-        """Return whether durable consumers have kept the messages on `filters` between two sequences for `twin`."""
-        kept = [
-            one.subject
-            for one, durable in self.durables.items()
-            if one.stream == stream and twin in (one.readers or ()) and durable.has_kept(filters, after, before)
-        ]
-        return not uncovered(filters, kept)
+    def _keepers(self, twin: int, stream: str, filters: Sequence[str]) -> Callable[[], list[Durable]]:
+        """Return a function for the consumers that keep all of `filters` for `twin`. Each reload replaces them."""
+        made_from: object = None
+        keepers: list[Durable] = []
+
+        def current() -> list[Durable]:
+            nonlocal made_from, keepers
+            if made_from is not self.durables:
+                made_from = self.durables
+                own = [one for one in self.durables if one.stream == stream and twin in (one.readers or ())]
+                is_whole = not uncovered(filters, [one.subject for one in own])
+                keepers = [self.durables[one] for one in own if is_whole]
+            return keepers
+
+        return current
 
     async def _open_published(self, flow: _Flow, question: MessagesRequest) -> tuple[Source, Cursor | Peeker]:
         """Open a stream that this bridge publishes, at the position that a subscriber requested.

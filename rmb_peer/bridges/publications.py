@@ -5,6 +5,8 @@ Each check verifies that the stream exists, is readable and captures the subject
 
 import asyncio
 from collections.abc import Sequence
+from itertools import groupby
+from operator import attrgetter
 from typing import Any
 
 from rmb_peer.bridges.core.subjects import overlap
@@ -45,37 +47,43 @@ class PublicationChecks:
         A problem is recorded as that publication's current error. This runs until cancelled.
         """
         self._errors = {one: error for one, error in self._errors.items() if one in publications}
-        await asyncio.gather(*map(self._watch, publications))
+        by_stream = groupby(sorted(publications, key=attrgetter("stream")), attrgetter("stream"))
+        await asyncio.gather(*(self._watch(list(of_stream)) for _, of_stream in by_stream))
 
-    async def _watch(self, publication: Publication) -> None:
+    async def _watch(self, publications: Sequence[Publication]) -> None:
         while True:
             await self._connection.up.wait()
             try:
-                error = await self._check(publication)
+                errors = await self._check(publications)
             except (NatsUnavailable, StreamGone, JetStreamRefused) as failure:
-                error = short(str(failure))
+                errors = dict.fromkeys(publications, short(str(failure)))
             except Exception as failure:  # noqa: BLE001 - must not end the bridge
-                error = unexpected(failure)
-            self._errors[publication] = error
-            await asyncio.sleep(RETRY_S if error else CHECK_EVERY_S)
+                errors = dict.fromkeys(publications, unexpected(failure))
+            self._errors |= dict.fromkeys(publications, "") | errors
+            await asyncio.sleep(RETRY_S if errors else CHECK_EVERY_S)
 
-    async def _check(self, publication: Publication) -> str:
-        name = publication.stream
-        subject = publication.subject
+    async def _check(self, publications: Sequence[Publication]) -> dict[Publication, str]:
+        """Return the errors of one stream's publications. The stream is read once for all of them."""
+        name = publications[0].stream
         facts = await stream_facts(self._connection, name)
         config = (await self._connection.api(f"STREAM.INFO.{name}"))["config"]
         self._max_bytes[name] = config.get("max_bytes", 0)
         stored = _stored_subjects(config)
-        if not any(overlap(one, subject) for one in stored):
-            return f"stream {name} stores {' '.join(stored)}, not {subject}: correct the subject or the stream"
+        errors = {
+            one: f"stream {name} stores {' '.join(stored)}, not {one.subject}: correct the subject or the stream"
+            for one in publications
+            if not any(overlap(subject, one.subject) for subject in stored)
+        }
+        if not (subjects := [one.subject for one in publications if one not in errors]):
+            return errors
         await History(self._connection, facts).first_from(facts.last)
-        cursor = reader(self._connection, facts, (subject,), facts.last)
+        cursor = reader(self._connection, facts, subjects[:1], facts.last)
         try:
             await cursor.open()
             await cursor.read(1, 0)
         finally:
             await cursor.close()
-        return ""
+        return errors
 
 
 def _stored_subjects(config: dict[str, Any]) -> list[str]:

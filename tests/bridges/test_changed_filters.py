@@ -88,7 +88,7 @@ class Sites:
     def durable(self, subject):
         server = self.there.server
         durable = Durable(self.there.connection, server.author, "S", subject, [2], server.deliveries("S"))
-        server.durables[Publication(subject, "S", frozenset({2}))] = durable
+        server.durables = server.durables | {Publication(subject, "S", frozenset({2})): durable}
         return durable
 
 
@@ -107,7 +107,6 @@ async def sites(request, tmp_path, monkeypatch):
     monkeypatch.setattr(subscriber, "RETRY_S_FIRST", 0.01)
     monkeypatch.setattr("rmb_peer.bridges.nats.peeker.LOOK_EVERY_S", 0.02)
     monkeypatch.setattr("rmb_peer.bridges.nats.durable.ACK_EVERY_S", 0.02)
-    monkeypatch.setattr("rmb_peer.bridges.nats.durable.HEARTBEAT_S", 0.02)
     async with sides(tmp_path) as (there, here):
         await make_stream(there.connection, "S", "s.>", retention=getattr(request, "param", "limits"))
         await make_stream(here.connection, "T", "s.>")

@@ -1,10 +1,14 @@
 """A hub keeps the cursors of many readers, within limits for each reader and for all."""
 
+import asyncio
+
 import pytest
 
 from rmb_peer.bridges import message_server
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
+from rmb_peer.bridges.deliveries import Deliveries, Span
 from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.positions import FilePositions
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream
 
@@ -35,3 +39,21 @@ async def test_a_reader_beyond_a_limit_loses_only_its_own_oldest_cursor(turn_of,
     await turn_of(2, "a")
     assert [await turn_of(3, token) for token in "abcba"] == [1, 1, 1, 2, 1]
     assert await turn_of(2, "a") == 2
+
+
+async def test_readers_that_begin_at_once_share_a_save_and_a_failed_one_does_not_count(tmp_path):
+    class FailingOnce(FilePositions):
+        saves = 0
+
+        async def save(self, name, text):
+            self.saves += 1
+            await super().save(name, text)
+            if self.saves == 1:
+                raise OSError("the disk is full")
+
+    positions = FailingOnce(tmp_path / "bridge.json")
+    deliveries = Deliveries(positions, "S")
+    adding = [deliveries.add(twin, Span(("s",), ("s",), 0), is_certain=True) for twin in range(100)]
+    failed, *added = await asyncio.gather(*adding, return_exceptions=True)
+    assert (type(failed), set(added), positions.saves) == (OSError, {True}, 2)
+    assert [twin for twin in range(100) if not deliveries.was_sent(twin, "s", 1)] == [0]

@@ -61,6 +61,11 @@ class Budget:
         if unsent_bytes is None:
             await self._acquire(task, size_bytes)
             return
+        if not self._queueing.locked():  # the lock lets only one task pass in each turn of the event loop
+            await self._acquire(task, size_bytes)
+            if unsent_bytes() < self._total_bytes:
+                return
+            self._release(task)
         async with self._queueing:
             while True:
                 if unsent_bytes() < self._total_bytes:

@@ -11,7 +11,7 @@ import asyncio
 import logging
 import math
 import random
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from nats.protocol.command import pub_cmd
@@ -30,7 +30,7 @@ from rmb_peer.bridges.nats.connection import (
 from rmb_peer.bridges.nats.cursor import AckMetadata, Cursor, place_of
 from rmb_peer.bridges.nats.durable_names import DurableNames
 from rmb_peer.bridges.nats.peeker import Peeker
-from rmb_peer.bridges.nats.pulls import HEARTBEAT_S, Pulls, StreamGone
+from rmb_peer.bridges.nats.pulls import Pulls, StreamGone
 from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.restarts import unexpected
 from rmb_peer.direct.core.peers import peer_name
@@ -103,7 +103,8 @@ class Durable:
         self._passed: dict[int, tuple[str, str, AckMetadata]] = {}
         self._spans: object = None
         self._config: dict[str, Any] = {}
-        self._room = self._lost_through = 0
+        self._room = self._lost_through = self._newest = 0
+        self._wake: Callable[[], None] = lambda: None
         self._slowdown = 1
         self._not_redelivered: set[int] = set()
         self._forgot_s = 0.0
@@ -122,6 +123,11 @@ class Durable:
     def absent_readers(self) -> list[int]:
         """The readers for which messages wait, and which have not read the stream recently."""
         return self._confirmations.absent() if self._held or self._undelivered else []
+
+    def is_quiet_after(self, sequence: int) -> bool:
+        """Return whether no later message has come, and NATS has room to deliver the next one at once."""
+        is_listening = not (self.last_error or self._undelivered or self._passed)
+        return is_listening and self._newest <= sequence and len(self._held) < self._config["max_ack_pending"]
 
     def has_kept(self, filters: Sequence[str], after: int, before: int) -> bool:
         """Return whether no unconfirmed message on `filters` is known in the gap that a reader has found."""
@@ -147,6 +153,8 @@ class Durable:
             self._confirmations.add(
                 twin, filters, Confirmation(min(sequence, cursor.position), cursor.newest_ns, now_s, *subscriptions)
             )
+            if not self._has_changed:
+                asyncio.get_running_loop().call_later(ACK_EVERY_S, self._wake)
             self._has_changed = True
 
     async def run(self) -> None:
@@ -157,6 +165,7 @@ class Durable:
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             pulls = Pulls(self._connection, self._stream, self._hold)
+            self._wake = pulls.wake
             try:
                 await self._connection.client()
                 await self._create(pulls)
@@ -194,6 +203,7 @@ class Durable:
         self._passed = {}
         self._config = info["config"]
         self._room = 0
+        self._newest = facts.last
         self._slowdown = 1
         self.passed_over = self._no_room = ""
         if self._deliveries is not None:
@@ -217,8 +227,7 @@ class Durable:
             while True:
                 if not pulls.is_open:
                     await pulls.request(_PULL_MESSAGES, _PULL_BYTES, _PULL_S)
-                may_be_confirmed = self._held and not self._confirmations.absent()
-                await pulls.wait(ACK_EVERY_S if self._has_changed or may_be_confirmed else HEARTBEAT_S)
+                await pulls.wait(ACK_EVERY_S if self._has_changed else ACK_WAIT_S)
                 await self._check_others()
                 self._forget_removed()
                 if self._has_changed:
@@ -277,6 +286,7 @@ class Durable:
         tracked = self._passed if metadata.sequence in self._passed else self._held
         tracked[metadata.sequence] = (message.subject, message.reply, metadata)
         self._not_redelivered.discard(metadata.sequence)
+        self._newest = max(self._newest, metadata.sequence)
         self._undelivered = metadata.pending
         self._has_changed = True
 

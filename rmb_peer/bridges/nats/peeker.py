@@ -8,7 +8,7 @@ import asyncio
 import base64
 import time
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 from rmb_peer.bridges.core.headers import parse_stored
 from rmb_peer.bridges.core.subjects import covers
@@ -35,6 +35,18 @@ A gap may also be messages on other subjects. Gaps beyond this limit are not cou
 _LIMITS = "limits"
 
 
+class Keeper(Protocol):
+    """What a durable consumer knows about the messages on its subjects."""
+
+    def is_quiet_after(self, sequence: int) -> bool:
+        """Return whether it is known that no later message has come."""
+        ...
+
+    def has_kept(self, filters: Sequence[str], after: int, before: int) -> bool:
+        """Return whether no message on `filters` is known to be lost between two sequences."""
+        ...
+
+
 class Peeker:
     """Reader of a NATS stream that fetches messages by sequence. It uses no consumer, so it removes no message.
 
@@ -45,7 +57,7 @@ class Peeker:
         pending: an upper bound on the matching messages still to read.
         newest_ns: the timestamp of the newest message known to be in the stream. If the stream is recreated under the
             same name, the new stream's messages do not count.
-        was_kept: returns whether durable consumers have kept all matching messages between two sequences.
+        keepers: returns the durable consumers that keep all matching messages for this reader, if there are such.
         caught_up_ns: no unread message is older than this.
     """
 
@@ -62,7 +74,7 @@ class Peeker:
         self._created = ""
         self._last = self._missed = self._counted_through = self._probes_left = 0
         self._reads_all_subjects = False
-        self.was_kept: Callable[[int, int], bool] = lambda after, before: False
+        self.keepers: Callable[[], Sequence[Keeper]] = tuple
         self.caught_up_ns = self._looked_ns = self._dropped_before = 0
 
     async def open(self) -> None:
@@ -90,7 +102,8 @@ class Peeker:
         """Return whether a message that was removed between `position` and `before` may have matched the filters."""
         if self._reads_all_subjects or self.position + 1 < self._dropped_before:
             return True
-        return not self.was_kept(self.position, before)
+        keepers = self.keepers()
+        return not (keepers and all(one.has_kept(self._filters, self.position, before) for one in keepers))
 
     def take_missed(self) -> int:
         """Return how many messages NATS removed from the stream before this reader got them, and reset that count.
@@ -111,15 +124,21 @@ class Peeker:
         self._connection.budget.release()
         missed = self._missed
         while True:
+            while self._is_quiet() and clock() < until:
+                await asyncio.sleep(LOOK_EVERY_S)
             state = await self._refresh()
-            messages = await self._read_stored(bytes_max) if self.position < self._last else []
+            messages = await self._read_stored(bytes_max, state["bytes"]) if self.position < self._last else []
             self.pending = min(max(0, self._last - self.position), state["messages"])
             if self.position >= self._last:
                 self.caught_up_ns = self._looked_ns
             if messages or self._missed > missed or clock() >= until:
                 return messages
-            pause_s = LOOK_EVERY_S * len(self._connection.budget.peekers) / FAST_READERS_MAX
-            await asyncio.sleep(max(LOOK_EVERY_S, min(pause_s, until - clock())))
+            crowd = 0 if self._is_quiet() else len(self._connection.budget.peekers) / FAST_READERS_MAX
+            await asyncio.sleep(max(LOOK_EVERY_S, min(LOOK_EVERY_S * crowd, until - clock())))
+
+    def _is_quiet(self) -> bool:
+        keepers = self.keepers()
+        return bool(keepers) and all(one.is_quiet_after(self.position) for one in keepers)
 
     async def _refresh(self) -> dict[str, Any]:
         """Fetch and return the `state` part of JetStream's stream info, such as the message count and last sequence.
@@ -147,9 +166,11 @@ class Peeker:
         except JetStreamRefused as error:
             raise StreamGone(f"stream {self._stream}: {error.text}") from None
 
-    async def _read_stored(self, bytes_max: int) -> list[StreamMessage]:
+    async def _read_stored(self, bytes_max: int, stream_bytes: int) -> list[StreamMessage]:
         budget = self._connection.budget
-        await budget.reserve(bytes_max + self._connection.max_payload)
+        largest_bytes = self._connection.max_payload
+        expected_bytes = max(stream_bytes, largest_bytes // 4)  # a lookup may find a message that has just come
+        await budget.reserve(min(bytes_max + largest_bytes, expected_bytes))
         messages: list[StreamMessage] = []
         size_bytes = 0
         self._probes_left = PROBES_MAX

@@ -92,6 +92,10 @@ class Pulls:
         self._arrived.clear()
         self._changed.set()
 
+    def wake(self) -> None:
+        """End a running `wait` early."""
+        self._changed.set()
+
     def _on_raw(self, message: Raw) -> None:
         if not self._arrived:
             self._changed.set()
