@@ -9,6 +9,7 @@ a fixed time with some messages for each pair, and no shop. A ratio above 12, or
 
 import argparse
 import asyncio
+import gc
 import json
 import logging
 import os
@@ -76,7 +77,8 @@ async def start_hub(stack, folder, text, http):
 
 
 async def count(connection, streams):
-    return sum([(await connection.api(f"STREAM.INFO.{name}"))["state"]["messages"] for name in streams])
+    infos = await asyncio.gather(*(connection.api(f"STREAM.INFO.{name}") for name in streams))
+    return sum(info["state"]["messages"] for info in infos)
 
 
 async def measure(stack, role, pairs):
@@ -121,10 +123,11 @@ async def measure(stack, role, pairs):
     for shop in shops:
         stack.callback(shop.stop)
 
+    producer = await source.client()
     async with asyncio.timeout(PATIENCE_S):
         for number in range(1, ROUNDS + 1):
             for name, twin in product(STREAMS, ["all"] if role == "publishes" else twins):
-                await source.request(f"{name}.{twin}", bytes(100))
+                await producer.publish(f"{name}.{twin}", bytes(100))
             await asyncio.sleep(ROUND_S)
             while await count(target, copies) < number * pairs:
                 assert hub.process.returncode is None, hub.log
@@ -161,6 +164,7 @@ if __name__ == "__main__":
     arguments = parser.parse_args()
     if not set(arguments.roles) <= set(ROLES):
         parser.error(f"the roles are {', '.join(ROLES)}")
+    gc.set_threshold(100_000)  # or the shops would be slower than the hub
     logging.disable(logging.WARNING)
     verdicts = [asyncio.run(compare(role, arguments.pairs)) for role in arguments.roles]
     sys.exit(not all(verdicts))
