@@ -284,7 +284,8 @@ class MessageServer:
                 cursor, source = await self._ensure_open(twin, flow, question)
                 if self._flows.get(key) is not flow:
                     raise StreamGone("evicted")
-                self._confirm(twin, question, flow)
+                if not flow.turn:  # a request that has waited may confirm what a rewind has since taken back
+                    self._confirm(twin, question, flow)
                 if not flow.turn and isinstance(cursor, Peeker) and question.author == self.author:
                     await self._record_delivery(twin, question, flow)
                 after = flow.through
@@ -426,9 +427,11 @@ class MessageServer:
         """
         if flow.cursor is None or flow.source is None or question.author != self.author:
             return
+        # After a rewind to the beginning, the request names no incarnation, and takes the earlier confirmation back.
+        confirmed = question.confirmed if question.incarnation_ns == flow.source.incarnation_ns else 0
         for publication, durable in self.durables.items():
-            if publication.stream == question.stream and question.incarnation_ns == flow.source.incarnation_ns:
-                durable.confirm(twin, flow.filters, question.confirmed, flow.cursor, question)
+            if publication.stream == question.stream:
+                durable.confirm(twin, flow.filters, confirmed, flow.cursor, question)
 
     def _new_flow(self, key: tuple[int, str, bytes, bytes], filters: tuple[str, ...]) -> tuple[_Flow, list[_Flow]]:
         """Create a flow: the state that keeps a NATS stream reader open between one subscriber's requests.

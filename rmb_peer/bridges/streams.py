@@ -56,7 +56,9 @@ class _Entry(NamedTuple):
         scopes = {
             one.subject: Scope(one.subject, one.options.target_subject or one.subject)
             for one in all_wanted
-            if one.source == wanted.source and overlap(one.subject, wanted.subject)
+            if one.author == wanted.author
+            and (one.author or one.twin == wanted.twin)
+            and overlap(one.subject, wanted.subject)
         }
         own = scopes.pop(wanted.subject)
         others = tuple(sorted(scopes.values()))

@@ -2,12 +2,14 @@
 
 import pytest
 
+from rmb_peer.bridges.core.requests import MessagesRequest, share_digest
 from rmb_peer.bridges.core.start import ALL, NEW
 from rmb_peer.bridges.nats import durable as durable_module
 from rmb_peer.bridges.stream_commands import rewind
 from tests.bridges.nats.test_durable import until_left
 from tests.bridges.test_changed_filters import running
 from tests.bridges.test_changed_filters import sites as sites
+from tests.support.bridges import NETWORK
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -114,3 +116,16 @@ async def test_too_many_old_jobs_are_an_error_until_they_are_removed(sites, limi
         await until(lambda: "cannot drain" in durable.last_error)
         await remove(sites, "s.b")
         await until(lambda: not (durable.last_error or durable.passed_over))
+
+
+@in_a_queue
+async def test_the_confirmation_from_before_a_rewind_removes_no_old_job(sites, monkeypatch):
+    monkeypatch.setattr(durable_module, "ACK_WAIT_S", 0.5)
+    await sites.say(*"bbb")
+    async with running(sites.durable("s.>")) as durable:
+        async with sites.following("s.>", start=NEW):
+            await until(lambda: durable.passed_over)
+        rewound = MessagesRequest(NETWORK, sites.there.author, ("s.>",), "S", share_digest=share_digest(()))
+        await sites.there.server.answer(2, rewound.to_bytes())
+        await until(lambda: not durable.passed_over)
+        assert durable.waiting == 3

@@ -124,7 +124,7 @@ class Peeker:
         self._connection.budget.release()
         missed = self._missed
         while True:
-            while self._is_quiet() and clock() < until:
+            while self._is_quiet() and clock() < until:  # noqa: ASYNC110 - a reload replaces the keepers
                 await asyncio.sleep(LOOK_EVERY_S)
             state = await self._refresh()
             messages = await self._read_stored(bytes_max, state["bytes"]) if self.position < self._last else []
