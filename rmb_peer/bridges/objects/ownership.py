@@ -115,6 +115,7 @@ class Ownership:
         self._counts = counts
         self._may_write = may_write
         self._has_standbys = has_standbys
+        self._began_empty = not notes.number
         self._logged: set[str] = set()
         with database.change() as rows:
             for statement in _INTENTS:
@@ -187,8 +188,12 @@ class Ownership:
         await self._correct(changes, (_ADD, _SET_VERSION, _SET_COPY))
 
     async def adopt_unlisted(self) -> None:
-        """Record all own objects that the database lacks. Those that the publisher does not list count as deleted."""
+        """Record all own objects that the database lacks. Those that the publisher does not list count as deleted.
+
+        Listings do not show marks, so each small object needs a lookup. A first copy into a shared bucket skips that.
+        """
         policy = self._policy
+        has_copied_before = not self._began_empty or self._counts["taken over"] > 0
         sidecars = KeyFilter()
         async for page in self._local.store.pages(policy.local, PREFIX):
             for key in page:
@@ -197,7 +202,7 @@ class Ownership:
             etags = {
                 key.removeprefix(policy.prefix): version.etag
                 for key, version in page.items()
-                if meta_key(key) in sidecars or not policy.wants_sidecars(version.size)
+                if meta_key(key) in sidecars or (has_copied_before and not policy.wants_sidecars(version.size))
             }
             held = await asyncio.to_thread(self._held_etags, list(etags))
             await self._correct([_Copy(key, None) for key in etags if held.get(key) != etags[key]], (_ADD, _SET_COPY))

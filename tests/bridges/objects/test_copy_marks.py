@@ -68,6 +68,16 @@ async def test_copies_are_recognized_without_a_record(pair, lost, overwrite):
     assert [url.partition("/into/")[2] for url in written] == ["b"]
 
 
+async def test_a_first_copy_does_not_look_up_other_writers_objects(pair):
+    a, b = pair
+    await b.store.put("into", "foreign", b"1")
+    urls = []
+    intercept(b.store, lambda request: urls.append(request.url))
+    async with a.publishing("out"), b.following(a, "out", "into", small_sidecars=False) as follower:
+        await until(lambda: follower.is_complete)
+    assert not [url for url in urls if "foreign" in url]
+
+
 async def test_a_mark_that_another_writer_carried_over_deletes_nothing(pair):
     a, b = pair
     await sync(a, b)
