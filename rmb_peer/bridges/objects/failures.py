@@ -11,6 +11,7 @@ from rmb_peer.bridges.core.rejections import Rejections
 from rmb_peer.bridges.objects.ownership import KeyInUse
 from rmb_peer.bridges.objects.subscriber_db import PendingObject
 from rmb_peer.bridges.restarts import short
+from rmb_peer.bridges.s3.store import StoreError
 from rmb_peer.runtime.logs import event, get_logger
 
 STUCK_MAX = 100
@@ -91,7 +92,10 @@ class Failures:
         delay_s = RETRY_S_FIRST + RETRY_S_PER_MIB * min(one.size, part_bytes(one.size)) / 2**20
         last = self._last_retry(one)
         if one.size:
-            self._rejections[_lane_of(one.size)].add(time.monotonic(), delay_s, is_repeat=last is not None)
+            spares_others = isinstance(error, StoreError) and not error.concerns_all_keys
+            # Counted as a repeat, it delays no other object's first attempt.
+            is_repeat = last is not None or spares_others
+            self._rejections[_lane_of(one.size)].add(time.monotonic(), delay_s, is_repeat=is_repeat)
         if last:
             delay_s = 2 * last.delay_s
         delay_s = min(delay_s, RETRY_S_MAX)

@@ -53,6 +53,7 @@ class Lane:
         self._batch = batch
         self._is_due = is_due
         self._is_paused = partial(is_paused, sizes[-1])
+        self._considered = 0  # the change number that the probes of this pause have reached
         self._slots = asyncio.Semaphore(under_way)
         self.news = asyncio.Event()
         notes.index_sizes(sizes[0], sizes[-1])
@@ -83,6 +84,8 @@ class Lane:
         while True:
             await self._slots.acquire()
             is_paused = self._is_paused()
+            if not is_paused:
+                self._considered = 0
             sizes = range(self._sizes[0], 1) if is_paused else self._sizes
             free, last = await self._find(after, self._batch, sizes) if sizes else ([], 0)
             if free:
@@ -97,22 +100,25 @@ class Lane:
     async def _probe(self) -> None:
         """Try single objects while they are due, and start a new round once the local bucket accepts one.
 
-        It may reject only some keys. So the probes are the newest object and those from a random place in the queue.
+        It may reject only some keys. So each object is considered once, and then those from a random place.
         """
+        while self._is_paused() and (reached := await self._try_next(self._considered)):
+            self._considered = reached
         first, last = await asyncio.to_thread(self._notes.queue_ends, self._sizes[0], self._sizes[-1])
-        for start in random.sample([last, random.randint(first, last)], 2):  # noqa: S311
-            after = start - 1
-            while self._is_paused():
-                await self._slots.acquire()
-                free, _ = await self._find(after, CANDIDATES, self._sizes)
-                if not free:
-                    self._slots.release()
-                    break
-                after = free[0].number
-                self._busy.add(free[0].id)
-                await self._do(free[:1])
+        await self._try_next(random.randint(first, last) - 1)  # noqa: S311
         if not self._is_paused():
             self.news.set()
+
+    async def _try_next(self, after: int) -> int:
+        """Try the first candidate that is due after this change number. Return the number reached; 0 at the end."""
+        await self._slots.acquire()
+        free, last = await self._find(after, CANDIDATES, self._sizes)
+        if not free:
+            self._slots.release()
+            return last
+        self._busy.add(free[0].id)
+        await self._do(free[:1])
+        return free[0].number
 
     async def _find(self, after: int, count: int, sizes: range) -> tuple[list[PendingObject], int]:
         """Read the next `count` queued objects. Return those that may start, and the last change number or 0."""

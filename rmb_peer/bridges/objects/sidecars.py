@@ -44,8 +44,6 @@ It drops to one while objects are being hashed or fetched.
 
 RETRY_S = 10.0
 
-_FULL = ("QuotaExceeded", "XMinioAdminBucketQuotaExceeded", "XMinioStorageFull")
-
 _LOG = get_logger("bridge")
 
 
@@ -153,7 +151,7 @@ class Sidecars:
         try:
             await self._store.put(self._bucket, sidecar, data, headers)
         except StoreError as error:
-            if not self._is_optional or not (isinstance(error, AccessDenied) or error.code in _FULL):
+            if not self._is_optional or not (isinstance(error, AccessDenied) or error.is_full):
                 raise
             self._become_read_only(str(error))
             return False

@@ -32,6 +32,8 @@ CONNECTIONS = 24
 LAST_CHARACTER = "\U0010ffff"
 
 _BAD_LOGIN = ("InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken", "TokenRefreshRequired")
+_FULL = ("QuotaExceeded", "XMinioAdminBucketQuotaExceeded", "XMinioStorageFull")
+_OUTAGE = ("", "500", "502", "503", "504", "InternalError", "ServiceUnavailable", "SlowDown", "SlowDownWrite")
 _LOST_UPLOAD = ("InvalidPart", "ConditionalRequestConflict")
 _RECENT_S = 2  # the second of the upload, and a margin for rounding and for the response to begin
 _PLACE_MAX = 200  # characters of bucket and key in an error message
@@ -47,6 +49,16 @@ class StoreError(Exception):
     """
 
     code = ""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the bucket or the server has no room."""
+        return self.code in _FULL
+
+    @property
+    def concerns_all_keys(self) -> bool:
+        """Whether a write to another key would fail too. A policy, for example, may deny only some keys."""
+        return self.code in (*_BAD_LOGIN, *_FULL, *_OUTAGE, "NoSuchBucket")
 
 
 class ObjectGone(StoreError):

@@ -10,7 +10,7 @@ from blake3 import blake3
 from rmb_peer.bridges.core import parts
 from rmb_peer.bridges.core.object_requests import BytesQuestion, Piece, read_bytes_answer
 from rmb_peer.bridges.core.rejections import REJECTIONS_MAX
-from rmb_peer.bridges.objects import failures
+from rmb_peer.bridges.objects import failures, lane
 from rmb_peer.bridges.objects import publisher as publisher_module
 from rmb_peer.bridges.objects.subscriber import MEDIUM_UNDER_WAY
 from rmb_peer.bridges.s3.headers import TAGS, WriteOptions
@@ -135,7 +135,7 @@ async def test_other_changes_do_not_repeat_the_download_of_a_refused_object(pair
         await until(lambda: follower.is_complete)
 
 
-async def reject_backlog(pair, count, size):
+async def reject_backlog(pair, count, size, code="InvalidAccessKeyId"):
     """Put objects below `bad/` into the source, and make the target reject them. Return the list of its rejections."""
     a, b = pair
     rejected = []
@@ -143,7 +143,7 @@ async def reject_backlog(pair, count, size):
     def rule(request):
         if request.method == "PUT" and "/into/bad/" in request.url:
             rejected.append(request.url)
-            return rejection(403, "AccessDenied")
+            return rejection(403, code)
         return None
 
     intercept(b.store, rule)
@@ -166,7 +166,22 @@ async def test_a_rejecting_target_pauses_downloads_but_no_other_work(pair, monke
         await until(lambda: follower.failures.is_paused(SMALL))
         await a.store.delete("out", "a")
         await until(lambda: follower.counts["removed"])
-        assert "AccessDenied" in follower.last_error
+        assert "InvalidAccessKeyId" in follower.last_error
+
+
+@pytest.mark.parametrize("code", ["AccessDenied", "KeyTooLongError"])
+async def test_rejected_keys_hold_up_no_other_key(pair, monkeypatch, code):
+    monkeypatch.setattr(failures, "RETRY_S_FIRST", NEVER_S)
+    monkeypatch.setattr(lane, "CANDIDATES", 2)
+    a, b = pair
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: follower.is_complete)
+        rejected = await reject_backlog(pair, 10, SMALL, code)
+        await until(lambda: follower.failures.is_paused(SMALL))
+        for key in ("bad/before", "allowed", "bad/after"):
+            await a.store.put("out", key, key.encode())
+        await until(lambda: follower.notes.totals().held > len(OBJECTS))
+        assert len(rejected) == len(set(rejected))
 
 
 async def test_a_probe_gets_past_rejected_keys_and_ends_the_pause(pair, monkeypatch):
