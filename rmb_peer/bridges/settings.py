@@ -4,6 +4,7 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -216,13 +217,18 @@ class BridgeSettings:
 
     def is_reader(self, twin: int, *, is_guest: bool) -> bool:
         """Return whether an entry has a twin among its readers. `is_guest` says that it is a partner's site."""
+        return any(includes(readers, twin, is_guest=is_guest) for readers in self._reader_lists)
+
+    @cached_property
+    def _reader_lists(self) -> set[Readers]:
+        """The distinct `readers` of all entries. A hub has a thousand entries, and checks every message."""
         offered: list[Publication | SubscriptionSettings | BucketPublication | BucketSubscription] = [
             *self.publish,
             *self.subscribe,
         ]
         if self.buckets is not None:
             offered += [*self.buckets.publish, *self.buckets.subscribe]
-        return any(includes(one.readers, twin, is_guest=is_guest) for one in offered)
+        return {one.readers for one in offered}
 
 
 def check_listen(text: str) -> str:
