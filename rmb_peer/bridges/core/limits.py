@@ -13,6 +13,9 @@ _RECORD_BYTES = 34
 _OVERHEAD_BYTES = 1100
 """Upper bound on JetStream's storage overhead per message: the subject and the server's own record header."""
 
+UNITS = {"max_msgs": "messages", "max_bytes": "bytes", "max_msgs_per_subject": "messages per subject"}
+"""What each limit of a stream counts, in the words of NATS's errors."""
+
 
 @dataclass(frozen=True)
 class Limits:
@@ -80,6 +83,16 @@ def evicting_limits(config: Mapping[str, Any]) -> dict[str, int]:
     if not config.get("discard_new_per_subject") and not is_kv_stream(config["name"]):  # a value replaces another
         names.append("max_msgs_per_subject")
     return {name: config[name] for name in names if config["retention"] != "limits" and config.get(name, 0) > 0}
+
+
+def counted_limits(config: Mapping[str, Any]) -> dict[str, int]:
+    """Return the limits that no write to a queue may exceed: those that evict, and all of a replicated queue.
+
+    A cluster of NATS 2.10 keeps the id of a rejected message, and ignores each retry during the `duplicate_window`.
+    """
+    if config.get("num_replicas", 1) > 1 and not is_kv_stream(config["name"]):
+        config = {**config, "discard": "old", "discard_new_per_subject": False}
+    return evicting_limits(config)
 
 
 def stored_bytes(config: Mapping[str, Any], subject: str, size_bytes: int) -> int:

@@ -1,4 +1,4 @@
-"""The free room of a target queue whose limits drop the oldest jobs. NATS rejects nothing, so the bridge counts."""
+"""The free room of a target queue in which a write beyond a limit would drop a job, or delay its own retry."""
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping
@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 from weakref import WeakValueDictionary
 
-from rmb_peer.bridges.core.limits import evicting_limits, stored_bytes
+from rmb_peer.bridges.core.limits import counted_limits, stored_bytes
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.stream import subject_counts
 
@@ -19,7 +19,7 @@ class QueueRoom:
     def __init__(self, connection: NatsConnection, info: Mapping[str, Any]) -> None:
         self._connection = connection
         self._config = info["config"]
-        self._limits = evicting_limits(self._config)
+        self._limits = counted_limits(self._config)
         self._used = {"max_msgs": info["state"]["messages"], "max_bytes": info["state"]["bytes"]}
         self._on_subject: dict[str, int] = {}
 

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 import orjson
 
 from rmb_peer.bridges.core.headers import BLOCK_BYTES_MAX, Headers
-from rmb_peer.bridges.core.limits import Limits, evicting_limits, stored_bytes
+from rmb_peer.bridges.core.limits import UNITS, Limits, counted_limits, evicting_limits, stored_bytes
 from rmb_peer.bridges.core.positions import WINDOW
 from rmb_peer.bridges.core.records import Record, block_at_target, short_block
 from rmb_peer.bridges.core.stores import control_headers, ignored_header, is_kv_stream, is_object_info, keeps_subjects
@@ -261,12 +261,12 @@ class Target(TargetReader):
             await reservations.aclose()
 
     async def _fit_into_queues(self, batch: _Batch, reservations: AsyncExitStack) -> NotStored | None:
-        """End `batch` before the first message that would push a job out of a queue, and return why."""
+        """End `batch` before the first message that would exceed the `counted_limits` of a queue, and return why."""
         configs = {stream.name: stream.config for stream in batch.streams.values()}
         rooms = {
             name: await reservations.enter_async_context(reserved_room(self.connection, name))
             for name in sorted(configs)  # so that two batches cannot wait for each other
-            if evicting_limits(configs[name])
+            if counted_limits(configs[name])
         }
         for index, message in enumerate(batch.messages if rooms else ()):
             name = message.stream
@@ -276,6 +276,8 @@ class Target(TargetReader):
                 needed = stored_bytes(configs[name], message.subject, size_bytes)
                 if 0 < configs[name]["max_bytes"] < needed:
                     return _rejected(message, f"it needs {needed} bytes: raise the max_bytes of stream {name}")
+                if limit not in evicting_limits(configs[name]):
+                    return _rejected(message, f"maximum {UNITS[limit]} exceeded in stream {name}")
                 return MustWait(f"the queue {name} has reached its {limit}", message.record)
         return None
 
@@ -509,6 +511,9 @@ def _result(reply: Raw, message: _Message) -> StreamPosition | NotStored | None:
         )
     if error is None and ack.get("stream") == stream and isinstance(sequence, int) and sequence > 0:
         return StreamPosition(stream, sequence)
+    if ack.get("stream") == stream and ack.get("duplicate"):
+        advice = "wait for its duplicate_window to pass, or upgrade NATS"
+        return _rejected(message, f"stream {stream} still has the id of an attempt that it did not store: {advice}")
     return None
 
 

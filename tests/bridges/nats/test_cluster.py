@@ -1,5 +1,6 @@
-"""Which nodes of a real cluster a bridge connects to, and how."""
+"""Which nodes of a real cluster a bridge connects to, and how it writes to a full replicated queue."""
 
+import asyncio
 import logging
 import signal
 import subprocess
@@ -8,12 +9,15 @@ from contextlib import ExitStack
 import pytest
 
 from rmb_peer.bridges.nats import connection as connection_module
+from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
 from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.nats.target import NotStored, Target
 from rmb_peer.embedded.nats import _binary
 from rmb_peer.transport.nats_client import Client
 from tests.bridges.nats.test_prefixes import login_of
+from tests.bridges.nats.test_target import signed, store
 from tests.support.certificates import authority_pem, issue
-from tests.support.nats import connected, nats_server
+from tests.support.nats import connected, make_stream, nats_server
 from tests.support.ports import CLOSED, server_port
 from tests.support.waiting import until
 
@@ -95,3 +99,36 @@ async def test_a_server_that_expects_the_tls_handshake_first(start, tmp_path, mo
         monkeypatch.setattr(connection_module, "CONNECT_S_MAX", 0.2)
         connection.use_login(login_of(**values))
         await until(lambda: "set `handshake-first`" in connection.last_error)
+
+
+async def test_a_replicated_queue_is_sent_no_job_that_it_would_reject(start, tmp_path):
+    """NATS 2.10 would take each retry of that job for a duplicate."""
+    ports = [start(f"server_name: {name}\njetstream {{ store_dir: '{tmp_path / name}' }}")[1] for name in "abc"]
+    limits = {
+        "messages": {"max_msgs": 2},
+        "bytes": {"max_bytes": 12_000},
+        "messages per subject": {"max_msgs_per_subject": 2, "discard_new_per_subject": True},
+    }
+
+    async def is_created(name, limit):
+        try:
+            async with asyncio.timeout(2):  # a cluster without a leader does not respond
+                await make_stream(connection, name, name, retention="workqueue", discard="new", num_replicas=3, **limit)
+                return (await connection.api(f"STREAM.INFO.{name}"))["cluster"].get("leader")
+        except (JetStreamRefused, NatsUnavailable, TimeoutError):
+            return False
+
+    async with connected(NatsLogin((f"127.0.0.1:{ports[0]}",))) as connection:
+        client = await connection.client()
+        for unit, limit in limits.items():
+            name = next(iter(limit))
+            await until(lambda name=name, limit=limit: is_created(name, limit))
+            heard = []
+            await client.take(name, heard.append)
+            jobs = [signed(number, name, bytes(4000)) for number in (1, 2, 3)]
+            with pytest.raises(NotStored, match=f"message 3 on {name}: maximum {unit} exceeded"):
+                await store(Target(connection), jobs)
+            await client.flush()
+            assert len(heard) == 2
+            await connection.api(f"STREAM.PURGE.{name}")
+            assert await store(Target(connection), jobs[2:]) == [(3, (name, 3))]

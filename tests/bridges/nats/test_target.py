@@ -84,3 +84,16 @@ async def test_a_full_stream_stops_at_the_place(nats):
             done += [record.sequence for record, _ in confirmed]
     assert done == [1, 2]
     await asyncio.sleep(0)
+
+
+async def test_a_duplicate_of_a_message_that_was_never_stored_is_explained(nats):
+    """The reply is that of a 2.10.26 cluster which has rejected the message before."""
+    await make_stream(nats, "PLANT", "plant.>", no_ack=True)
+
+    async def respond(message):
+        await client.publish(message.reply, b'{"stream":"PLANT", "seq":0,"duplicate": true}')
+
+    client = await nats.client()
+    await client.subscribe("plant.a", cb=respond)
+    with pytest.raises(NotStored, match="duplicate_window"):
+        await store(Target(nats), [signed(1)])
