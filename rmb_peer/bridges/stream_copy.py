@@ -74,6 +74,7 @@ class StreamCopy:
         self._was_restored = False
         self._lacks_record = False
         self._unsearched = subscription.target_filter  # the subjects on which the targets may hold unlisted copies
+        self._absent: set[str] = set()  # former targets that the last search missed, because they lacked the subjects
         self.blocked: tuple[Record, str] | None = None
         self.last_message_s = self.last_written_s = 0.0
 
@@ -138,6 +139,7 @@ class StreamCopy:
             if facts.name == progress.run.target and facts.last < progress.run.last:
                 await self._pass_removed_end(facts, nanoseconds(last_write))
         self._unsearched = ""
+        self._absent = progress.local.keys() - {facts.name for facts in targets}
         progress.stopped_at = {}
         if not self._record.is_entered:
             await self.save()
@@ -145,7 +147,8 @@ class StreamCopy:
     async def close(self) -> None:
         """Save where the targets end, so that the next start need not search what others have written."""
         if not self._unsearched and self._target.connection.up.is_set():
-            self.progress.stopped_at = {facts.name: facts.last for facts in await self._targets()}
+            targets = await self._targets()
+            self.progress.stopped_at = {facts.name: facts.last for facts in targets if facts.name not in self._absent}
             await self.save()
 
     async def _adopt_earlier_loss(self) -> None:
@@ -217,7 +220,7 @@ class StreamCopy:
         if self._record.unsearched or since < self.progress.written.get(target, 0):
             since = min([since, *(local.get(target, since) for local in self._record.unsearched)])
             return self._copies_in(StreamPosition(target, since))
-        is_current = not self._unsearched and target in self.progress.local
+        is_current = not self._unsearched and target in self.progress.local and target not in self._absent
         since = facts.last if is_current else max(since, self.progress.stopped_at.get(target, 0))
         return self._copies_in(StreamPosition(target, since), self._unsearched or self._subscription.target_filter)
 
@@ -262,6 +265,8 @@ class StreamCopy:
         """
         targets = await self._targets()
         if self.progress.written and any(facts.name not in self.progress.created for facts in targets):
+            return True
+        if any(facts.name in self._absent for facts in targets):
             return True
         state = (await self._target.connection.client(), targets, dict(self.progress.written))
         if state != self._checked and any([await self._went_back(facts, self.progress) for facts in targets]):
@@ -583,9 +588,9 @@ class StreamCopy:
             self._warn("messages were stored after later ones", first=late[0].sequence)
 
     def _expect(self, stream: str, created_ns: int) -> None:
-        """Raise `NotStored` if the local NATS `stream` was recreated: its creation time `created_ns` is not the saved
-        time.
-        """
+        """Raise `NotStored` if `load` must examine the target `stream` before the next write."""
+        if stream in self._absent:
+            raise NotStored(f"the target stream {stream} takes these subjects again: checking which copies it has")
         if self.progress.written and stream not in self.progress.created:
             raise NotStored(f"the target stream {stream} is new: checking whether it replaces another")
         if self.progress.created.setdefault(stream, created_ns) != created_ns:

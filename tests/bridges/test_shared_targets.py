@@ -1,9 +1,16 @@
 """A subscription neither reads nor doubts what others have written to its target."""
 
+import time
+from collections import Counter
+from functools import partial
+
 import pytest
 
+from rmb_peer.bridges.core.positions import Step
 from rmb_peer.bridges.core.progress import as_restored
-from rmb_peer.bridges.nats.target import Target
+from rmb_peer.bridges.nats.target import NotStored, Target
+from rmb_peer.bridges.stream_copy import StreamCopy
+from rmb_peer.bridges.subscription import Subscription
 from tests.bridges.test_beginnings import copied_through
 from tests.bridges.test_changed_filters import sites as sites
 from tests.support.nats import make_stream
@@ -66,3 +73,33 @@ async def test_a_further_subscription_announces_repeats_only_after_a_restore_of_
         sites.saved.update({name: as_restored(text) for name, text in sites.saved.items()})
     async with sites.following("s.b") as follower:
         assert follower.counts["may be repeated"] == is_restored
+
+
+@pytest.mark.parametrize("then", ["a message", "a retry", "a restart"])
+async def test_a_target_that_lacked_the_subject_at_the_start_is_searched_before_a_write(sites, searched, then):
+    states = []
+    for number in range(2):
+        await sites.say(f"a{number}")
+        async with sites.following("s.a"):
+            assert sites.published() == 1
+        states.append(dict(sites.saved))
+    sites.saved.update(states[0])
+    api = sites.here.connection.api
+    config = (await api("STREAM.INFO.T"))["config"]
+    await api("STREAM.UPDATE.T", config | {"subjects": ["other"]})
+    subscription = Subscription(sites.there.author, (sites.there.twin,), "s.a")
+    new_copy = partial(StreamCopy, subscription, "S", Target(sites.here.connection), sites.saved, Counter(), time.time)
+    copy = new_copy()
+    await copy.load()
+    await api("STREAM.UPDATE.T", config)
+
+    if then == "a message":
+        record = (await sites.here.records("T"))[-1]
+        made = Step(copy.progress.position, [record], copy.progress.position)
+        with pytest.raises(NotStored, match="takes these subjects again"):
+            await copy.store(made, {record.sequence: bytes(64)}, from_author=True)
+    if then == "a restart":
+        await copy.close()
+        copy = new_copy()
+    await copy.load()
+    assert searched == [b"a1"]
