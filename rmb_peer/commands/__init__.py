@@ -1,8 +1,9 @@
-"""The subcommands of `rmb-peer`, each in a module of the same name, such as `call.py`.
+"""The subcommands of `rmb-peer`, each in a module or package of the same name, such as `send.py` or `twin/`.
 
-Actions of a subcommand are in modules such as `twin_list.py`; `shared/` has common helpers. `serve` is built from
-`serving/`, `dev` from `demo/`, `doctor` from `diagnostics/`. Each module has `main(argv) -> exit code` and imports only
-what it needs, because commands run in shell loops.
+Each has `main(argv) -> exit code` and imports only what it needs, because commands run in shell loops. `shared/` has
+common helpers. The other packages have the parts of large commands: `serving/` of `serve`, `joining/` of `join`,
+`tunnelling/` of `tunnels`, `systemd/` of `service`, `demo/` of `dev`, `diagnostics/` of `doctor`, and `bulk/` of
+`cancel` and `dead`.
 """
 
 GROUPS = {

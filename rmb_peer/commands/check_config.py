@@ -129,7 +129,7 @@ def check_bridge(path: Path) -> list[str]:
         return []
     from rmb_peer.bridges.named_settings import naming_placeholders
     from rmb_peer.bridges.preflight import check_configuration
-    from rmb_peer.commands.bridge_file import BridgeFile
+    from rmb_peer.commands.shared.bridge_file import BridgeFile
 
     settings, site_names = BridgeFile(path).named.outline()
     with naming_placeholders(site_names):

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from rmb_peer.commands import run
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, complain
-from rmb_peer.commands.twin_common import twin_or_name
+from rmb_peer.commands.twin.common import twin_or_name
 from rmb_peer.runtime.error_text import without_wire_prefix
 from rmb_peer.runtime.settings import read_flags, read_toml
 
@@ -90,7 +90,7 @@ def _examine_names(config: "GatewayConfig", path: Path | None, *, quiet: bool) -
     try:
         in_bridge: list[str] = []
         if path and "bridge" in read_toml(path):
-            from rmb_peer.commands.bridge_file import BridgeFile
+            from rmb_peer.commands.shared.bridge_file import BridgeFile
 
             in_bridge = BridgeFile(path).named.outline()[1]
         found = list(examine_names(config, in_bridge))

@@ -10,7 +10,7 @@ from rmb_peer.bridges.health import health, metrics
 from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
-from rmb_peer.commands import bridge_status
+from rmb_peer.commands.bridge import status as bridge_status
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.sdk import DirectClient
 from tests.support.bridge_programs import running

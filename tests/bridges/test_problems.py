@@ -18,7 +18,7 @@ from rmb_peer.bridges.objects.status import of_unknown
 from rmb_peer.bridges.problems import listed_problems
 from rmb_peer.bridges.runner import RunningBridge
 from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
-from rmb_peer.commands.bridge_status import EXIT_TROUBLE, running_status, show_status
+from rmb_peer.commands.bridge.status import EXIT_TROUBLE, running_status, show_status
 from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.store.lease_members import Member
 from tests.support.bridge_programs import running

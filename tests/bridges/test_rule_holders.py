@@ -7,7 +7,7 @@ import pytest
 
 from rmb_peer.bridges import app, transport
 from rmb_peer.cli import main
-from rmb_peer.commands.bridge_file import BridgeFile
+from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.registry.known_twins import open_known_twins
 from tests.gateway.test_partner_rules import REGISTRY
 from tests.gateway.test_rule_holders import FIRST, NAME, SECOND, SWAPPED

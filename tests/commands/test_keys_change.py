@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from rmb_peer.cli import main
-from rmb_peer.commands import keys_change
+from rmb_peer.commands.keys import change as keys_change
 from rmb_peer.protocol.twin_record import sign_twin
 from rmb_peer.protocol.working_keys import without_keys
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry

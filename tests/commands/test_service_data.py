@@ -12,8 +12,8 @@ import pytest
 
 from relay.settings.config import DATA_FOLDER
 from rmb_peer.commands import backup, restore, service
-from rmb_peer.commands.bridge_file import BridgeFile
 from rmb_peer.commands.run import layers_of
+from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.commands.shared.secret import write_secret
 from rmb_peer.commands.systemd import units
 from rmb_peer.gateway.configuration.config import config_of, load_site

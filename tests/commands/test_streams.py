@@ -11,7 +11,7 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.cli import main
-from rmb_peer.commands.call_stream import TerminalText
+from rmb_peer.commands.call.stream_output import TerminalText
 from rmb_peer.commands.serving.handler import ProgramHandler
 from rmb_peer.commands.serving.streamed_output import PART_BYTES_MAX, StreamedOutput
 from rmb_peer.queues import keys

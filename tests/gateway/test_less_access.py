@@ -8,8 +8,8 @@ import pytest
 
 from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.positions import FilePositions
-from rmb_peer.commands.bridge_file import BridgeFile
 from rmb_peer.commands.diagnostics.access import examine_rules
+from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import Guests

@@ -6,7 +6,7 @@ import pytest
 
 from rmb_peer.bridges.admission import Admission
 from rmb_peer.bridges.fields import BadSetting
-from rmb_peer.commands.bridge_file import BridgeFile
+from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import REJECTED_MAX, Guests

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from rmb_peer.commands import topic
-from rmb_peer.commands.topic_join import _ticket_from_input
+from rmb_peer.commands.topic.iroh_join import _ticket_from_input
 from rmb_peer.direct.core.addresses import Address
 from rmb_peer.gossip.closed_topics import read_tickets
 from rmb_peer.gossip.core.tickets import Ticket

@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack
 import pytest
 import pytest_asyncio
 
-from rmb_peer.commands.bridge_file import BridgeFile
+from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.durable.keys import STATE_PREFIX
 from rmb_peer.queues.keys import DEAD, LOCAL_REQUESTS
 from rmb_peer.sdk import Client, RemoteError, Service

@@ -7,7 +7,7 @@ import pytest
 
 from rmb_peer.bridges.health import problems
 from rmb_peer.bridges.runner import RunningBridge
-from rmb_peer.commands.bridge_file import BridgeFile
+from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.durable import keys
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.protocol.directory.facts import Site

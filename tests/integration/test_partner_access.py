@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 import pytest
 import pytest_asyncio
 
-from rmb_peer.commands.bridge_file import BridgeFile
+from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.queues import keys
 from rmb_peer.sdk import Client, RemoteError, Service
 from tests.integration.test_network_groups import Network

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from rmb_peer.cli import main
-from rmb_peer.commands.call_timeouts import service_state
+from rmb_peer.commands.call.timeouts import service_state
 from rmb_peer.protocol.discovery import CommandList, OfferedCommand
 from rmb_peer.queues import keys
 from rmb_peer.queues.journal_chunks import pack

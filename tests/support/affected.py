@@ -17,7 +17,7 @@ ALWAYS = r"tests/(test_(?!helm|parsing_memory|forks)|runtime/test_former_names|m
 
 FEATURES = {
     # the start of a path below rmb_peer/: words in the names of its tests, pages and help texts
-    "bridges/|commands/(bridge|rhio)": "bridge|rhio|s3",
+    "bridges/|commands/(bridge|rhio|shared/bridge)": "bridge|rhio|s3",
     "bao/|commands/bao": "bao|bridges/objects",
     "remaphore/": "remaphore",
     "px/|commands/px": "px|order|replicated|shared.registry",

@@ -23,7 +23,7 @@ from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.positions import FilePositions
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.store import CONNECTIONS
-from rmb_peer.commands.bridge_buckets import print_buckets
+from rmb_peer.commands.bridge.buckets import print_buckets
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.pb import bridge_pb2 as pb
 from tests.bridges.test_hostile_readers import GROWTH_BYTES_MAX, resident_bytes

@@ -11,7 +11,7 @@ from rmb_peer.bridges.core.object_requests import BytesQuestion
 from rmb_peer.bridges.core.parts import GROUP_BYTES
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.objects.status import of_follower
-from rmb_peer.commands.bridge_buckets import print_buckets
+from rmb_peer.commands.bridge.buckets import print_buckets
 from tests.support.objects import becomes, sides
 from tests.support.s3 import contents, s3_server, s3_store
 from tests.support.waiting import until

@@ -13,7 +13,7 @@ from rmb_peer.bridges.objects import publisher as publisher_module
 from rmb_peer.bridges.objects import publisher_db, status, subscriber
 from rmb_peer.bridges.objects import server as server_module
 from rmb_peer.bridges.s3.store import StoreError
-from rmb_peer.commands.bridge_buckets import print_buckets
+from rmb_peer.commands.bridge.buckets import print_buckets
 from tests.support.objects import becomes, sides
 from tests.support.s3 import contents, s3_server, s3_store
 from tests.support.waiting import until

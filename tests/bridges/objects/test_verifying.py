@@ -21,7 +21,7 @@ from rmb_peer.bridges.objects import server as server_module
 from rmb_peer.bridges.objects.status import of_follower
 from rmb_peer.bridges.s3.headers import TAGS, WriteOptions
 from rmb_peer.bridges.s3.store import StoreError
-from rmb_peer.commands.bridge_buckets import print_buckets
+from rmb_peer.commands.bridge.buckets import print_buckets
 from tests.support.objects import becomes, sides
 from tests.support.s3 import contents, intercept, s3_server, s3_store
 from tests.support.waiting import until

@@ -9,7 +9,7 @@ from rmb_peer.bridges.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.rules import Rules
 from rmb_peer.bridges.settings import BridgeSettings, DirectLinks, SubscriptionSettings
-from rmb_peer.commands.bridge_file import BridgeFile
+from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.gateway.access_control.access import Access
 from rmb_peer.protocol.identity import Identity

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from rmb_peer.bao.files.reading import FileBytes
-from rmb_peer.commands.bao_common import PIECE_BYTES, PROG
+from rmb_peer.commands.bao.common import PIECE_BYTES, PROG
 from rmb_peer.commands.shared.command_line import complain
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.runtime.directory_owner import open_output

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from rmb_peer.commands.bridge_buckets import print_buckets, print_rows, readers_text, source_text, source_twin
+from rmb_peer.commands.bridge.buckets import print_buckets, print_rows, readers_text, source_text, source_twin
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, redis_unreachable
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.protocol.site_names import twin_label

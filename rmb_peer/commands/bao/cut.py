@@ -11,7 +11,7 @@ from typing import BinaryIO
 
 from rmb_peer.bao.core import CombinedStore, Decoder, Proven, Store, VerificationFailed, extract
 from rmb_peer.bao.files.reading import FileBytes, stream_as_it_comes
-from rmb_peer.commands.bao_common import (
+from rmb_peer.commands.bao.common import (
     PIECE_BYTES,
     PROG,
     STREAM,
@@ -23,7 +23,7 @@ from rmb_peer.commands.bao_common import (
     selection_of,
     source_name,
 )
-from rmb_peer.commands.bao_stored import open_stored
+from rmb_peer.commands.bao.stored import open_stored
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.runtime.progress import progress
 

@@ -7,8 +7,8 @@ from rmb_peer.bao.core import BadRange, Check, Report
 from rmb_peer.bao.core.engines.constants import CHUNK_BYTES
 from rmb_peer.bao.files.reading import FileBytes
 from rmb_peer.bao.files.verify import findings
-from rmb_peer.commands.bao_common import PROG, JsonReport, damage_fields, engine_of, source_name, threads_of
-from rmb_peer.commands.bao_stored import open_stored
+from rmb_peer.commands.bao.common import PROG, JsonReport, damage_fields, engine_of, source_name, threads_of
+from rmb_peer.commands.bao.stored import open_stored
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.runtime.progress import progress
 

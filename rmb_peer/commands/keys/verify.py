@@ -5,10 +5,10 @@ import json
 import sys
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.keys_change import PROG, add_twin_flags
+from rmb_peer.commands.keys.change import PROG, add_twin_flags
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.commands.shared.payload_text import printable
-from rmb_peer.commands.twin_common import default_relays, open_named, optional_identity, told_failures
+from rmb_peer.commands.twin.common import default_relays, open_named, optional_identity, told_failures
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.envelope import Envelope

@@ -67,25 +67,25 @@ def main(argv: list[str]) -> int:
     from rmb_peer.bao.core import VerificationFailed, WrongArgument
     from rmb_peer.bao.core.engines import EngineUnavailable
     from rmb_peer.bao.files.reading import ContentChanged
-    from rmb_peer.commands import bao_common, bao_cut, bao_encode, bao_repair, bao_verify
+    from rmb_peer.commands.bao import common, cut, encode, repair, verify
 
     exit_on_sigterm()
     try:
         match arguments.action:
             case "encode":
-                return bao_encode.encode(arguments)
+                return encode.encode(arguments)
             case "hash":
-                return bao_encode.hash_files(arguments)
+                return encode.hash_files(arguments)
             case "verify":
-                return bao_verify.verify(arguments)
+                return verify.verify(arguments)
             case "slice":
-                return bao_cut.cut(arguments)
+                return cut.cut(arguments)
             case "decode":
-                return bao_cut.decode(arguments)
+                return cut.decode(arguments)
             case _:
-                return bao_repair.repair(arguments)
+                return repair.repair(arguments)
     except VerificationFailed as error:
-        complain(PROG, bao_common.source_name(arguments) + str(error))
+        complain(PROG, common.source_name(arguments) + str(error))
         return EXIT_FAILED
     except (WrongArgument, EngineUnavailable) as error:
         complain(PROG, str(error))

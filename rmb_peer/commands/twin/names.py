@@ -5,7 +5,7 @@ import json
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import EXIT_OK, print_table
-from rmb_peer.commands.twin_accept import name_fields, with_pins
+from rmb_peer.commands.twin.accept import name_fields, with_pins
 from rmb_peer.runtime.printable import printable
 
 if TYPE_CHECKING:

@@ -3,7 +3,7 @@
 import argparse
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands import bridge_control
+from rmb_peer.commands.bridge import control
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
     EXIT_OK,
@@ -21,7 +21,7 @@ from rmb_peer.runtime.settings import flag_type
 from rmb_peer.store.replica_setting import REPLICAS_HELP, read_replicas
 
 if TYPE_CHECKING:
-    from rmb_peer.commands.bridge_file import BridgeFile
+    from rmb_peer.commands.shared.bridge_file import BridgeFile
 
 PROG = "rmb-peer bridge"
 EXIT_TROUBLE = 3
@@ -136,7 +136,7 @@ def build_parser(command: str | None = None) -> argparse.ArgumentParser:
         "--dry-run", action="store_true", help="sync: list what would be fetched, replaced and deleted; change nothing"
     )
     parser.add_argument("--repair", action="store_true", help="check: fetch missing and replaced objects again")
-    bridge_control.add_flags(parser)
+    control.add_flags(parser)
     add_secret_flags(parser)
     add_log_flags(parser)
     return parser
@@ -152,7 +152,7 @@ def main(argv: list[str]) -> int:
 
     from rmb_peer.bridges.fields import BadSetting
     from rmb_peer.bridges.settings import DATA_FILES
-    from rmb_peer.commands.bridge_file import BridgeFile
+    from rmb_peer.commands.shared.bridge_file import BridgeFile
     from rmb_peer.protocol.errors import BadRequest, LocalError
 
     try:
@@ -175,25 +175,25 @@ def _execute(arguments: argparse.Namespace, file: "BridgeFile") -> int:
     named = file.named
     settings, site_names = named.outline()
     if arguments.what == "status":
-        from rmb_peer.commands.bridge_status import show_status
+        from rmb_peer.commands.bridge.status import show_status
 
         return show_status(settings, arguments.json, local_names=file.local_names(), name=file.own_name())
     setup_logging(arguments.debug, arguments.log_format)
-    if arguments.what in bridge_control.FLAGS:
+    if arguments.what in control.FLAGS:
         if names_a_site(arguments.source):
             arguments.source = str(asyncio.run(named.id_of(arguments.source)))
-        return bridge_control.send(settings.data, arguments)
+        return control.send(settings.data, arguments)
     if site_names:
         asyncio.run(named.resolve())
         settings = named.read()
     if arguments.what in ("check", "confirm"):
-        from rmb_peer.commands.bridge_check import check, confirm
+        from rmb_peer.commands.bridge.check import check, confirm
 
         if arguments.what == "confirm":
             return confirm(settings, arguments.bucket, arguments.json)
         return check(settings, file.identity, arguments.bucket, repair=arguments.repair, as_json=arguments.json)
     if arguments.what == "sync":
-        from rmb_peer.commands.bridge_sync import sync
+        from rmb_peer.commands.bridge.sync import sync
 
         return sync(settings, file.identity(), arguments.json, arguments.bucket, dry_run=arguments.dry_run)
     from rmb_peer.bridges.runner import run

@@ -174,7 +174,7 @@ async def _call(arguments: argparse.Namespace, call: "Call") -> int:
                         report.add(outcome)
                         client.cancel_abandoned = not terminated
             if report.missing:
-                from rmb_peer.commands.call_timeouts import verify_causes
+                from rmb_peer.commands.call.timeouts import verify_causes
 
                 await verify_causes(client, report.missing, call.command)
     return report.exit_code()
@@ -202,7 +202,7 @@ async def _to_members(client: "Client", call: "Call", arguments: argparse.Namesp
 
 
 async def _print_stream(stream: "Stream", arguments: argparse.Namespace, report: "_Report") -> None:
-    from rmb_peer.commands.call_stream import TerminalText, write_parts
+    from rmb_peer.commands.call.stream_output import TerminalText, write_parts
     from rmb_peer.sdk.errors import CallError
 
     terminal = TerminalText() if sys.stdout.isatty() and not arguments.raw else None

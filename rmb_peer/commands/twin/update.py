@@ -3,7 +3,7 @@
 import argparse
 
 from rmb_peer.commands.shared.command_line import EXIT_OK
-from rmb_peer.commands.twin_common import (
+from rmb_peer.commands.twin.common import (
     add_write_flags,
     default_relays,
     open_named,

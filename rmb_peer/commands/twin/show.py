@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_config_flag, complain, select_redis
-from rmb_peer.commands.twin_common import (
+from rmb_peer.commands.twin.common import (
     PROG,
     RELAY_DEFAULT,
     RELAY_VARIABLE,

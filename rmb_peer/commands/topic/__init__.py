@@ -22,7 +22,7 @@ from rmb_peer.commands.shared.command_line import (
 )
 from rmb_peer.commands.shared.payload_text import json_field, one_line, printable
 from rmb_peer.commands.shared.store import add_store_flags, print_json, with_store
-from rmb_peer.commands.topic_join import PROG, add_join, join
+from rmb_peer.commands.topic.iroh_join import PROG, add_join, join
 from rmb_peer.protocol.site_names import names_a_site, twin_labels
 from rmb_peer.runtime.directory_owner import open_output
 from rmb_peer.runtime.settings import path_type

@@ -13,11 +13,8 @@ from rmb_peer.bao.core.engines import Engine
 from rmb_peer.bao.core.engines.constants import PAIR_BYTES
 from rmb_peer.bao.core.geometry import CHUNK_LOG_MAX, HEADER_BYTES, group_bytes, pairs_bytes
 from rmb_peer.bao.files.reading import FileBytes
-from rmb_peer.commands.bao_common import source_name
+from rmb_peer.commands.bao.common import source_name
 from rmb_peer.commands.shared.payload_text import printable
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 
 @dataclass(frozen=True, slots=True)

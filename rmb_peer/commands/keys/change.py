@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_action, complain
 from rmb_peer.commands.shared.secret import write_secret
-from rmb_peer.commands.twin_common import (
+from rmb_peer.commands.twin.common import (
     account_type,
     add_identity_flags,
     add_registry_flags,

@@ -16,7 +16,7 @@ from rmb_peer.bao.core.geometry import HEADER_BYTES
 from rmb_peer.bao.files.file_repair import FileRepair
 from rmb_peer.bao.files.reading import FileBytes, stream_as_it_comes, stream_pieces
 from rmb_peer.bao.files.verify import findings
-from rmb_peer.commands.bao_common import (
+from rmb_peer.commands.bao.common import (
     PIECE_BYTES,
     PROG,
     STREAM,
@@ -26,9 +26,9 @@ from rmb_peer.commands.bao_common import (
     source_name,
     threads_of,
 )
-from rmb_peer.commands.bao_kept import KeptFile
-from rmb_peer.commands.bao_outboard import is_proven, require_outboard
-from rmb_peer.commands.bao_stored import open_stored
+from rmb_peer.commands.bao.kept import KeptFile
+from rmb_peer.commands.bao.outboard import is_proven, require_outboard
+from rmb_peer.commands.bao.stored import open_stored
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.runtime.progress import progress

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import EXIT_OK, print_table
 from rmb_peer.commands.shared.payload_text import printable
-from rmb_peer.commands.twin_common import add_registry_flags, chain_urls, told_failures, twin_fields
+from rmb_peer.commands.twin.common import add_registry_flags, chain_urls, told_failures, twin_fields
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.twin import Twin

@@ -9,8 +9,8 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.keys_change import PROG, add_changes
-from rmb_peer.commands.keys_verify import add_verify
+from rmb_peer.commands.keys.change import PROG, add_changes
+from rmb_peer.commands.keys.verify import add_verify
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_action, complain, make_parser, print_fields
 from rmb_peer.commands.shared.secret import add_secret_flags, read_secret, write_secret
 from rmb_peer.commands.shared.site import add_site_defaults

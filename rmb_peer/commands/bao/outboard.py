@@ -9,7 +9,7 @@ from rmb_peer.bao.core.engines.constants import CV_BYTES, PAIR_BYTES
 from rmb_peer.bao.core.geometry import HEADER_BYTES, pairs_bytes
 from rmb_peer.bao.core.layout import Order
 from rmb_peer.bao.files.reading import FileBytes
-from rmb_peer.commands.bao_common import STREAM
+from rmb_peer.commands.bao.common import STREAM
 from rmb_peer.commands.shared.payload_text import printable
 
 SAMPLES = 64

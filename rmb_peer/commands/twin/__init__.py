@@ -1,9 +1,9 @@
-"""`rmb-peer twin`: `show`, `accept`, `names`, `create`, `update` and `list`, each in a file such as `twin_show.py`."""
+"""`rmb-peer twin`: `show`, `accept`, `names`, `create`, `update` and `list`, each in a module of this package."""
 
 import argparse
 
 from rmb_peer.commands.shared.command_line import add_action, make_parser
-from rmb_peer.commands.twin_common import PROG
+from rmb_peer.commands.twin.common import PROG
 
 _EPILOG = """\
 examples:
@@ -41,28 +41,28 @@ exit codes:
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer twin`."""
-    from rmb_peer.commands import twin_accept, twin_create, twin_list, twin_names, twin_show, twin_update
+    from rmb_peer.commands.twin import accept, create, listing, names, show, update
 
     parser = make_parser(PROG, "Show, create, update and list twins.", _EPILOG)
     actions = parser.add_subparsers(dest="action", required=True, metavar="show|accept|names|create|update|list")
-    show = add_action(actions, "show", "show the record of a twin", _EPILOG)
-    twin_show.add_show(show)
-    show.set_defaults(act=twin_show.show)
-    accepting = add_action(actions, "accept", "trust a twin's changed account in place of the pinned one", _EPILOG)
-    twin_accept.add_accept(accepting)
-    accepting.set_defaults(act=twin_accept.accept)
-    names = add_action(actions, "names", "list the site names that are pinned here", _EPILOG)
-    twin_accept.add_store_flags(names)
-    names.set_defaults(act=twin_names.list_names)
-    create = add_action(actions, "create", "create a twin for an account", _EPILOG)
-    twin_create.add_create(create)
-    create.set_defaults(act=twin_create.create)
-    update = add_action(actions, "update", "change the record of a twin", _EPILOG)
-    twin_update.add_update(update)
-    update.set_defaults(act=twin_update.update)
-    listing = add_action(actions, "list", "list the twins of tfchain", _EPILOG)
-    twin_list.add_list(listing)
-    listing.set_defaults(act=twin_list.list_twins)
+    action = add_action(actions, "show", "show the record of a twin", _EPILOG)
+    show.add_show(action)
+    action.set_defaults(act=show.show)
+    action = add_action(actions, "accept", "trust a twin's changed account in place of the pinned one", _EPILOG)
+    accept.add_accept(action)
+    action.set_defaults(act=accept.accept)
+    action = add_action(actions, "names", "list the site names that are pinned here", _EPILOG)
+    accept.add_store_flags(action)
+    action.set_defaults(act=names.list_names)
+    action = add_action(actions, "create", "create a twin for an account", _EPILOG)
+    create.add_create(action)
+    action.set_defaults(act=create.create)
+    action = add_action(actions, "update", "change the record of a twin", _EPILOG)
+    update.add_update(action)
+    action.set_defaults(act=update.update)
+    action = add_action(actions, "list", "list the twins of tfchain", _EPILOG)
+    listing.add_list(action)
+    action.set_defaults(act=listing.list_twins)
     return parser
 
 

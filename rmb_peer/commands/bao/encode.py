@@ -13,7 +13,7 @@ from rmb_peer.bao.core.engines.constants import CHUNK_BYTES
 from rmb_peer.bao.core.geometry import CHUNK_LOG_MAX, HEADER_BYTES, pairs_bytes
 from rmb_peer.bao.files.encoding import CollectedPairs, PlacedPairs, encode_file, encode_pieces, outboard_buffer
 from rmb_peer.bao.files.reading import FileBytes, stream_pieces
-from rmb_peer.commands.bao_common import PIECE_BYTES, PROG, STREAM, JsonReport, engine_of, output, pwrite, threads_of
+from rmb_peer.commands.bao.common import PIECE_BYTES, PROG, STREAM, JsonReport, engine_of, output, pwrite, threads_of
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.runtime.progress import progress

@@ -10,14 +10,11 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from rmb_peer.commands.bridge_buckets import print_buckets
-from rmb_peer.commands.bridge_status import EXIT_TROUBLE, running_status
+from rmb_peer.commands.bridge.buckets import print_buckets
+from rmb_peer.commands.bridge.status import EXIT_TROUBLE, running_status
 from rmb_peer.commands.shared.amounts import bytes_text
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, complain
 from rmb_peer.commands.shared.payload_text import printable
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -12,9 +12,9 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from rmb_peer.commands.bridge_buckets import print_rows
-from rmb_peer.commands.bridge_status import EXIT_TROUBLE, running_status
-from rmb_peer.commands.bridge_sync import LOOK_EVERY_S, SyncProgress, bars, run_once
+from rmb_peer.commands.bridge.buckets import print_rows
+from rmb_peer.commands.bridge.status import EXIT_TROUBLE, running_status
+from rmb_peer.commands.bridge.sync import LOOK_EVERY_S, SyncProgress, bars, run_once
 from rmb_peer.commands.shared.command_line import EXIT_OK
 
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from rmb_peer.commands.shared.command_line import (
     redis_unreachable,
 )
 from rmb_peer.commands.shared.store import EXIT_NO_STORE
-from rmb_peer.commands.twin_common import PROG, twin_or_name
+from rmb_peer.commands.twin.common import PROG, twin_or_name
 from rmb_peer.runtime.directory_owner import running_as_owner
 from rmb_peer.runtime.site_files import named_config, nearby_config
 
