@@ -91,10 +91,10 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.lookup import RefreshingLookup
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, in_own_task
+from rmb_peer.runtime.configuration.reloads import Reloads
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.open_files import raise_open_files
-from rmb_peer.runtime.reloads import Reloads
-from rmb_peer.runtime.tasks import TaskGroup, in_own_task
+from rmb_peer.runtime.processes.open_files import raise_open_files
 
 if TYPE_CHECKING:
     from relay.network.setup import NetworkRelay

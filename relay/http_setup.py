@@ -30,7 +30,7 @@ from rmb_peer.monitoring.status_page.routes import Source, StatusPage
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.registry.copies import COPY_FIELD
-from rmb_peer.runtime.address import address_text
+from rmb_peer.runtime.network.address import address_text
 
 PROTOCOLS = ("rmb.1", SUBPROTOCOL)
 """WebSocket subprotocols that the relay supports: rmb.1 (one envelope per binary message) and rmb.2 (batches of

@@ -15,7 +15,7 @@ from relay.settings.config import RelayConfig
 from relay.settings.watched_files import WatchedFiles
 from relay.signin.admission import Admission, AdmissionFileBad, AdmissionRule, read_admission
 from relay.start_failed import StartFailed
-from rmb_peer.runtime.reloads import Reloads
+from rmb_peer.runtime.configuration.reloads import Reloads
 
 if TYPE_CHECKING:
     from relay.http.server import Server

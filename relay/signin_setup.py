@@ -26,7 +26,7 @@ from relay.start_failed import NameInUse
 from relay.store.client import Store
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.lookup import RefreshingLookup
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 
 if TYPE_CHECKING:
     from relay.connections.connection import Connection

@@ -5,9 +5,9 @@ import sys
 from importlib import import_module
 
 from rmb_peer.commands import COMMANDS
-from rmb_peer.runtime.command import exit_quickly, run_command, start_quickly
-from rmb_peer.runtime.core_dumps import write_no_core_dumps
-from rmb_peer.runtime.init_process import leave_process_1
+from rmb_peer.runtime.processes.command import exit_quickly, run_command, start_quickly
+from rmb_peer.runtime.processes.core_dumps import write_no_core_dumps
+from rmb_peer.runtime.processes.init_process import leave_process_1
 
 _COLLECT_OFTEN = ("serve", "topic", "order", "bao")
 """Commands that handle payloads for a long time, and whose memory use is known only with Python's default collector."""

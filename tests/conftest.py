@@ -12,7 +12,7 @@ import pytest
 import pytest_asyncio
 from hypothesis import HealthCheck, settings
 
-from rmb_peer.runtime.server import collect_seldom
+from rmb_peer.runtime.processes.server import collect_seldom
 from tests.support.databases import databases_of
 from tests.support.forks import Forks
 from tests.support.lean_processes import keep_bytecode, trust_nobody

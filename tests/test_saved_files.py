@@ -23,7 +23,7 @@ from rmb_peer.remaphore import config_file
 from rmb_peer.remaphore.core import configuration
 from rmb_peer.remaphore.core.credentials import CREDENTIALS_BYTES_MAX
 from rmb_peer.remaphore.core.credentials import parse as parse_credentials
-from rmb_peer.runtime.settings import read_toml
+from rmb_peer.runtime.configuration.settings import read_toml
 from rmb_peer.transport.tickets import Tickets
 from tests.support.nats_login import make_operator
 

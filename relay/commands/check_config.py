@@ -17,8 +17,8 @@ from rmb_peer.embedded.folder import folder_problem
 from rmb_peer.monitoring.status_page.access import read_token
 from rmb_peer.protocol.errors import BadRequest, LocalError
 from rmb_peer.registry.checking import check_registry
+from rmb_peer.runtime.configuration.shown_settings import lines_of
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.shown_settings import lines_of
 
 keep_former_names(__name__)
 

@@ -5,10 +5,10 @@ import sys
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from collections.abc import Collection, Sequence
 
-from rmb_peer.runtime import tables
-from rmb_peer.runtime.arguments import SuggestingParser
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.printable import printable as escaped
+from rmb_peer.runtime.configuration.arguments import SuggestingParser
+from rmb_peer.runtime.display import tables
+from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.display.printable import printable as escaped
 
 EXIT_OK = 0
 EXIT_FAILED = 1

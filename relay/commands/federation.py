@@ -19,9 +19,9 @@ from relay.federation.outbound.health import read_health
 from relay.federation.outbound.outbox import Outboxes
 from relay.federation.outbound.outbox_records import OutboxFailed, OutboxView
 from relay.federation.settings import FederationSettings
-from rmb_peer.runtime.arguments import SuggestingParser
-from rmb_peer.runtime.relay_values import relay_name
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.arguments import SuggestingParser
+from rmb_peer.runtime.configuration.relay_values import relay_name
+from rmb_peer.runtime.configuration.settings import flag_type
 
 EXIT_OK = 0
 EXIT_FAILED = 1

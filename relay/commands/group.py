@@ -20,7 +20,7 @@ from relay.commands.relay_locator import LOCATOR_HELP
 from relay.network.listing import SiteListing, group_names, has_members, members_of
 from relay.network.pending_withdrawals import RECORDED
 from rmb_peer.registry.errors import RegistryRefused
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.settings import flag_type
 
 SHOWN_MAX = 8
 """Number of sites that `group list` names for each group."""

@@ -13,8 +13,8 @@ from relay.directory.history.records import BY_COMMANDS, BY_PARTNERS, BY_RELAY, 
 from relay.network.history import HEADS, Change, all_changes
 from rmb_peer.protocol.directory.facts import Site, fact_of, site_place
 from rmb_peer.registry.errors import RegistryRefused
-from rmb_peer.runtime.settings import flag_type
-from rmb_peer.runtime.tables import print_table
+from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.display.tables import print_table
 
 _LIMIT = (
     f"The history keeps {KEPT[BY_COMMANDS]:,} records of commands, {KEPT[BY_RELAY]:,} of the relay's own changes, "

@@ -48,10 +48,10 @@ from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.site_names import check_site_name, twin_labels
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.errors import RegistryRefused
+from rmb_peer.runtime.configuration.quantities import read_integer, read_whole_duration
+from rmb_peer.runtime.configuration.relay_values import relay_url
+from rmb_peer.runtime.configuration.settings import Several, flag_type, list_type
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.quantities import read_integer, read_whole_duration
-from rmb_peer.runtime.relay_values import relay_url
-from rmb_peer.runtime.settings import Several, flag_type, list_type
 
 keep_former_names(__name__)
 

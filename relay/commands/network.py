@@ -28,8 +28,8 @@ from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.site_names import check_site_name, is_site_name, twin_labels
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.setting_values import variable
+from rmb_peer.runtime.configuration.setting_values import variable
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 EXIT_CODES = "Exit codes: 0 on success, 1 if the command was rejected or Redis cannot be used, 2 for a usage error."
 

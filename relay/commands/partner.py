@@ -25,8 +25,8 @@ from relay.network.partners.changes import PartnerChanges
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import CHARS_MAX, PREFIX, read_invitation
 from rmb_peer.registry.errors import RegistryRefused
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 NAME = "partner"
 

@@ -11,7 +11,7 @@ from relay.network.partners.status import HEADS, PartnerStatus, read_partners
 from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused
-from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.display.printable import printable
 
 
 async def run(flags: argparse.Namespace, network: OpenNetwork) -> int:

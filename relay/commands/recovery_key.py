@@ -15,7 +15,7 @@ from rmb_peer.protocol.directory.facts import COMMON, SITES
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.registry.errors import RegistryRefused
-from rmb_peer.runtime.settings import path_type
+from rmb_peer.runtime.configuration.settings import path_type
 
 NAME = "recovery-key"
 

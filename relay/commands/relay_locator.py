@@ -11,11 +11,11 @@ from relay.settings.location import LOCATION_FILE, read_location
 from relay.settings.network import VARIABLES
 from relay.settings.parser import named_config
 from rmb_peer.embedded.valkey import STORE_FOLDER
-from rmb_peer.runtime.installed_units import RELAY, data_in, service_data
-from rmb_peer.runtime.ownership import is_trusted, planted
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.setting_values import plain
-from rmb_peer.runtime.settings import path_type
+from rmb_peer.runtime.configuration.setting_values import plain
+from rmb_peer.runtime.configuration.settings import path_type
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.files.ownership import is_trusted, planted
+from rmb_peer.runtime.processes.installed_units import RELAY, data_in, service_data
 from rmb_peer.store.library import responds
 
 LOCATOR_HELP = f"""\

@@ -25,9 +25,9 @@ from relay.network.relay_changes import (
 from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused
-from rmb_peer.runtime.durations import span_text
-from rmb_peer.runtime.relay_values import relay_name
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.relay_values import relay_name
+from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.display.durations import span_text
 
 _ID_OR_KEY = re.compile(r"[0-9a-f]{16}|[0-9a-f]{64}")
 

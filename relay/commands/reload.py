@@ -5,7 +5,7 @@ import argparse
 from relay.commands.common import make_parser
 from relay.commands.relay_locator import add_locator_flags, find_relay
 from relay.settings.parser import named_config
-from rmb_peer.runtime.reload_command import RELOAD_HELP, add_reload_flags, reload_program
+from rmb_peer.runtime.configuration.reload_command import RELOAD_HELP, add_reload_flags, reload_program
 
 _EPILOG = f"""\
 examples:

@@ -10,7 +10,7 @@ from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, r
 from relay.commands.relay_locator import LOCATOR_HELP
 from relay.directory.contacts import earlier_gateways
 from relay.network.invitations import NetworkInvitations
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.settings import flag_type
 
 NAMED_MAX = 10
 """Number of sites that a line of advice names."""

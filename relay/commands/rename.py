@@ -17,7 +17,7 @@ from relay.commands.relay_locator import LOCATOR_HELP
 from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.site_names import twin_labels
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.settings import flag_type
 
 _EXAMPLES = f"""\
 examples:

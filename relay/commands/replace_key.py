@@ -35,8 +35,8 @@ from relay.signin.new_secrets import finish_replacement
 from rmb_peer.protocol.directory.facts import COMMON, PRIMARY_PLACE
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused
-from rmb_peer.runtime.quantities import read_duration
-from rmb_peer.runtime.settings import flag_type, list_type, path_type
+from rmb_peer.runtime.configuration.quantities import read_duration
+from rmb_peer.runtime.configuration.settings import flag_type, list_type, path_type
 
 NAME = "replace-key"
 

@@ -15,8 +15,8 @@ from relay.commands.store import add_store_flags
 from relay.settings.config import DATA_FOLDER
 from relay.store.keys import DIRECTORY_REPLACED, PROCESSES, REPLACED_KEYS
 from rmb_peer.embedded.backup_commands import add_check_flag, check_command, restore_command
-from rmb_peer.runtime import installed_units
-from rmb_peer.runtime.settings import path_type
+from rmb_peer.runtime.configuration.settings import path_type
+from rmb_peer.runtime.processes import installed_units
 from rmb_peer.store.backup import BackupFailed, CopyResult, restore
 from rmb_peer.store.data_format import RESTORING
 

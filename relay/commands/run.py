@@ -15,16 +15,16 @@ from relay.settings.config import RelayConfig
 from relay.settings.parser import SettingsParser, named_config
 from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED
 from rmb_peer.protocol.errors import LocalError
-from rmb_peer.runtime.arguments import SuggestingParser
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.configuration.arguments import SuggestingParser
+from rmb_peer.runtime.configuration.reload_socket import serving_reloads
+from rmb_peer.runtime.configuration.reloads import ReloadResult, with_changes
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
-from rmb_peer.runtime.malloc_tuning import reuse_memory
-from rmb_peer.runtime.reload_socket import serving_reloads
-from rmb_peer.runtime.reloads import ReloadResult, with_changes
-from rmb_peer.runtime.server import collect_seldom, event_loop_factory, release_memory_later
-from rmb_peer.runtime.service_manager import READY, kept_alive, tell
-from rmb_peer.runtime.signals import stop_or_give_up, watch_signals
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.processes.malloc_tuning import reuse_memory
+from rmb_peer.runtime.processes.server import collect_seldom, event_loop_factory, release_memory_later
+from rmb_peer.runtime.processes.service_manager import READY, kept_alive, tell
+from rmb_peer.runtime.processes.signals import stop_or_give_up, watch_signals
 
 if TYPE_CHECKING:
     from relay.app import RelayApp

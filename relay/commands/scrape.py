@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from rmb_peer.protocol.errors import LocalError
-from rmb_peer.runtime.relay_trust import PinMismatch, current_trust
+from rmb_peer.runtime.network.relay_trust import PinMismatch, current_trust
 
 ANSWER_S_MAX = 10.0
 """Timeout in seconds for an HTTP request to the relay: twice the longest time that its `/readyz` check takes."""

@@ -18,8 +18,8 @@ from relay.commands.relay_locator import LOCATOR_HELP
 from relay.network.listing import HEADS, ListedSite, SiteListing
 from relay.network.pending_withdrawals import read_withdrawals
 from rmb_peer.protocol.fingerprint import fingerprint
-from rmb_peer.runtime.settings import flag_type
-from rmb_peer.runtime.tables import print_table
+from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.display.tables import print_table
 
 WIDE = 130
 """Columns that a terminal needs for the fingerprints of all sites."""

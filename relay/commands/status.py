@@ -35,12 +35,12 @@ from relay.monitoring.totals import carried
 from relay.settings.config import LISTEN_PORT, RelayConfig
 from relay.settings.location import Location, location_of, read_location
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.durations import span_text
-from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.configuration.settings import flag_type, read_seconds
+from rmb_peer.runtime.display.durations import span_text
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.display.tables import wrapped
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 from rmb_peer.runtime.problems import Severity, is_healthy
-from rmb_peer.runtime.relay_trust import RelayTrust
-from rmb_peer.runtime.settings import flag_type, read_seconds
-from rmb_peer.runtime.tables import wrapped
 
 NAME = "status"
 URL = f"http://127.0.0.1:{LISTEN_PORT}"

@@ -29,7 +29,7 @@ from rmb_peer.protocol.site_names import is_site_name, twin_label, twin_labels
 from rmb_peer.protocol.ss58 import decode_account, encode_account
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.settings import flag_type
 
 PAGE = 1000
 """Number of twin records read from the registry at a time when listing them."""

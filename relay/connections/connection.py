@@ -30,8 +30,8 @@ from relay.mailboxes.base import EntryId
 from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal
 from rmb_peer.protocol.heartbeat import Heartbeat, KeepaliveSettings, LinkDead
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-from rmb_peer.runtime.tasks import TaskGroup, TaskSet, end_tasks
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, TaskSet, end_tasks
 from rmb_peer.transport.splitter import BINARY, PING, PONG
 from rmb_peer.transport.tcp import arriving_at
 

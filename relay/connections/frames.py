@@ -15,7 +15,7 @@ from relay.routing_rules import Refusal
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
 from rmb_peer.protocol.link.link import FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, FrameContents, Link
 from rmb_peer.protocol.link.outcomes import LinkBroken, LinkOutcome, OutcomeCode, Window
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.transport.link_writer import LinkWriter, Send
 
 WINDOW = Window(4096, 8 * 1024 * 1024 + MESSAGE_BYTES_MAX)

@@ -23,9 +23,9 @@ from relay.routing.rmb1_intake import Rmb1Intake
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.held_pongs import PINGS_HELD_MAX, HeldPongs
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-from rmb_peer.runtime.tasks import end_tasks
 
 UNCONFIRMED_MAX = 4096
 """Maximum number of mailbox entries sent to a client and not yet acknowledged; sending pauses at this limit.

@@ -27,8 +27,8 @@ from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
 from rmb_peer.protocol.link.flows import flow_by_source
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import Window
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
 
 IN_FLIGHT = Window(4096, 8 * 1024 * 1024 + MESSAGE_BYTES_MAX)
 """Maximum number and total bytes of unacknowledged envelopes sent to one client, even if it offers to take more.

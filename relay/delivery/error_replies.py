@@ -28,8 +28,8 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.registry.lookup_queue import LOOKUP_S_MAX
+from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
 
 UNDER_WAY_MAX = 1000
 """Maximum number of error replies that are being sent at once; further replies are dropped.

@@ -23,7 +23,7 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from relay.delivery.sender_epochs import SenderEpochs
 from relay.mailboxes.base import START, EntryId, Page, StoredEnvelope
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 
 QUEUE_ENTRIES_MAX = 256
 """Maximum number of entries queued in memory for one session (spec rmb 6.10)."""

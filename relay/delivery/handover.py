@@ -29,7 +29,7 @@ from relay.routing_rules import Refusal, store_failed
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome, Window
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 
 WAITING_MAX = 256
 """Maximum number of envelopes that wait in memory until a client's flow-control window lets them be sent.

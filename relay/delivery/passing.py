@@ -36,10 +36,10 @@ from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.link.outcomes import LinkOutcome, OutcomeCode
+from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
+from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
-from rmb_peer.runtime.ticks import next_tick
 
 WINDOWS_BYTES = 4 * 1024 * 1024
 """Bytes of envelopes that all other processes together may have on their way to one subscription.

@@ -26,8 +26,8 @@ from relay.mailboxes.base import Place
 from relay.store.client import STORE_ERRORS, Store, connect_for_news, topology_of
 from relay.store.keys import passing_channel, presence_field, presence_key, process_channel
 from rmb_peer.protocol.address import Address
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import pack

@@ -36,9 +36,9 @@ from relay.store.lanes import STALLED_S, batcher_for
 from relay.store.settings import Timing
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, end_tasks
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup, end_tasks
 
 keep_former_names(__name__)
 

@@ -13,7 +13,7 @@ from rmb_peer.protocol.signatures import ACCOUNT_BYTES, SIGNATURE_BYTES, verify
 from rmb_peer.protocol.tls_pins import is_pin
 from rmb_peer.protocol.twin_record import hex_field
 from rmb_peer.registry.errors import RegistryRefused
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 ALIASES_MAX = 8
 

@@ -20,8 +20,8 @@ from relay.store.client import Store
 from rmb_peer.protocol.problem_reports import Reported
 from rmb_peer.protocol.user_agent import follows_keys
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.runtime.durations import span_text
-from rmb_peer.runtime.ticks import next_tick
+from rmb_peer.runtime.concurrency.ticks import next_tick
+from rmb_peer.runtime.display.durations import span_text
 
 WRITE_S = 1.0
 """Seconds between two writes of the sign-ins and sign-outs."""

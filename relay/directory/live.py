@@ -20,9 +20,9 @@ from rmb_peer.protocol.directory.relay_entries import ENTRIES_MAX
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import InvalidSignature
 from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.runtime.concurrency.tasks import is_set_within
+from rmb_peer.runtime.concurrency.ticks import until_tick_s
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import is_set_within
-from rmb_peer.runtime.ticks import until_tick_s
 
 LOOK_S = 0.5
 """Seconds between two checks for entries that other processes have stored. Each costs two Redis commands."""

@@ -15,7 +15,7 @@ from relay.directory.addresses import (
 from relay.directory.application import names_of, without_default_port
 from rmb_peer.protocol.directory.partner_facts import Partner, PartnerRelay
 from rmb_peer.protocol.directory.state import Directory
-from rmb_peer.runtime.relay_trust import RelayTrust
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 
 _PRIVATE_DOMAINS = ("localhost", "localdomain", "local", "internal", "lan")
 

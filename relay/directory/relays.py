@@ -10,7 +10,7 @@ from relay.directory.live import LiveDirectory
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Relay, Retirement, fact_of
 from rmb_peer.protocol.directory.state import Directory
-from rmb_peer.runtime.relay_trust import RelayTrust
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 
 
 def leaving_relays(directory: Directory) -> dict[Relay, int]:

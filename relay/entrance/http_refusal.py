@@ -7,7 +7,7 @@ from http import HTTPStatus
 
 from rmb_peer import __version__
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
-from rmb_peer.runtime.http_response import REFUSAL_HEADER, RELAY_HEADER
+from rmb_peer.runtime.network.http_response import REFUSAL_HEADER, RELAY_HEADER
 
 PUBLIC_VERSION = f"{__version__.partition('.')[0]}.x"
 """The version shown to untrusted clients: major only, because the full version would reveal known defects."""

@@ -29,8 +29,8 @@ from relay.limits.occupancy import Occupancy
 from relay.limits.settings import LimitSettings
 from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal
+from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.transport.tcp import abort
 
 LINGER_S = 2.0

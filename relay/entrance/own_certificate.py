@@ -25,9 +25,9 @@ from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import REPLACED_KEYS, TLS_KEY
 from rmb_peer.embedded.folder import EmbeddedServerFailed, close_to_others, make_folder
 from rmb_peer.protocol.tls_pins import pin_of_key
-from rmb_peer.runtime.directory_owner import as_owner
+from rmb_peer.runtime.files.directory_owner import as_owner
+from rmb_peer.runtime.files.output_files import replacing
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.output_files import replacing
 from rmb_peer.store.errors import reason_of
 
 KEY_FILE = "tls-key.pem"

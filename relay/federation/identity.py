@@ -19,8 +19,8 @@ from relay.store.client import Store
 from relay.store.keys import IDENTITY
 from rmb_peer.protocol.errors import BadSecret, LocalError
 from rmb_peer.protocol.secret import mini_secret
-from rmb_peer.runtime.setting_values import secret_text
-from rmb_peer.runtime.text_file import NotText, decode_text
+from rmb_peer.runtime.configuration.setting_values import secret_text
+from rmb_peer.runtime.files.text_file import NotText, decode_text
 from rmb_peer.store.full import call_despite_full
 
 KEY_BYTES = 32

@@ -14,9 +14,9 @@ from typing import Protocol
 
 from relay.limits.address_rates import AddressRates
 from rmb_peer.protocol.errors import PeerError
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.tasks import end_tasks
 
 keep_former_names(__name__)
 

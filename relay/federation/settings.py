@@ -5,9 +5,9 @@ import re
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from rmb_peer.runtime.quantities import read_whole_duration
-from rmb_peer.runtime.relay_values import relay_name
-from rmb_peer.runtime.settings import Several, flag_type, list_type
+from rmb_peer.runtime.configuration.quantities import read_whole_duration
+from rmb_peer.runtime.configuration.relay_values import relay_name
+from rmb_peer.runtime.configuration.settings import Several, flag_type, list_type
 
 RANKER_PERIOD_S = 3600
 """Default seconds for which a relay's failure lowers its rank when choosing among a twin's relays (spec rmb 8.2)."""

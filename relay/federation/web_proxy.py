@@ -17,8 +17,8 @@ from aiohttp.client_proto import ResponseHandler
 
 from relay.directory.addresses import AddressForbidden, effective_address
 from relay.federation.resolver import CheckedResolver
-from rmb_peer.runtime.failures import why_unreachable
-from rmb_peer.runtime.proxies import ProxyFailed, proxy_for
+from rmb_peer.runtime.network.failures import why_unreachable
+from rmb_peer.runtime.network.proxies import ProxyFailed, proxy_for
 from rmb_peer.transport.client_socket import ClientSocket
 from rmb_peer.transport.proxy import connect_through
 from rmb_peer.transport.tcp import abort, connect_tcp

@@ -50,8 +50,8 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.user_agent import knows_partners
 from rmb_peer.registry.cached import LOOKUPS_MAX
 from rmb_peer.registry.lookup import TwinLookup
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
 
 if TYPE_CHECKING:
     from relay.directory.contacts import ContactBook

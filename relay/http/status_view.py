@@ -13,7 +13,7 @@ from rmb_peer import __version__
 from rmb_peer.monitoring.status_page.history import Series
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
 from rmb_peer.protocol.site_names import twin_labels
-from rmb_peer.runtime.durations import span_text
+from rmb_peer.runtime.display.durations import span_text
 
 __all__ = ["PROBLEMS_MAX", "ROWS_MAX", "SERIES", "can_retry", "failing_relays", "numbers_of", "view_of"]
 

@@ -12,9 +12,9 @@ from typing import Any, Literal, TypeVar, get_args
 
 from relay.limits.client_address import LOOPBACK, Network, parse_network
 from relay.signin.admission import MODES, IdRecovery, Mode, parse_entry, split_entries
-from rmb_peer.runtime.quantities import read_duration, read_size
-from rmb_peer.runtime.setting_values import keyword
-from rmb_peer.runtime.settings import Several, flag_type, list_type, path_type, read_positive
+from rmb_peer.runtime.configuration.quantities import read_duration, read_size
+from rmb_peer.runtime.configuration.setting_values import keyword
+from rmb_peer.runtime.configuration.settings import Several, flag_type, list_type, path_type, read_positive
 from rmb_peer.runtime.token_bucket import Rate
 
 RATE_MESSAGES = Rate(50_000, 500_000)

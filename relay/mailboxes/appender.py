@@ -31,8 +31,8 @@ from relay.store.keys import (
 )
 from relay.store.script_calls import ScriptCalls
 from rmb_peer.protocol.address import Address
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup
 from rmb_peer.store.connection import LARGE_BYTES
 from rmb_peer.store.script import KeyedScript
 

@@ -20,7 +20,7 @@ from relay.store.client import STORE_ERRORS, Store, topology_of, unless_shard_ha
 from relay.store.keys import STORED, shard_stored_key
 from relay.store.lease import Lease
 from rmb_peer.protocol.address import Address
-from rmb_peer.runtime.tasks import TaskGroup, end_tasks
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, end_tasks
 from rmb_peer.store.slots import Node, slot_of
 from rmb_peer.store.topology import Topology
 

@@ -25,8 +25,8 @@ from relay.mailboxes.upkeep import Upkeep
 from relay.store.client import STORE_ERRORS
 from relay.store.lease import Lease
 from rmb_peer.protocol.address import Address
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup
 
 ROUND_S = 60.0
 """Interval between the starts of two sweeps, each of which checks all mailboxes for expired envelopes."""

@@ -45,8 +45,8 @@ from relay.store.keys import (
 from relay.store.lanes import batcher_for
 from relay.store.script_calls import script_calls
 from rmb_peer.protocol.address import Address
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, TaskSet, end_tasks
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup, TaskSet, end_tasks
 from rmb_peer.store.script import KeyedScript
 from rmb_peer.store.slots import Node, slot_of
 

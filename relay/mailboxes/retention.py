@@ -8,9 +8,9 @@ import argparse
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Literal
 
-from rmb_peer.runtime.quantities import read_integer, read_size, read_whole_duration
-from rmb_peer.runtime.setting_values import keyword
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.quantities import read_integer, read_size, read_whole_duration
+from rmb_peer.runtime.configuration.setting_values import keyword
+from rmb_peer.runtime.configuration.settings import flag_type
 from rmb_peer.store.info import QUEUED_FRACTION
 
 RETAIN_AGE_S = 7 * 24 * 3600

@@ -7,7 +7,7 @@ from typing import Any
 
 import orjson
 
-from rmb_peer.runtime.durations import span_text
+from rmb_peer.runtime.display.durations import span_text
 
 
 class Condition(IntEnum):

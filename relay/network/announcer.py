@@ -11,8 +11,8 @@ from rmb_peer.protocol.directory.announcements import encode_digest, read_follow
 from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.groups import LIVE_SETS_MAX
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-from rmb_peer.runtime.ticks import next_tick
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.ticks import next_tick
 
 
 class Connection(Protocol):

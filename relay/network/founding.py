@@ -33,9 +33,9 @@ from rmb_peer.protocol.directory.facts import (
     site_place,
 )
 from rmb_peer.protocol.signatures import Ed25519Signer
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.service_manager import extend_start
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.processes.service_manager import extend_start
 
 if TYPE_CHECKING:
     from relay.network.replicated.registry import NetworkRegistry

@@ -26,9 +26,9 @@ from rmb_peer.protocol.directory.entry import Entry, Version
 from rmb_peer.protocol.directory.facts import Fact, Relay, Site, Slot, fact_of
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
+from rmb_peer.runtime.concurrency.ticks import next_tick
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.ticks import next_tick
 
 HEADS = ("time", "relay", "user", "change")
 

@@ -27,7 +27,7 @@ from rmb_peer.protocol.fingerprint import fingerprint
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.problem_reports import Reported
 from rmb_peer.protocol.ss58 import encode_account
-from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.display.printable import printable
 
 HEADS = ("name", "twin", "groups", "state", "version", "contact with this relay", "problems")
 

@@ -24,7 +24,7 @@ from rmb_peer.monitoring.prometheus import Family
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
 from rmb_peer.protocol.directory.facts import Site
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.runtime.ticks import next_tick
+from rmb_peer.runtime.concurrency.ticks import next_tick
 
 GAUGES_S = 5.0
 """Seconds between two updates of the metrics."""

@@ -9,7 +9,7 @@ from relay.directory.live import RIVAL_KEY
 from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store
-from rmb_peer.runtime.durations import span_text
+from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.store.heartbeats import TimedFields
 
 CONTACT_S_MAX = 30.0

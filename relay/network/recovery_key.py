@@ -15,10 +15,10 @@ from rmb_peer.protocol.errors import BadSecret
 from rmb_peer.protocol.secret import mini_secret, mnemonic_of
 from rmb_peer.protocol.signatures import Ed25519Signer, Signer
 from rmb_peer.registry.errors import RegistryRefused
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.output_files import check_file_name, create_file
-from rmb_peer.runtime.setting_values import secret_text
-from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
+from rmb_peer.runtime.configuration.setting_values import secret_text
+from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.files.output_files import check_file_name, create_file
+from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 
 
 async def check_not_shared(store: Store) -> None:

@@ -17,7 +17,7 @@ from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.network.relay_entries import FETCH_S_MAX, fetch_relay_entries
-from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.display.printable import printable
 
 _TEXTS = {
     ("site", True): "sites that cannot follow a new key until they run 0.5.0 or later and use the directory",

@@ -27,9 +27,9 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from relay.settings.config import RelayConfig
+from rmb_peer.runtime.configuration.reloads import ReloadResult
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.reloads import ReloadResult
 
 keep_former_names(__name__)
 

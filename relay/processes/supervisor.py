@@ -35,15 +35,15 @@ from rmb_peer.embedded.folder import make_folder
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import LocalError
-from rmb_peer.runtime.interpreter import PYTHON, with_own_packages
+from rmb_peer.runtime.concurrency.tasks import Stopped, TaskSet, end_tasks, is_set_within, unless_stopped
+from rmb_peer.runtime.configuration.reload_socket import serving_reloads
+from rmb_peer.runtime.configuration.reloads import ReloadResult
+from rmb_peer.runtime.configuration.settings import read_toml
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.program import end_with_parent
-from rmb_peer.runtime.reload_socket import serving_reloads
-from rmb_peer.runtime.reloads import ReloadResult
-from rmb_peer.runtime.service_manager import READY, kept_alive, tell
-from rmb_peer.runtime.settings import read_toml
-from rmb_peer.runtime.signals import stop_or_give_up, watch_signals
-from rmb_peer.runtime.tasks import Stopped, TaskSet, end_tasks, is_set_within, unless_stopped
+from rmb_peer.runtime.processes.interpreter import PYTHON, with_own_packages
+from rmb_peer.runtime.processes.program import end_with_parent
+from rmb_peer.runtime.processes.service_manager import READY, kept_alive, tell
+from rmb_peer.runtime.processes.signals import stop_or_give_up, watch_signals
 
 RESTART_S_FIRST = 0.5
 RESTART_S_MAX = 30.0

@@ -13,7 +13,7 @@ from relay.signin.admission import AdmissionRule
 from relay.signin.suspensions import Suspensions
 from relay.store.client import STORE_ERRORS, Store
 from rmb_peer.registry.base import RegistryUnavailable
-from rmb_peer.runtime.ticks import next_tick
+from rmb_peer.runtime.concurrency.ticks import next_tick
 
 
 class Enforcement:

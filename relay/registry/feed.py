@@ -16,7 +16,7 @@ import orjson
 from relay.registry.changes import ENTRIES_MAX, Changes, ExclusionChange, is_routine
 from relay.registry.store import RegistryStore, until_happened
 from rmb_peer.registry.base import RegistryUnavailable
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 
 if TYPE_CHECKING:
     from relay.registry.entry_feed import EntryFeed

@@ -33,10 +33,10 @@ from rmb_peer.registry.lookup import RefreshingLookup
 from rmb_peer.registry.persistent_cache import PersistentTwinCache
 from rmb_peer.registry.pin_tables import RedisPinTable
 from rmb_peer.registry.urls import REGISTRY_PATH, parse_registry_url
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.open_files import OPEN_FILES
-from rmb_peer.runtime.relay_trust import RelayTrust
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.network.relay_trust import RelayTrust
+from rmb_peer.runtime.processes.open_files import OPEN_FILES
 
 _LOG = get_logger("relay")
 

@@ -16,7 +16,7 @@ from relay.routing_rules import Refusal
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 
 HELD_MAX = 256
 """Number of envelopes that wait in a sender's lanes at which the relay stops reading from it."""

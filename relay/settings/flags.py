@@ -30,12 +30,20 @@ from rmb_peer import __version__
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN
 from rmb_peer.protocol.tls_pins import is_pin
 from rmb_peer.registry.tfchain.urls import CATCHUP_BLOCKS_MAX, check_node_urls
-from rmb_peer.runtime.arguments import add_help_flags
-from rmb_peer.runtime.directory_owner import check_chosen_data
-from rmb_peer.runtime.quantities import read_integer, read_size
-from rmb_peer.runtime.relay_values import relay_name
-from rmb_peer.runtime.setting_values import file_path, keyword, listen_address
-from rmb_peer.runtime.settings import DEFAULT, Settings, Several, flag_type, list_type, path_type, read_positive
+from rmb_peer.runtime.configuration.arguments import add_help_flags
+from rmb_peer.runtime.configuration.quantities import read_integer, read_size
+from rmb_peer.runtime.configuration.relay_values import relay_name
+from rmb_peer.runtime.configuration.setting_values import file_path, keyword, listen_address
+from rmb_peer.runtime.configuration.settings import (
+    DEFAULT,
+    Settings,
+    Several,
+    flag_type,
+    list_type,
+    path_type,
+    read_positive,
+)
+from rmb_peer.runtime.files.directory_owner import check_chosen_data
 from rmb_peer.store.replica_setting import NOT_EMBEDDED, REPLICAS_HELP, read_replicas, with_replicas
 from rmb_peer.store.url import normal_url
 

@@ -13,9 +13,9 @@ from relay.entrance.certificates import OWN_CERTIFICATE
 from relay.settings.config import RelayConfig
 from relay.settings.sockets import local_address
 from rmb_peer.embedded.valkey import STORE_FOLDER
-from rmb_peer.runtime.directory_owner import as_owner
+from rmb_peer.runtime.files.directory_owner import as_owner
+from rmb_peer.runtime.files.output_files import replacing
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.output_files import replacing
 
 LOCATION_FILE = "relay.json"
 

@@ -8,9 +8,9 @@ from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.site_names import check_site_name
-from rmb_peer.runtime.setting_values import plain
-from rmb_peer.runtime.settings import DEFAULT, Settings, flag_type, path_type
-from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
+from rmb_peer.runtime.configuration.setting_values import plain
+from rmb_peer.runtime.configuration.settings import DEFAULT, Settings, flag_type, path_type
+from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 
 VARIABLES = {
     "network": "RMB_RELAY_NETWORK",

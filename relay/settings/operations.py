@@ -4,9 +4,9 @@ import argparse
 from dataclasses import dataclass
 from pathlib import Path
 
-from rmb_peer.runtime.quantities import read_duration
-from rmb_peer.runtime.setting_values import listen_address
-from rmb_peer.runtime.settings import flag_type, path_type
+from rmb_peer.runtime.configuration.quantities import read_duration
+from rmb_peer.runtime.configuration.setting_values import listen_address
+from rmb_peer.runtime.configuration.settings import flag_type, path_type
 
 DRAIN_S = 3.0
 """Default seconds over which a relay that is shutting down disconnects its sessions (draining).

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from rmb_peer.protocol.errors import LocalError
-from rmb_peer.runtime.arguments import SuggestingParser
-from rmb_peer.runtime.setting_values import plain, several, switch, whole_number
-from rmb_peer.runtime.settings import Settings, merge_layers, path_type, read_flags, read_toml
+from rmb_peer.runtime.configuration.arguments import SuggestingParser
+from rmb_peer.runtime.configuration.setting_values import plain, several, switch, whole_number
+from rmb_peer.runtime.configuration.settings import Settings, merge_layers, path_type, read_flags, read_toml
 
 CONFIG_VARIABLE = "RMB_RELAY_CONFIG"
 

@@ -2,8 +2,8 @@
 
 import socket
 
-from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.former_names import keep_former_names
+from rmb_peer.runtime.network.address import address_text
 
 keep_former_names(__name__)
 

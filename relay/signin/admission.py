@@ -17,8 +17,8 @@ from relay.routing_rules import Refusal
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.protocol.ss58 import decode_account, encode_account
-from rmb_peer.runtime.setting_values import first_field, plain
-from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
+from rmb_peer.runtime.configuration.setting_values import first_field, plain
+from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 
 Mode = Literal["open", "list", "ticket"]
 MODES: tuple[Mode, ...] = ("open", "list", "ticket")

@@ -14,9 +14,9 @@ from relay.signin.change_log import changed_twins, log_change
 from relay.signin.invitations import Invitations
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import INVITATIONS, TICKET_CHANGES, TICKET_HOLDERS, TICKET_LOG
+from rmb_peer.runtime.concurrency.tasks import is_set_within
+from rmb_peer.runtime.concurrency.ticks import until_tick_s
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.tasks import is_set_within
-from rmb_peer.runtime.ticks import until_tick_s
 
 keep_former_names(__name__)
 

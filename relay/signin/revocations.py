@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.runtime.ticks import next_tick
+from rmb_peer.runtime.concurrency.ticks import next_tick
 
 LOOK_EVERY_S = 1.0
 

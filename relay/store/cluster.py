@@ -17,7 +17,7 @@ from redis.asyncio.cluster import ClusterNode, RedisCluster
 from redis.commands.core import AsyncCoreCommands
 
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.runtime.tasks import TaskSet
+from rmb_peer.runtime.concurrency.tasks import TaskSet
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.connection import ANSWER_S_MAX, pack
 from rmb_peer.store.library import CONNECTIONS_MAX, REPEAT_S_FIRST, REPEAT_S_MAX

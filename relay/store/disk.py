@@ -14,7 +14,7 @@ from redis.exceptions import ResponseError
 
 from relay.store.client import Store, is_cluster
 from rmb_peer.embedded.valkey import STORE_FOLDER, url_in
-from rmb_peer.runtime.disk_sync import sync_file
+from rmb_peer.runtime.files.disk_sync import sync_file
 from rmb_peer.store.url import socket_url
 
 WRITE_S_MAX = 10.0

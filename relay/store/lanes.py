@@ -15,7 +15,7 @@ from typing import Generic
 
 from relay.store.batcher import Batcher, Item, Result, Then, call_back
 from relay.store.client import Store, topology_of
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
+from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.store.slots import Node, slot_of
 from rmb_peer.store.topology import Topology
 

@@ -6,8 +6,8 @@ This module imports no Redis client: every command parses flags, but few connect
 import argparse
 from dataclasses import dataclass
 
-from rmb_peer.runtime.quantities import read_integer
-from rmb_peer.runtime.settings import Several, flag_type, list_type
+from rmb_peer.runtime.configuration.quantities import read_integer
+from rmb_peer.runtime.configuration.settings import Several, flag_type, list_type
 
 CLUSTER_SCHEMES = ("redis", "rediss")
 """URL schemes allowed for a cluster, which has no Unix sockets."""

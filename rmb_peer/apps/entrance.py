@@ -22,8 +22,8 @@ from rmb_peer.apps.logins import APPLIED, CHANGED, LOGINS, SEEN, Login, read_log
 from rmb_peer.apps.passwords import Account
 from rmb_peer.apps.rights import acl_rules
 from rmb_peer.embedded.valkey import url_in
+from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks, is_set_within
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskSet, end_tasks, is_set_within
 from rmb_peer.store.library import AWAY, open_redis
 
 CONNECTIONS_MAX = 8000

@@ -20,7 +20,7 @@ from typing import Any
 from rmb_peer.apps.ends import READ_BYTES
 from rmb_peer.apps.passwords import Account
 from rmb_peer.apps.session import Session, Sessions
-from rmb_peer.runtime.open_files import raise_open_files
+from rmb_peer.runtime.processes.open_files import raise_open_files
 
 LAST_REPLIES_S_MAX = 1.0
 

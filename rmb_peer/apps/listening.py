@@ -7,8 +7,8 @@ import stat
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from rmb_peer.runtime.address import parse_address
-from rmb_peer.runtime.directory_owner import as_owner, output_name
+from rmb_peer.runtime.files.directory_owner import as_owner, output_name
+from rmb_peer.runtime.network.address import parse_address
 
 _KEEPALIVE = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
 """Ends the blocking pop of a host that has vanished. Accepted connections inherit these options."""

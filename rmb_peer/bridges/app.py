@@ -39,12 +39,12 @@ from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.persistent_cache import encode_twin
+from rmb_peer.runtime.concurrency.tasks import Stopped, end_tasks, in_own_task, until_stopped
+from rmb_peer.runtime.configuration.reloads import reload_problems
+from rmb_peer.runtime.configuration.setting_values import listen_address
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.problems import Problem, Severity
-from rmb_peer.runtime.reloads import reload_problems
-from rmb_peer.runtime.service_manager import report_running, waiting_for_registry
-from rmb_peer.runtime.setting_values import listen_address
-from rmb_peer.runtime.tasks import Stopped, end_tasks, in_own_task, until_stopped
+from rmb_peer.runtime.processes.service_manager import report_running, waiting_for_registry
 from rmb_peer.store.handover import differing_rules, member_problems, rules_digest
 from rmb_peer.store.library import AWAY, open_redis
 from rmb_peer.store.server import ask_server

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from rmb_peer.bridges.core.records import AUTHOR_BYTES
 from rmb_peer.protocol.delimited import delimited
 from rmb_peer.protocol.errors import RmbError
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 
 if TYPE_CHECKING:
     from nacl.signing import SigningKey

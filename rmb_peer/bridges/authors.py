@@ -24,8 +24,8 @@ from rmb_peer.bridges.transport import BridgeTransport, UnknownAccount
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import NoAnswer, OtherError, RmbError
 from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import Stopped, until_stopped
 
 RETRY_S_FIRST = 0.5
 RETRY_S_MAX = 10.0

@@ -15,8 +15,8 @@ from typing import Any, BinaryIO
 
 from rmb_peer.bridges.core.progress import as_restored
 from rmb_peer.bridges.positions import FILE, KEY, OWNER, STATUS
-from rmb_peer.runtime.directory_owner import as_owner
-from rmb_peer.runtime.output_files import make_directory, replacing
+from rmb_peer.runtime.files.directory_owner import as_owner
+from rmb_peer.runtime.files.output_files import make_directory, replacing
 from rmb_peer.store.archive import BackupBad, file_parts
 
 FILES = (FILE, "known-twins.db", "objects/subscribed.sqlite")

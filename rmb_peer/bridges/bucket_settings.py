@@ -28,8 +28,8 @@ from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.fields import BadSetting, Fields
 from rmb_peer.bridges.s3.headers import WriteOptions
 from rmb_peer.bridges.s3.login import ADDRESSING, BadS3Login, S3Login
+from rmb_peer.runtime.configuration.quantities import read_size, read_whole_duration
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.quantities import read_size, read_whole_duration
 
 keep_former_names(__name__)
 

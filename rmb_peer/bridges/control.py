@@ -12,7 +12,7 @@ import orjson
 from rmb_peer.bridges.restarts import unexpected
 from rmb_peer.protocol.errors import BadRequest, OtherError
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.unix_socket import socket_address
+from rmb_peer.runtime.network.unix_socket import socket_address
 
 SOCKET = "bridge.sock"
 """File name of the control socket in the data directory."""

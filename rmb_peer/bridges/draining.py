@@ -12,7 +12,7 @@ from rmb_peer.bridges.nats.drain_turn import DrainTurn
 from rmb_peer.bridges.nats.lease import NatsLease
 from rmb_peer.bridges.positions import STATUS, Positions
 from rmb_peer.protocol.errors import OtherError
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 
 
 class _ReadOnly(NatsLease):

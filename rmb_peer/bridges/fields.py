@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from rmb_peer.protocol.live_sets import LiveSet
-from rmb_peer.runtime.config_tables import ConfigTable
-from rmb_peer.runtime.setting_values import file_path, plain, several, switch, whole_number
+from rmb_peer.runtime.configuration.config_tables import ConfigTable
+from rmb_peer.runtime.configuration.setting_values import file_path, plain, several, switch, whole_number
 
 T = TypeVar("T")
 W = TypeVar("W", bound=str)

@@ -4,8 +4,8 @@ import hashlib
 from typing import TYPE_CHECKING
 
 from rmb_peer.protocol.identity import Identity
-from rmb_peer.runtime.setting_values import plain
-from rmb_peer.runtime.text_file import decode_text
+from rmb_peer.runtime.configuration.setting_values import plain
+from rmb_peer.runtime.files.text_file import decode_text
 
 if TYPE_CHECKING:
     from nacl.signing import SigningKey

@@ -17,7 +17,7 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.site_names import IdOf, is_full_name
 from rmb_peer.registry.configured_names import RETRY_S, ConfiguredNames, name_warnings
 from rmb_peer.registry.site_names import METERED_RECHECK_S, RECHECK_S, SiteNames
-from rmb_peer.runtime.setting_values import several
+from rmb_peer.runtime.configuration.setting_values import several
 
 _TWIN, _READERS, _ALSO_ASK, _DURABLE = map(key_of, ("twin", "readers", "also-ask", "durable"))
 

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from rmb_peer.protocol.errors import OtherError
-from rmb_peer.runtime.output_files import make_directory, replacing
-from rmb_peer.runtime.unfinished_files import remove_unfinished
+from rmb_peer.runtime.files.output_files import make_directory, replacing
+from rmb_peer.runtime.files.unfinished_files import remove_unfinished
 
 if TYPE_CHECKING:
     from rmb_peer.store.fence import Fence

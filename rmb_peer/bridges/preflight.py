@@ -5,8 +5,8 @@ from rmb_peer.bridges.s3.login import BadS3Login
 from rmb_peer.bridges.settings import BridgeSettings, check_rules
 from rmb_peer.bridges.standby import check_standby
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.relay_trust import RelayTrust
+from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 
 
 def check_settings(settings: BridgeSettings, author: bytes | None = None) -> None:

@@ -41,8 +41,8 @@ from rmb_peer.registry.cached import CachedRegistry, stale_s_of
 from rmb_peer.registry.name_changes import NameChanges
 from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.registry.stored_records import StoredRecords
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
 
 SESSION = "bridge"
 """Session name under which a bridge connects, so that it can run beside a gateway with the same identity."""

@@ -6,8 +6,8 @@ import random
 from collections.abc import Awaitable, Callable
 
 from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.printable import printable
 
 RETRY_S_FIRST = 0.5
 RETRY_S_MAX = 30.0

@@ -35,11 +35,11 @@ from rmb_peer.bridges.settings import (
     check_stream,
 )
 from rmb_peer.direct.core.peers import peer_of_key
-from rmb_peer.runtime.address import default_listen, parse_address, public_address
-from rmb_peer.runtime.copied_text import parse_copied, parse_toml
-from rmb_peer.runtime.relay_values import distinct_relays, relay_url
-from rmb_peer.runtime.setting_values import plain
-from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
+from rmb_peer.runtime.configuration.copied_text import parse_copied, parse_toml
+from rmb_peer.runtime.configuration.relay_values import distinct_relays, relay_url
+from rmb_peer.runtime.configuration.setting_values import plain
+from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
+from rmb_peer.runtime.network.address import default_listen, parse_address, public_address
 
 FILE_BYTES_MAX = 4 * 1024 * 1024
 """Maximum size of a configuration file."""

@@ -13,10 +13,10 @@ from rmb_peer.bridges.named_settings import NamedSettings
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.protocol.identity import Identity
-from rmb_peer.runtime.directory_owner import reading_settings
+from rmb_peer.runtime.files.directory_owner import reading_settings
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.malloc_tuning import give_memory_back
-from rmb_peer.runtime.server import run_until_signalled
+from rmb_peer.runtime.processes.malloc_tuning import give_memory_back
+from rmb_peer.runtime.processes.server import run_until_signalled
 
 LOOK_EVERY_S = 2.0
 """Interval at which the configuration file is polled for changes."""

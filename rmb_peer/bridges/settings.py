@@ -18,9 +18,9 @@ from rmb_peer.bridges.rules import VERSION, Rules
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.subscription import CopyOptions, Publication
 from rmb_peer.protocol.live_sets import includes, listed
-from rmb_peer.runtime.address import address_text
+from rmb_peer.runtime.configuration.setting_values import listen_address
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.setting_values import listen_address
+from rmb_peer.runtime.network.address import address_text
 
 keep_former_names(__name__)
 

@@ -37,9 +37,9 @@ from rmb_peer.bridges.positions import (
 from rmb_peer.bridges.settings import BridgeSettings
 from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.protocol.errors import OtherError
+from rmb_peer.runtime.concurrency.tasks import end_tasks, is_set_within
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.service_manager import READY, tell
-from rmb_peer.runtime.tasks import end_tasks, is_set_within
+from rmb_peer.runtime.processes.service_manager import READY, tell
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.fence import Fence
 from rmb_peer.store.fenced_lease import CannotFence, FencedLease, members_text

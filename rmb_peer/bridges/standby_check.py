@@ -7,7 +7,7 @@ from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.opening import open_registry
-from rmb_peer.runtime.relay_trust import RelayTrust
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 from rmb_peer.transport.relay_check import RelayCheck, Unreachable
 from rmb_peer.transport.tickets import Tickets
 

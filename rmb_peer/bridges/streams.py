@@ -30,7 +30,7 @@ from rmb_peer.bridges.target_sizes import TargetSizes
 from rmb_peer.bridges.transport import BridgeTransport
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.live_sets import listed
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 
 if TYPE_CHECKING:
     from nacl.signing import SigningKey

@@ -47,8 +47,8 @@ from rmb_peer.bridges.subscription import Subscription
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import BadRequest, DestinationSuspended, NoAnswer, RmbError
+from rmb_peer.runtime.concurrency.tasks import end_tasks, finish
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks, finish
 
 UNDER_WAY = 2
 """Minimum number of requests for a stream's messages that a subscriber keeps in flight.

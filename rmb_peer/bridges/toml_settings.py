@@ -46,8 +46,8 @@ from rmb_peer.bridges.settings import (
 )
 from rmb_peer.bridges.subscription import CopyOptions, Publication, parse_start
 from rmb_peer.protocol.live_sets import LiveSet, TwinSet
-from rmb_peer.runtime.address import default_listen, public_address
-from rmb_peer.runtime.relay_values import distinct_relays, relay_url
+from rmb_peer.runtime.configuration.relay_values import distinct_relays, relay_url
+from rmb_peer.runtime.network.address import default_listen, public_address
 from rmb_peer.store.replica_setting import REPLICAS_MAX, with_replicas
 
 EVERYBODY = "*"

@@ -180,7 +180,7 @@ async def open_bridge_registry(
     from rmb_peer.registry.credentials import Credentials
     from rmb_peer.registry.known_twins import open_known_twins
     from rmb_peer.registry.opening import open_registry
-    from rmb_peer.runtime.relay_trust import RelayTrust
+    from rmb_peer.runtime.network.relay_trust import RelayTrust
 
     stack.enter_context(RelayTrust(settings.relay_pin, settings.ca_file).applied())
     known = await stack.enter_async_context(open_known_twins(settings.redis or settings.data, fence))

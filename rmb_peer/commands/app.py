@@ -26,11 +26,11 @@ from rmb_peer.commands.shared.store import print_json
 from rmb_peer.embedded.backup_commands import with_embedded
 from rmb_peer.embedded.folder import EmbeddedServerFailed
 from rmb_peer.embedded.valkey import STORE_FOLDER
-from rmb_peer.runtime.address import address_text, parse_address
-from rmb_peer.runtime.ports import free_port
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.settings import flag_type, path_type
-from rmb_peer.runtime.unix_socket import SOCKET_PATH_BYTES_MAX
+from rmb_peer.runtime.configuration.settings import flag_type, path_type
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.network.address import address_text, parse_address
+from rmb_peer.runtime.network.ports import free_port
+from rmb_peer.runtime.network.unix_socket import SOCKET_PATH_BYTES_MAX
 from rmb_peer.store.library import AWAY, open_synchronous_redis
 from rmb_peer.store.url import normal_url, public_url, socket_url, split_primary
 

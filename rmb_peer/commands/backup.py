@@ -27,11 +27,16 @@ from rmb_peer.queues.keys import (
     STATUS_LIVE,
     TOPIC_NUMBERS,
 )
-from rmb_peer.runtime import installed_units
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.setting_values import file_path
-from rmb_peer.runtime.settings import path_type
-from rmb_peer.runtime.site_files import named_config, read_config_file, read_tunnel_tables, with_service_data
+from rmb_peer.runtime.configuration.setting_values import file_path
+from rmb_peer.runtime.configuration.settings import path_type
+from rmb_peer.runtime.configuration.site_files import (
+    named_config,
+    read_config_file,
+    read_tunnel_tables,
+    with_service_data,
+)
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.processes import installed_units
 from rmb_peer.sdk.site_redis import EmbeddedUrl
 from rmb_peer.store.archive import strings_of
 from rmb_peer.store.backup import BackupFailed, BackupScope, back_up_files

@@ -17,9 +17,9 @@ from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, is_confirmed, print_json, with_store
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.protocol.site_names import twin_label
-from rmb_peer.runtime.progress import progress
-from rmb_peer.runtime.quantities import read_duration
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.quantities import read_duration
+from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.display.progress import progress
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.search import Trace

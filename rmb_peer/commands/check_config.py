@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from rmb_peer.commands import run
 from rmb_peer.commands.shared.command_line import EXIT_OK, EXIT_USAGE, complain
-from rmb_peer.runtime.settings import read_flags, read_toml
+from rmb_peer.runtime.configuration.settings import read_flags, read_toml
 
 if TYPE_CHECKING:
     from rmb_peer.gateway.configuration.config import GatewayConfig
@@ -56,8 +56,8 @@ def main(argv: list[str]) -> int:
     from rmb_peer.commands.diagnostics.names import examine_names
     from rmb_peer.gateway.configuration.config import settled
     from rmb_peer.protocol.errors import LocalError
-    from rmb_peer.runtime.settings import Settings
-    from rmb_peer.runtime.shown_settings import lines_of
+    from rmb_peer.runtime.configuration.settings import Settings
+    from rmb_peer.runtime.configuration.shown_settings import lines_of
 
     try:
         run.select_config(flags, mnemonic)
@@ -90,7 +90,7 @@ def check_files(config: "GatewayConfig", mnemonic: str | None) -> None:
     from rmb_peer.protocol.errors import BadRequest
     from rmb_peer.protocol.identity import Identity
     from rmb_peer.registry.checking import check_registry
-    from rmb_peer.runtime.setting_values import variable
+    from rmb_peer.runtime.configuration.setting_values import variable
     from rmb_peer.store.url import is_embedded, names_database
     from rmb_peer.transport.tickets import Tickets
 

@@ -9,8 +9,8 @@ from rmb_peer.commands.shared.discovery import with_client
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json
 from rmb_peer.protocol.discovery import COMMANDS_S_DEFAULT
-from rmb_peer.runtime.quantities import read_duration
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.quantities import read_duration
+from rmb_peer.runtime.configuration.settings import flag_type
 
 if TYPE_CHECKING:
     from rmb_peer.sdk.sync import SyncClient

@@ -17,10 +17,10 @@ from rmb_peer.commands.shared.command_line import (
 )
 from rmb_peer.commands.shared.payload_text import as_text, json_field, one_line, printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, is_confirmed, print_json, with_store
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.progress import progress
-from rmb_peer.runtime.quantities import read_duration
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.quantities import read_duration
+from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.display.progress import progress
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, make_parser, print_table
 from rmb_peer.commands.shared.payload_text import one_line, printable
 from rmb_peer.protocol.signatures import KEY_TYPES
-from rmb_peer.runtime.directory_owner import running_as_owner
-from rmb_peer.runtime.signal_copies import without_copies
+from rmb_peer.runtime.files.directory_owner import running_as_owner
+from rmb_peer.runtime.processes.signal_copies import without_copies
 
 if TYPE_CHECKING:
     from rmb_peer.commands.demo.bridges import BridgeDemoResult
@@ -115,8 +115,8 @@ class _Dev:
         from rmb_peer.commands.demo.part import PartFailed
         from rmb_peer.embedded.valkey import EmbeddedServerFailed
         from rmb_peer.protocol.errors import BadSecret
-        from rmb_peer.runtime.hangups import Terminal
-        from rmb_peer.runtime.signals import STOPPING
+        from rmb_peer.runtime.processes.hangups import Terminal
+        from rmb_peer.runtime.processes.signals import STOPPING
 
         loop = asyncio.get_running_loop()
         terminal = Terminal()

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 from rmb_peer.commands import run
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, complain
 from rmb_peer.commands.twin.common import twin_or_name
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.settings import read_flags, read_toml
+from rmb_peer.runtime.configuration.settings import read_flags, read_toml
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 if TYPE_CHECKING:
     from rmb_peer.commands.diagnostics.findings import Finding

@@ -19,9 +19,9 @@ from rmb_peer.commands.shared.connection_flags import add_connections_flag, add_
 from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, listen_address, serve_metrics
 from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
 from rmb_peer.monitoring.status_page.access import is_loopback_host
-from rmb_peer.runtime.address import address_text
-from rmb_peer.runtime.quantities import read_duration
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.quantities import read_duration
+from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.network.address import address_text
 from rmb_peer.store.url import normal_url
 
 if TYPE_CHECKING:
@@ -162,8 +162,8 @@ def cannot_listen(error: OSError) -> str:
 
 
 def _listen(arguments: argparse.Namespace) -> int:
-    from rmb_peer.runtime.open_files import raise_open_files
-    from rmb_peer.runtime.server import run_until_signalled
+    from rmb_peer.runtime.processes.open_files import raise_open_files
+    from rmb_peer.runtime.processes.server import run_until_signalled
 
     raise_open_files()
     with ExitStack() as stack:

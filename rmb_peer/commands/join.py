@@ -26,11 +26,11 @@ from rmb_peer.commands.shared.command_line import (
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.name_patterns import check_match
 from rmb_peer.protocol.site_names import check_site_name
+from rmb_peer.runtime.configuration.quantities import read_duration
+from rmb_peer.runtime.configuration.settings import flag_type, path_type
+from rmb_peer.runtime.configuration.site_files import CONFIG_NAME as CONFIG
+from rmb_peer.runtime.configuration.site_files import DIRECTORY_DEFAULT, named_config
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.quantities import read_duration
-from rmb_peer.runtime.settings import flag_type, path_type
-from rmb_peer.runtime.site_files import CONFIG_NAME as CONFIG
-from rmb_peer.runtime.site_files import DIRECTORY_DEFAULT, named_config
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.invitation import Invitation

@@ -27,8 +27,8 @@ from rmb_peer.commands.shared.command_line import (
 from rmb_peer.commands.shared.output_pipe import until_output_is_read
 from rmb_peer.commands.shared.payload_text import json_field, one_line, printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
-from rmb_peer.runtime.quantities import read_whole_duration
-from rmb_peer.runtime.settings import flag_type, read_positive
+from rmb_peer.runtime.configuration.quantities import read_whole_duration
+from rmb_peer.runtime.configuration.settings import flag_type, read_positive
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.store_reader import StoreReader

@@ -20,8 +20,8 @@ from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.discovery import PEERS_DEFAULT, PEERS_MAX, PROBE_S_DEFAULT, PROBE_S_MAX, Peer
 from rmb_peer.protocol.errors import BadRequest, LocalError
 from rmb_peer.protocol.site_names import names_a_site
-from rmb_peer.runtime.quantities import read_duration, read_integer
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.quantities import read_duration, read_integer
+from rmb_peer.runtime.configuration.settings import flag_type
 
 if TYPE_CHECKING:
     from rmb_peer.sdk.sync import SyncClient

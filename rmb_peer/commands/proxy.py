@@ -19,9 +19,9 @@ from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metric
 from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
 from rmb_peer.monitoring.status_page.access import is_loopback_host, read_token
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.address import address_text
-from rmb_peer.runtime.quantities import read_duration, read_integer, read_size
-from rmb_peer.runtime.settings import flag_type, path_type
+from rmb_peer.runtime.configuration.quantities import read_duration, read_integer, read_size
+from rmb_peer.runtime.configuration.settings import flag_type, path_type
+from rmb_peer.runtime.network.address import address_text
 from rmb_peer.store.url import normal_url
 
 if TYPE_CHECKING:
@@ -155,8 +155,8 @@ def main(argv: list[str]) -> int:
         return EXIT_FAILED
 
     from rmb_peer.runtime.logs import setup_logging
-    from rmb_peer.runtime.open_files import raise_open_files
-    from rmb_peer.runtime.server import run_until_signalled
+    from rmb_peer.runtime.processes.open_files import raise_open_files
+    from rmb_peer.runtime.processes.server import run_until_signalled
 
     setup_logging(arguments.debug, arguments.log_format)
     raise_open_files()

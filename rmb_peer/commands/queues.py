@@ -7,8 +7,8 @@ from rmb_peer.commands.shared.amounts import bytes_text
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, make_parser, print_table
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
-from rmb_peer.runtime.quantities import read_integer
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.quantities import read_integer
+from rmb_peer.runtime.configuration.settings import flag_type
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.store_reader import StoreReader

@@ -5,9 +5,9 @@ import os
 from pathlib import Path
 
 from rmb_peer.commands.shared.command_line import make_parser
-from rmb_peer.runtime.reload_command import RELOAD_HELP, add_reload_flags, reload_program
-from rmb_peer.runtime.settings import path_type
-from rmb_peer.runtime.site_files import CONFIG_NAME, DIRECTORY_DEFAULT, named_config
+from rmb_peer.runtime.configuration.reload_command import RELOAD_HELP, add_reload_flags, reload_program
+from rmb_peer.runtime.configuration.settings import path_type
+from rmb_peer.runtime.configuration.site_files import CONFIG_NAME, DIRECTORY_DEFAULT, named_config
 
 PROG = "rmb-peer reload"
 

@@ -9,8 +9,8 @@ from rmb_peer.commands.shared.command_line import complain, make_parser
 from rmb_peer.embedded import repair
 from rmb_peer.embedded.folder import EmbeddedServerFailed, lock_folder
 from rmb_peer.embedded.valkey import STORE_FOLDER
-from rmb_peer.runtime.directory_owner import as_owner
-from rmb_peer.runtime.settings import path_type
+from rmb_peer.runtime.configuration.settings import path_type
+from rmb_peer.runtime.files.directory_owner import as_owner
 
 PROG = "rmb-peer repair"
 

@@ -14,11 +14,11 @@ from rmb_peer.commands.backup import GATEWAY, add_place_flags, bridge_data, last
 from rmb_peer.commands.shared.command_line import make_parser
 from rmb_peer.embedded.backup_commands import EXIT_OK, add_check_flag, check_command, reporting_errors, restore_command
 from rmb_peer.queues.keys import ORDERED
-from rmb_peer.runtime import installed_units
-from rmb_peer.runtime.arguments import SuggestingParser
-from rmb_peer.runtime.output_files import ownership_advice
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.settings import path_type
+from rmb_peer.runtime.configuration.arguments import SuggestingParser
+from rmb_peer.runtime.configuration.settings import path_type
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.files.output_files import ownership_advice
+from rmb_peer.runtime.processes import installed_units
 from rmb_peer.store.archive import check_archive
 from rmb_peer.store.backup import BackupFailed, CopyResult, restore
 from rmb_peer.store.data_format import RESTORING

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, complain, make_parser
-from rmb_peer.runtime.command import exit_quickly, run_command, start_quickly
-from rmb_peer.runtime.directory_owner import check_chosen_data, running_as_owner
-from rmb_peer.runtime.init_process import leave_process_1
-from rmb_peer.runtime.setting_values import variable
-from rmb_peer.runtime.settings import path_type
+from rmb_peer.runtime.configuration.setting_values import variable
+from rmb_peer.runtime.configuration.settings import path_type
+from rmb_peer.runtime.files.directory_owner import check_chosen_data, running_as_owner
+from rmb_peer.runtime.processes.command import exit_quickly, run_command, start_quickly
+from rmb_peer.runtime.processes.init_process import leave_process_1
 
 if TYPE_CHECKING:
     from rmb_peer.bridges.settings import BridgeSettings

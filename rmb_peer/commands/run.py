@@ -12,11 +12,10 @@ from rmb_peer.commands import COMMANDS, GROUPS
 from rmb_peer.commands.joining import INVITATION_VARIABLES
 from rmb_peer.commands.shared.command_line import CONFIG_HELP, complain
 from rmb_peer.gateway.configuration.settings import SECTIONS, SETTINGS
-from rmb_peer.runtime.arguments import DiscreetParser, add_help_flags
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.setting_values import plain, variable
-from rmb_peer.runtime.settings import path_type, read_flags
-from rmb_peer.runtime.site_files import (
+from rmb_peer.runtime.configuration.arguments import DiscreetParser, add_help_flags
+from rmb_peer.runtime.configuration.setting_values import plain, variable
+from rmb_peer.runtime.configuration.settings import path_type, read_flags
+from rmb_peer.runtime.configuration.site_files import (
     config_file,
     named_config,
     own_file,
@@ -24,6 +23,7 @@ from rmb_peer.runtime.site_files import (
     relay_file,
     with_service_data,
 )
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 if TYPE_CHECKING:
     from rmb_peer.gateway.configuration.config import GatewayConfig
@@ -119,9 +119,9 @@ def main(argv: list[str]) -> int:
     setup_logging(config.debug, config.log_format)
 
     from rmb_peer.gateway.app import Gateway
-    from rmb_peer.runtime.reload_socket import serving_reloads
-    from rmb_peer.runtime.reloads import ReloadResult
-    from rmb_peer.runtime.server import run_until_signalled
+    from rmb_peer.runtime.configuration.reload_socket import serving_reloads
+    from rmb_peer.runtime.configuration.reloads import ReloadResult
+    from rmb_peer.runtime.processes.server import run_until_signalled
 
     def make() -> Gateway:
         gateway = Gateway(config, identity)

@@ -23,8 +23,8 @@ from rmb_peer.commands.shared.request_arguments import (
     read_data,
 )
 from rmb_peer.commands.shared.store import print_json
-from rmb_peer.runtime.quantities import read_duration, read_whole_duration
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.quantities import read_duration, read_whole_duration
+from rmb_peer.runtime.configuration.settings import flag_type
 
 if TYPE_CHECKING:
     from rmb_peer.sdk.client import Client

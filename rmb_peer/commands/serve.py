@@ -26,9 +26,9 @@ from rmb_peer.commands.shared.connection_flags import add_connections_flag, add_
 from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, listen_address, serve_metrics
 from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
 from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT, LEASE_S_MAX, LEASE_S_MIN, RETRIES_DEFAULT, RETRIES_MAX
-from rmb_peer.runtime.executable import obstacle
-from rmb_peer.runtime.quantities import read_duration, read_integer, read_size
-from rmb_peer.runtime.settings import flag_type, list_type, path_type
+from rmb_peer.runtime.configuration.quantities import read_duration, read_integer, read_size
+from rmb_peer.runtime.configuration.settings import flag_type, list_type, path_type
+from rmb_peer.runtime.processes.executable import obstacle
 from rmb_peer.store.url import normal_url, public_url
 
 if TYPE_CHECKING:
@@ -370,7 +370,7 @@ def _http_service(arguments: argparse.Namespace, counts: "RequestCounts") -> "Ht
     from rmb_peer.http.service import HttpService
     from rmb_peer.http.trusted_headers import TrustedHeaders
     from rmb_peer.http.upstream import BAD_GATEWAY
-    from rmb_peer.runtime.open_files import raise_open_files
+    from rmb_peer.runtime.processes.open_files import raise_open_files
 
     raise_open_files()
     base = replace(
@@ -393,7 +393,7 @@ def _http_service(arguments: argparse.Namespace, counts: "RequestCounts") -> "Ht
 
 def _tcp_service(arguments: argparse.Namespace, counts: "RequestCounts") -> "TcpService":
     from rmb_peer.connections.tcp_service import TcpService
-    from rmb_peer.runtime.open_files import raise_open_files
+    from rmb_peer.runtime.processes.open_files import raise_open_files
 
     raise_open_files()
     host, port = arguments.tcp
@@ -407,7 +407,7 @@ def _tcp_service(arguments: argparse.Namespace, counts: "RequestCounts") -> "Tcp
 def _program_service(arguments: argparse.Namespace, program: list[str], counts: "RequestCounts") -> "Service":
     from rmb_peer.commands.serving.handler import ProgramHandler
     from rmb_peer.commands.serving.service import ProgramService
-    from rmb_peer.runtime.open_files import raise_open_files
+    from rmb_peer.runtime.processes.open_files import raise_open_files
 
     if arguments.workers > _MANY_WORKERS:
         raise_open_files()
@@ -427,7 +427,7 @@ def _serve(arguments: argparse.Namespace, program: list[str]) -> int:
     from rmb_peer.commands.serving.open_access import warn_while_open
     from rmb_peer.queues.keys import command_list
     from rmb_peer.runtime.logs import event, get_logger
-    from rmb_peer.runtime.service_manager import READY, send_keepalives, tell
+    from rmb_peer.runtime.processes.service_manager import READY, send_keepalives, tell
 
     normal_url(arguments.redis)  # validate the URL before logging "serving"
     service, metrics = make_service(arguments, program)

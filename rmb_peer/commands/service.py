@@ -38,11 +38,17 @@ from rmb_peer.commands.systemd.programs import (
 )
 from rmb_peer.commands.systemd.units import network_key_of
 from rmb_peer.commands.systemd.units import unit_for as unit_for
-from rmb_peer.runtime.arguments import DiscreetParser
-from rmb_peer.runtime.installed_units import InstalledUnit, installed_units, is_same_file, read_unit, unit_directories
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.setting_values import file_path
-from rmb_peer.runtime.site_files import named_config, nearby_config
+from rmb_peer.runtime.configuration.arguments import DiscreetParser
+from rmb_peer.runtime.configuration.setting_values import file_path
+from rmb_peer.runtime.configuration.site_files import named_config, nearby_config
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.processes.installed_units import (
+    InstalledUnit,
+    installed_units,
+    is_same_file,
+    read_unit,
+    unit_directories,
+)
 
 PROG = "rmb-peer service"
 

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.commands.shared.command_line import EXIT_OK, make_parser, print_fields, print_table
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.display.tables import wrapped
 from rmb_peer.runtime.status_causes import (
     rejects_writes,
 )
-from rmb_peer.runtime.tables import wrapped
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.store_reader import StoreReader
@@ -97,7 +97,7 @@ def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
 def _entries(file: Path | None) -> list[str]:
     """Return the names of the entries that the site's settings have for `rmb-peer tunnels`."""
     from rmb_peer.protocol.errors import BadRequest
-    from rmb_peer.runtime.site_files import read_tunnel_tables
+    from rmb_peer.runtime.configuration.site_files import read_tunnel_tables
 
     with suppress(BadRequest):  # a reload reports it
         if file is not None and read_tunnel_tables(file):
@@ -205,7 +205,7 @@ def _network(network: object) -> dict[str, str]:
 def _durable(queues: list[dict[str, Any]]) -> dict[str, str]:
     """Return the status line about waiting durable messages; `queues` is sorted oldest first."""
     from rmb_peer.inspection.durable_messages import queue_label
-    from rmb_peer.runtime.durations import span_text
+    from rmb_peer.runtime.display.durations import span_text
 
     if not queues:
         return {}

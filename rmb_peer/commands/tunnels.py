@@ -19,9 +19,9 @@ from rmb_peer.commands.shared.command_line import (
 from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, serve_metrics
 from rmb_peer.commands.shared.site import require_config
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.directory_owner import STAY_ROOT, author_of
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.site_files import CONFIG_VARIABLE, read_config_file
+from rmb_peer.runtime.configuration.site_files import CONFIG_VARIABLE, read_config_file
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.files.directory_owner import STAY_ROOT, author_of
 from rmb_peer.store.url import normal_url
 
 if TYPE_CHECKING:
@@ -80,8 +80,8 @@ def main(argv: list[str]) -> int:
 
     from rmb_peer.commands.tunnelling.runner import Runner
     from rmb_peer.runtime.logs import setup_logging
-    from rmb_peer.runtime.open_files import raise_open_files
-    from rmb_peer.runtime.server import run_tuned
+    from rmb_peer.runtime.processes.open_files import raise_open_files
+    from rmb_peer.runtime.processes.server import run_tuned
 
     try:
         require_config(arguments)
@@ -124,9 +124,9 @@ def _read(file: Path) -> "list[Entry]":
 async def _run(runner: "Runner", metrics: tuple[str, int] | None) -> None:
     import asyncio
 
-    from rmb_peer.runtime.service_manager import report_ready, send_keepalives
-    from rmb_peer.runtime.signals import watch_signals
-    from rmb_peer.runtime.tasks import end_tasks
+    from rmb_peer.runtime.concurrency.tasks import end_tasks
+    from rmb_peer.runtime.processes.service_manager import report_ready, send_keepalives
+    from rmb_peer.runtime.processes.signals import watch_signals
 
     watch_signals("tunnels", runner.stop, runner.reload, hurry=runner.abort)
     steps = [send_keepalives(), report_ready(runner.started), *([_export(runner, metrics)] if metrics else [])]

@@ -11,7 +11,7 @@ from rmb_peer.commands.shared.command_line import complain, make_parser, print_t
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
 from rmb_peer.protocol.site_names import twin_labels
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.runtime.former_names import keep_former_names
 
 keep_former_names(__name__)

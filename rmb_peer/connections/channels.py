@@ -20,9 +20,9 @@ from redis.asyncio import Redis
 from rmb_peer.connections.core.frames import FRAME_BYTES_MAX
 from rmb_peer.connections.core.limits import SMALL_BYTES
 from rmb_peer.queues.keys import CONNECTION_LIST_PREFIX
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-from rmb_peer.runtime.tasks import TaskGroup
 from rmb_peer.store.library import AWAY
 
 DROPPED = "local message dropped"

@@ -15,8 +15,8 @@ from rmb_peer.connections.core import limits
 from rmb_peer.connections.core.budget import PeerBudget
 from rmb_peer.connections.core.duplex import BROKEN, Duplex
 from rmb_peer.connections.core.frames import End, Kind, Side, message_head, parse_frame, reset_frame
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.display.printable import printable
 
 LOCAL_RESET = 499
 """The code with which a client or server has ended its own connection."""

@@ -5,9 +5,9 @@ import logging
 import time
 from collections.abc import Callable
 
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.logs import event
-from rmb_peer.runtime.service_manager import extend_stop
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.processes.service_manager import extend_stop
 
 _POLL_S = 0.1
 _EXTEND_EVERY_S = 5.0

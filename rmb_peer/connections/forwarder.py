@@ -17,11 +17,11 @@ from rmb_peer.connections.log_line import CountedPipe, LogLine
 from rmb_peer.connections.pipes import PROTOCOL, Pipe, StandardPipe, TcpPipe, join, reset_on_close
 from rmb_peer.connections.waiting_client import GONE, LOOK_EVERY_S, ClientGone, WaitingClient
 from rmb_peer.protocol.causes import Cause
-from rmb_peer.runtime.address import address_text
-from rmb_peer.runtime.error_text import clock_hint, without_wire_prefix
+from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
+from rmb_peer.runtime.display.error_text import clock_hint, without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.signal_copies import without_copies
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
+from rmb_peer.runtime.network.address import address_text
+from rmb_peer.runtime.processes.signal_copies import without_copies
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.errors import STOPPED, CallError, RelayError, StoreUnavailable, UnknownTwin
 

@@ -13,9 +13,9 @@ from rmb_peer.connections.channels import DROPPED, REDIS_S_MAX, RETRY_S, Advert,
 from rmb_peer.connections.connection import Send
 from rmb_peer.connections.core.frames import NO_END, Kind, message_head
 from rmb_peer.queues.keys import CONNECTION_ADVERT, CONNECTION_TRUST
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.tasks import end_tasks, is_set_within
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-from rmb_peer.runtime.tasks import end_tasks, is_set_within
 from rmb_peer.store.library import AWAY, open_redis
 from rmb_peer.store.url import APP_USER_PREFIX
 

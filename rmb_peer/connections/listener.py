@@ -26,11 +26,11 @@ from rmb_peer.connections.channels import (
 )
 from rmb_peer.connections.switch import Send, Switch
 from rmb_peer.queues.keys import CONNECTION_ADVERT, CONNECTION_TRUST
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within
+from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup, is_set_within
-from rmb_peer.runtime.ticks import next_tick
+from rmb_peer.runtime.network.unix_socket import short_directory
 from rmb_peer.runtime.tunnel_reports import QUESTION, REPORT
-from rmb_peer.runtime.unix_socket import short_directory
 from rmb_peer.store.full import call_despite_full
 from rmb_peer.store.heartbeats import Renewal
 from rmb_peer.store.library import AWAY

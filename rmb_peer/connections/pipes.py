@@ -18,7 +18,7 @@ from typing import Any, Protocol, TypeVar
 from rmb_peer.connections.connection import LOCAL_RESET, Connection, Reset
 from rmb_peer.connections.core.limits import PART_BYTES_MIN, UNSENT_BYTES
 from rmb_peer.protocol.errors import NotAllowed
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 
 PROTOCOL = "tcp"
 """The protocol that an opening names if both ends of the connection are pipes."""

@@ -30,8 +30,8 @@ from rmb_peer.monitoring import prometheus
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import MessageTooLarge, NotAllowed, RmbError
 from rmb_peer.protocol.names import STREAM_UID_PREFIX
+from rmb_peer.runtime.concurrency.sweeper import Sweeper
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.sweeper import Sweeper
 from rmb_peer.streaming.core.limits import UID_CHARS_MAX
 from rmb_peer.streaming.wire import Wire
 

@@ -21,9 +21,9 @@ from rmb_peer.connections.service import ConnectionService
 from rmb_peer.connections.turns import Turn
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.protocol.shares import share_of
+from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks, is_set_within
 from rmb_peer.runtime.logs import get_logger
-from rmb_peer.runtime.server import run_tuned
-from rmb_peer.runtime.tasks import TaskSet, end_tasks, is_set_within
+from rmb_peer.runtime.processes.server import run_tuned
 from rmb_peer.sdk.errors import STOPPED, ServiceError
 from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.payloads import Payload

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 
 WAIT_S_MAX = 1.0
 """Seconds after which a task that is ready overtakes earlier ones, whose clients may have gone."""

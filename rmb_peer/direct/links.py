@@ -31,8 +31,8 @@ from rmb_peer.direct.handshake import DIAL_S, Greeter, PeerConnection, Peers
 from rmb_peer.direct.quic import FrameWriter, Incoming, Socket, Stream
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import RmbError
+from rmb_peer.runtime.concurrency.tasks import TaskSet
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskSet
 
 LINK_TIMEOUT_S = 3.0
 """Seconds for which a request waits for a direct link that is being opened.

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from rmb_peer.direct.core.addresses import Address
 from rmb_peer.direct.core.peers import key_of_peer, peer_name, peer_of_key
 from rmb_peer.direct.errors import NoDirectLink
-from rmb_peer.runtime.address import address_text, parse_address
+from rmb_peer.runtime.network.address import address_text, parse_address
 
 
 class Nodes:

@@ -16,7 +16,7 @@ from rmb_peer.direct.core.addresses import Address
 from rmb_peer.direct.core.frames import ALPN, HEAD_BYTES, QUESTION_BYTES_MAX, Reply
 from rmb_peer.direct.errors import CannotListen, NoDirectLink
 from rmb_peer.direct.side_loop import aside
-from rmb_peer.runtime.address import address_text, parse_address
+from rmb_peer.runtime.network.address import address_text, parse_address
 
 QUESTIONS_MAX = 512
 """Maximum number of requests that one peer may have in flight. Further requests wait at the peer."""

@@ -21,8 +21,8 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.cached import CachedRegistry, NotCached
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup
 
 CHECK_EVERY_S = 1.0
 """Seconds between checks for revoked or expired signing keys in the cached registry records.

@@ -29,8 +29,8 @@ from rmb_peer.protocol.pb.durable_pb2 import Batch, Message
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.service_lists import ServiceLists
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.tasks import TaskGroup, is_set_within
-from rmb_peer.runtime.ticks import next_tick, until_tick_s
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within
+from rmb_peer.runtime.concurrency.ticks import next_tick, until_tick_s
 
 METERED = Timing(retry_max_s=600.0, full_max_s=600.0)
 """The timing on a metered link, which relies on hearing from a receiver that has come back or processed a request."""

@@ -23,9 +23,9 @@ from rmb_peer.durable.transfer import PROBE, Shared, batch_of, read_intact
 from rmb_peer.protocol.errors import InvalidPayloadData, MessageTooLarge, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
 from rmb_peer.registry.errors import AnotherAccount
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 
 SLOWER = 4
 """Factor between the delays of probes (`Timing`) and those of fetches, which thus range from 1 to 60 s.

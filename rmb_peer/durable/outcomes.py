@@ -41,8 +41,8 @@ from rmb_peer.queues.keys import DEAD_TOTALS
 from rmb_peer.queues.plain_json import with_large_json
 from rmb_peer.registry.guests import no_response
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.tasks import is_set_within
 from rmb_peer.store.value_limit import TOO_LARGE
 
 TRANSFER_S = 10

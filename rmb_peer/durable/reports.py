@@ -35,7 +35,7 @@ from rmb_peer.queues.keys import LATER, LEASES, LOCAL_REPLIES, OVERDUE, command_
 from rmb_peer.queues.leases import ONE_WAY_SPARE_S, TRIES_SPARE_S, parse_lease, with_last_error
 from rmb_peer.queues.messages import OutgoingResponse, incoming_request
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.store.script import Script
 
 GRACE_S = 2

@@ -26,9 +26,9 @@ from rmb_peer.queues.keys import DEPARTED
 from rmb_peer.registry.errors import AnotherAccount, FormerPartner
 from rmb_peer.registry.guests import KnownGuests
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within
+from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup, is_set_within
-from rmb_peer.runtime.ticks import next_tick
 
 TRANSFERS_MAX = 32
 """Maximum queues from which batches are in flight. Each destination holds about one window in memory."""

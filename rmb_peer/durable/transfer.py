@@ -27,7 +27,7 @@ from rmb_peer.protocol.errors import MessageTooLarge, NotAllowed, OtherError, Rm
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message, Position, Record
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.errors import AnotherAccount
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 
 BATCH_BYTES = 128 * 1024
 """Maximum bytes of a batch of several messages. A larger message is a batch of its own."""

@@ -16,11 +16,11 @@ from redis.exceptions import ResponseError
 from rmb_peer.embedded.folder import EmbeddedServerFailed, lock_folder
 from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedValkey, checked_url_in
 from rmb_peer.protocol.errors import LocalError
-from rmb_peer.runtime.directory_owner import as_owner
-from rmb_peer.runtime.output_files import ownership_advice
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.quantities import read_duration
-from rmb_peer.runtime.settings import flag_type, path_type
+from rmb_peer.runtime.configuration.quantities import read_duration
+from rmb_peer.runtime.configuration.settings import flag_type, path_type
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.files.directory_owner import as_owner
+from rmb_peer.runtime.files.output_files import ownership_advice
 from rmb_peer.store.backup import PAUSE_S_DEFAULT, BackupScope, CopyResult, NotEmpty, back_up, restore
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import AWAY, open_synchronous_redis, responds

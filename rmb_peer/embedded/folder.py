@@ -7,10 +7,10 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO
 
-from rmb_peer.runtime.directory_owner import as_owner, owner_of
-from rmb_peer.runtime.output_files import make_directory
-from rmb_peer.runtime.ownership import planted
-from rmb_peer.runtime.ports import free_port as free_port
+from rmb_peer.runtime.files.directory_owner import as_owner, owner_of
+from rmb_peer.runtime.files.output_files import make_directory
+from rmb_peer.runtime.files.ownership import planted
+from rmb_peer.runtime.network.ports import free_port as free_port
 
 OTHERS = 0o077
 """The permission bits of group and other users."""

@@ -13,7 +13,7 @@ from typing import Any, Self
 
 from rmb_peer.embedded.folder import EmbeddedServerFailed, free_port, make_folder, write_for_us
 from rmb_peer.embedded.server import POLL_S, START_S_MAX, STOP_S_MAX, EmbeddedServer
-from rmb_peer.runtime.ports import is_free
+from rmb_peer.runtime.network.ports import is_free
 
 
 class EmbeddedNats(EmbeddedServer):

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from rmb_peer.embedded.damage import Damage, find_damage, gap_patches
-from rmb_peer.runtime.disk_sync import sync_file
-from rmb_peer.runtime.output_files import replacing
+from rmb_peer.runtime.files.disk_sync import sync_file
+from rmb_peer.runtime.files.output_files import replacing
 
 MANIFEST = "appendonly.aof.manifest"
 

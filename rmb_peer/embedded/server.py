@@ -18,10 +18,10 @@ from typing import BinaryIO, ClassVar, Self
 
 from rmb_peer.embedded import as_user
 from rmb_peer.embedded.folder import OTHERS, EmbeddedServerFailed, close_to_others, lock_folder
-from rmb_peer.runtime.directory_owner import as_owner, owner_of
+from rmb_peer.runtime.files.directory_owner import as_owner, owner_of
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.program import end_with_parent
-from rmb_peer.runtime.service_manager import extend_start
+from rmb_peer.runtime.processes.program import end_with_parent
+from rmb_peer.runtime.processes.service_manager import extend_start
 
 START_S_MAX = 15.0
 """Timeout for a server's first response.

@@ -26,12 +26,12 @@ from rmb_peer.embedded.short_writes import deny_truncation
 from rmb_peer.embedded.valkey_socket import checked_url_in as checked_url_in
 from rmb_peer.embedded.valkey_socket import planted_socket, socket_path
 from rmb_peer.embedded.valkey_socket import url_in as url_in
-from rmb_peer.runtime.directory_owner import as_owner
+from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.files.directory_owner import as_owner
+from rmb_peer.runtime.files.output_files import sync_directory
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.memory import memory_bytes
-from rmb_peer.runtime.output_files import sync_directory
-from rmb_peer.runtime.ports import is_free
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.network.ports import is_free
+from rmb_peer.runtime.processes.memory import memory_bytes
 from rmb_peer.store.url import socket_url
 
 PROGRAM_BYTES = 128 * 1024 * 1024

@@ -3,8 +3,8 @@
 from contextlib import suppress
 from pathlib import Path
 
-from rmb_peer.runtime.directory_owner import owner_of
-from rmb_peer.runtime.ownership import planted
+from rmb_peer.runtime.files.directory_owner import owner_of
+from rmb_peer.runtime.files.ownership import planted
 from rmb_peer.store.url import socket_url
 
 _SOCKET_PATH_CHARS_MAX = 100  # sun_path holds 108 bytes on Linux and 104 on macOS

@@ -6,8 +6,8 @@ import time
 from collections.abc import Callable
 
 from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.runtime.concurrency.sweeper import Sweeper
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.sweeper import Sweeper
 
 MARKS_MAX = 10_000
 """Maximum number of deduplication keys of received messages kept in memory.

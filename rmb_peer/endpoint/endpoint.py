@@ -53,8 +53,8 @@ from rmb_peer.queues.journal import Journal
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.sender_names import SenderLookup
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.relay_pool import RelayPool
 

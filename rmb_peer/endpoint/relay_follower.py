@@ -21,10 +21,10 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.network_view import NetworkView
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within
+from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.relay_trust import current_trust
-from rmb_peer.runtime.tasks import TaskGroup, is_set_within
-from rmb_peer.runtime.ticks import next_tick
+from rmb_peer.runtime.network.relay_trust import current_trust
 from rmb_peer.transport.outgoing_envelope import LinkStatus
 from rmb_peer.transport.relay_choice import NetworkRelays, choose_relays, choose_spare, listed_urls, names_to_list
 from rmb_peer.transport.relay_pool import RelayPool

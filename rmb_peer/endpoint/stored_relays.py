@@ -7,7 +7,7 @@ from pathlib import Path
 from rmb_peer.endpoint.relay_plan import RelayPolicy
 from rmb_peer.registry.known_twins import open_known_twins
 from rmb_peer.registry.urls import network_key_of
-from rmb_peer.runtime.relay_trust import current_trust
+from rmb_peer.runtime.network.relay_trust import current_trust
 
 
 def relay_finder(

@@ -23,8 +23,8 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.instance_guard import TIMEOUT_S, InstanceGuard
 from rmb_peer.queues.messages import OutgoingResponse
 from rmb_peer.registry.persistent_cache import decode_twin
-from rmb_peer.runtime import server, signals
-from rmb_peer.runtime.hangups import Terminal
+from rmb_peer.runtime.processes import server, signals
+from rmb_peer.runtime.processes.hangups import Terminal
 from rmb_peer.store.server import ask_server
 
 

@@ -63,10 +63,10 @@ from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.persistent_cache import PersistentTwinCache
 from rmb_peer.registry.pin_copy import PinCopy
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.concurrency.tasks import Stopped, end_tasks, in_own_task, unless_stopped, until_stopped
+from rmb_peer.runtime.configuration.reloads import Reloads
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.reloads import Reloads
-from rmb_peer.runtime.service_manager import report_running, waiting_for_registry
-from rmb_peer.runtime.tasks import Stopped, end_tasks, in_own_task, unless_stopped, until_stopped
+from rmb_peer.runtime.processes.service_manager import report_running, waiting_for_registry
 from rmb_peer.store.url import public_url
 from rmb_peer.transport.relay_check import RelayCheck
 from rmb_peer.transport.relay_pool import RelayPool

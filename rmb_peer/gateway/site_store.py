@@ -35,9 +35,9 @@ from rmb_peer.queues.overdue_search import OverdueSearch
 from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.queues.stranded import StrandedRequests
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, end_tasks, unless_stopped
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.problems import ProblemSource
-from rmb_peer.runtime.tasks import TaskGroup, end_tasks, unless_stopped
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.data_format import COMPACT_FORMAT, check_format
 from rmb_peer.store.errors import Refused

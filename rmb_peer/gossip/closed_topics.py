@@ -11,7 +11,7 @@ from rmb_peer.gossip.core.tickets import HINT_BYTES, PREFIX, Ticket, TopicKeys
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.live_sets import TwinSet
 from rmb_peer.protocol.pasted import CHARS_MAX, words_of
-from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
+from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 
 if TYPE_CHECKING:
     from rmb_peer.gossip.partner_topics import TopicBorder

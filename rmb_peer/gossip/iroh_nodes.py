@@ -17,8 +17,8 @@ from rmb_peer.direct.quic import FrameReader, FrameWriter
 from rmb_peer.gossip.core import postcard
 from rmb_peer.gossip.core.messages import TOPIC_BYTES, Message, PeerId, TopicId
 from rmb_peer.protocol.errors import InvalidPayloadData
-from rmb_peer.runtime.address import address_text, parse_address
 from rmb_peer.runtime.lru import Lru
+from rmb_peer.runtime.network.address import address_text, parse_address
 
 ALPN = b"/iroh-gossip/1"
 

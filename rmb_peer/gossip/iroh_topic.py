@@ -19,7 +19,7 @@ from rmb_peer.gossip.iroh_nodes import ALPN, IrohNodes, packed, unpacked
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.pasted import words_of
-from rmb_peer.runtime.tasks import Stopped, until_stopped
+from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
 
 WAITING_MAX = 16_384
 """Maximum number of received messages that wait for `IrohTopic.take`. On overflow the oldest is dropped."""

@@ -25,7 +25,7 @@ from rmb_peer.gossip.quota import Quota
 from rmb_peer.protocol.compression import compress
 from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
 from rmb_peer.protocol.names import TOPIC_DATA_COMMAND
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 
 COMMAND = TOPIC_DATA_COMMAND
 

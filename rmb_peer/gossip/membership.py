@@ -20,9 +20,9 @@ from rmb_peer.gossip.store import Position, TopicStore
 from rmb_peer.gossip.subscribers import Subscriber
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
 
 keep_former_names(__name__)
 

@@ -14,7 +14,7 @@ from rmb_peer.gossip.core.survey import PEERS_MAX
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 
 ROUND_MAX = 64
 """Maximum number of twins contacted in one attempt to find a member of a topic."""

@@ -33,7 +33,7 @@ from rmb_peer.queues.topic_messages import (
     write_subscription,
 )
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.tasks import TaskGroup, TaskSet, end_tasks
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, TaskSet, end_tasks
 
 FILL_S_MAX = 5.0
 """Maximum seconds that a new subscription waits for other gateways to send the earlier topic messages that it

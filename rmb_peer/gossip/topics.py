@@ -38,11 +38,11 @@ from rmb_peer.protocol.names import TOPIC_COMMAND
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.address import default_listen
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
+from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.tasks import TaskGroup
-from rmb_peer.runtime.ticks import next_tick
+from rmb_peer.runtime.network.address import default_listen
 
 if TYPE_CHECKING:
     from rmb_peer.direct.quic import Socket

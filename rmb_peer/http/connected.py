@@ -19,8 +19,8 @@ from rmb_peer.http.messages import OPTIONAL_PROTOCOL, PROTOCOL, UPGRADE, BadHttp
 from rmb_peer.http.raw_io import NO_TUNNEL, can_tunnel, read_head, tunnel, write_all
 from rmb_peer.http.upstream import Upstream
 from rmb_peer.protocol.shares import share_of
+from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.runtime.logs import get_logger
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.sdk.errors import STOPPED, ServiceError
 from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.payloads import Payload

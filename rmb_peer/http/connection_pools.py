@@ -25,8 +25,8 @@ from rmb_peer.http.header_bytes import keep_header_bytes
 from rmb_peer.http.internals import has_private, overrides_fit, takes
 from rmb_peer.http.messages import CONTINUE, HEAD_BYTES_MAX, HttpRequest, is_interim
 from rmb_peer.http.sized_reads import ReadBudget, SizedReads
+from rmb_peer.runtime.concurrency.tasks import TaskSet
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskSet
 from rmb_peer.transport.localhost import is_localhost, service_addresses
 from rmb_peer.transport.tcp import limit_unsent
 

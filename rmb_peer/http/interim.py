@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Generic, TypeVar
 
 from rmb_peer.http.messages import HttpResponse, encode_response
-from rmb_peer.runtime.tasks import end_tasks, is_set_within
+from rmb_peer.runtime.concurrency.tasks import end_tasks, is_set_within
 
 UNSENT_MAX = 16
 """Number of interim responses that may wait for the caller. A further one replaces the oldest."""

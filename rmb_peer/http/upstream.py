@@ -29,7 +29,7 @@ from rmb_peer.http.messages import (
 )
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.relay_trust import PinMismatch
+from rmb_peer.runtime.network.relay_trust import PinMismatch
 from rmb_peer.sdk.errors import BAD_REQUEST, TOOK_TOO_LONG, ServiceError
 from rmb_peer.sdk.handling import Request
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from rmb_peer.durable.backlog import WaitingMessage
 from rmb_peer.protocol.site_names import is_site_label, twin_label
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 
 def site_text(destination: int | str, names: Mapping[int, str]) -> str:

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from rmb_peer.runtime.durations import span_text
+from rmb_peer.runtime.display.durations import span_text
 
 PARTNERS_MAX = 5
 """Maximum number of partners that the line names."""

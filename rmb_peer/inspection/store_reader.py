@@ -23,7 +23,7 @@ from rmb_peer.protocol.lifetime import LIFETIME_S_DEFAULT
 from rmb_peer.protocol.site_names import is_site_label
 from rmb_peer.queues import json_fields, keys, lenient_json
 from rmb_peer.queues.dead_totals import FAILED_FIELD, ROLLBACK_FIELD, DeadTotals, read_totals
-from rmb_peer.runtime.durations import span_text as span_text
+from rmb_peer.runtime.display.durations import span_text as span_text
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.status_causes import (
     REFUSES_TO_CONFIRM,

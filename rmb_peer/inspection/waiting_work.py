@@ -7,7 +7,7 @@ from rmb_peer.inspection.retries import RetryQueue
 from rmb_peer.inspection.store_reader import DurableQueue, Queue
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues import keys
-from rmb_peer.runtime.durations import span_text
+from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.problems import Problem, Severity, is_healthy
 
 WAIT_S_MIN = 25.0

@@ -22,8 +22,8 @@ from rmb_peer.px.core.validation import is_name
 from rmb_peer.queues import keys
 from rmb_peer.queues.ordered_messages import GONE, OrderedEntry, write_entry
 from rmb_peer.queues.plain_json import with_large_json
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, end_tasks
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup, end_tasks
 
 QUIET_S = 2.0
 """Seconds between checks of the delivery position stored in Redis, while no new px log messages arrive.

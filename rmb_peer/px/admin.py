@@ -18,7 +18,7 @@ from rmb_peer.px.preflight import credential_warnings
 from rmb_peer.px.problems import cluster_problems, sentence
 from rmb_peer.px.settings import Settings, read_settings
 from rmb_peer.px.transport.peers import Links
-from rmb_peer.runtime.directory_owner import reading_settings
+from rmb_peer.runtime.files.directory_owner import reading_settings
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.problems import Problem, ProblemSource, Severity
 

@@ -17,8 +17,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from cryptography.x509.verification import Criticality, ExtensionPolicy, Policy, PolicyBuilder, Store, VerificationError
 
 from rmb_peer.px.storage.file_sets import write_files
-from rmb_peer.runtime.directory_owner import reading_settings
-from rmb_peer.runtime.output_files import check_output
+from rmb_peer.runtime.files.directory_owner import reading_settings
+from rmb_peer.runtime.files.output_files import check_output
 
 ROOT_DAYS = 3650
 MEMBER_DAYS = 365

@@ -11,16 +11,16 @@ from typing import Any
 
 from rmb_peer.px.commands.certs import add_actions
 from rmb_peer.px.settings import COMPRESSIONS, read_settings
-from rmb_peer.runtime.arguments import DiscreetParser
-from rmb_peer.runtime.command import exit_quickly, run_command, start_quickly
-from rmb_peer.runtime.core_dumps import write_no_core_dumps
-from rmb_peer.runtime.directory_owner import as_owner, running_as_owner
-from rmb_peer.runtime.init_process import leave_process_1
+from rmb_peer.runtime.configuration.arguments import DiscreetParser
+from rmb_peer.runtime.configuration.quantities import read_integer, read_whole_duration
+from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.files.directory_owner import as_owner, running_as_owner
+from rmb_peer.runtime.files.output_files import ownership_advice
 from rmb_peer.runtime.logs import setup_logging
-from rmb_peer.runtime.output_files import ownership_advice
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.quantities import read_integer, read_whole_duration
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.processes.command import exit_quickly, run_command, start_quickly
+from rmb_peer.runtime.processes.core_dumps import write_no_core_dumps
+from rmb_peer.runtime.processes.init_process import leave_process_1
 
 OK = 0
 FAILED = 1
@@ -186,7 +186,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 def _run(arguments: list[str]) -> int:
     from rmb_peer.px.node import FolderDeleted, Node
-    from rmb_peer.runtime.server import run_until_signalled
+    from rmb_peer.runtime.processes.server import run_until_signalled
 
     parser = DiscreetParser(prog="px", description="Run a member of a cluster.", allow_abbrev=False)
     parser.add_argument("config", type=Path, metavar="CONFIG.json", help="configuration file of the member")

@@ -35,8 +35,8 @@ from rmb_peer.px.storage.sync import Disk
 from rmb_peer.px.storage.writer import Damaged, Journal, JournalError
 from rmb_peer.px.transport.coalescer import Coalescer
 from rmb_peer.px.transport.peers import Links
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 
 TICK_S = 1.0
 DRAIN_S = 2.0

@@ -13,10 +13,10 @@ from typing import Any
 import orjson
 
 from rmb_peer.px.storage.data_directory import find_data_directory
-from rmb_peer.runtime.address import parse_address
-from rmb_peer.runtime.config_tables import ConfigTable
-from rmb_peer.runtime.directory_owner import check_chosen_data
-from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
+from rmb_peer.runtime.configuration.config_tables import ConfigTable
+from rmb_peer.runtime.files.directory_owner import check_chosen_data
+from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
+from rmb_peer.runtime.network.address import parse_address
 
 FILE_BYTES_MAX = 1 << 20
 RETRY_MS_MAX = (1 << 32) - 1

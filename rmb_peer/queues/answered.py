@@ -17,7 +17,7 @@ from rmb_peer.queues.base import DamagedRecord, PendingRequest
 from rmb_peer.queues.marks import digests_and_names
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.queues.scripts import with_constants
-from rmb_peer.runtime.sweeper import Sweeper
+from rmb_peer.runtime.concurrency.sweeper import Sweeper
 from rmb_peer.store.address import Command
 from rmb_peer.store.full import DESPITE_FULL
 from rmb_peer.store.script import Script

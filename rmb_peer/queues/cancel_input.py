@@ -10,7 +10,7 @@ from rmb_peer.queues.destinations import with_destination
 from rmb_peer.queues.messages import MalformedMessage, OutgoingRequest, local_error, parse_request
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.queues.scripts import script_source
-from rmb_peer.runtime.tasks import TaskGroup
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.store.connection import LARGE_BYTES
 from rmb_peer.store.script import Script
 

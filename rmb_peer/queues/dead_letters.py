@@ -16,9 +16,9 @@ from typing import NamedTuple
 from rmb_peer.queues import keys
 from rmb_peer.queues.dead_totals import CAUSES, INDEX_KEYS, NEAR_PERCENT, indexed_source
 from rmb_peer.queues.scripts import script_source
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.memory import memory_bytes
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.processes.memory import memory_bytes
 from rmb_peer.store import exceptions
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.full import DESPITE_FULL, REREAD_S, call_of, read_memory

@@ -35,8 +35,8 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, MessageKind, TakenItem
 from rmb_peer.queues.large_values import LARGE_BYTES, LargeValues
 from rmb_peer.queues.scripts import script_source
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import Packed, pack

@@ -14,7 +14,7 @@ from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest, OtherError
 from rmb_peer.queues import base64_text, json_fields
-from rmb_peer.runtime.quantities import read_whole_duration
+from rmb_peer.runtime.configuration.quantities import read_whole_duration
 
 NUMBER_CHARS_MAX = 20
 """Maximum length of a JSON string that is converted to an integer. The largest 64-bit integer has this many digits."""

@@ -1,6 +1,6 @@
 """The default URL of a gateway's Redis, and the environment variable that overrides it."""
 
-from rmb_peer.runtime.setting_values import variable
+from rmb_peer.runtime.configuration.setting_values import variable
 
 REDIS_DEFAULT = "redis://localhost:6379"
 """The default Redis URL (spec rmb 8.1)."""

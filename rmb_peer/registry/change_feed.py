@@ -16,8 +16,8 @@ from rmb_peer.registry.exclusions import ACTIVE, Exclusion, Exclusions
 from rmb_peer.registry.hosts import Hosts
 from rmb_peer.registry.http import Reply
 from rmb_peer.registry.read_limits import failing_alone
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import is_set_within
 
 POLL_S = 5.0
 """Seconds between the requests with which `watch` asks the registry for changed twin records."""

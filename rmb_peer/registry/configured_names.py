@@ -9,7 +9,7 @@ from rmb_peer.protocol.groups import MARK, Groups
 from rmb_peer.registry.errors import TwinChanged, UnknownName
 from rmb_peer.registry.lookup_queue import LOOKUP_S_MAX
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
 
 RETRY_S = 10.0

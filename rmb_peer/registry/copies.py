@@ -15,7 +15,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.http import JsonClient
 from rmb_peer.registry.urls import REGISTRY_PATH, WELL_KNOWN_PATH, http_of_relay, parse_registry_url
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 
 COPY_FIELD = "registry_copy"
 """The field of `/.well-known/rmb` that is true if the relay serves a copy of the registry that it advertises."""

@@ -12,7 +12,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin_record import sign_claim, verify_claim
 from rmb_peer.registry.urls import RegistryUrl, http_of_relay
-from rmb_peer.runtime.http_response import TICKET_HEADER
+from rmb_peer.runtime.network.http_response import TICKET_HEADER
 
 SCHEME = "RMB-Account"
 """The scheme of the HTTP `Authorization` header in which a client proves, by a signature, that it owns an account."""

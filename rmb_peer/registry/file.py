@@ -37,11 +37,11 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin, keys_to_json, with_keys_of_json
 from rmb_peer.protocol.working_keys import why_not_valid
 from rmb_peer.registry.base import EntryToEdit, Registry, RegistryRefused, RegistryUnavailable
-from rmb_peer.runtime.copied_text import parse_copied, parse_toml
+from rmb_peer.runtime.configuration.copied_text import parse_copied, parse_toml
+from rmb_peer.runtime.configuration.relay_values import relay_name
+from rmb_peer.runtime.configuration.setting_values import plain, several, whole_number
+from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.relay_values import relay_name
-from rmb_peer.runtime.setting_values import plain, several, whole_number
-from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 FILE_BYTES_MAX = 64 * 1024 * 1024
 """Maximum size of a registry file: about 300,000 twins."""

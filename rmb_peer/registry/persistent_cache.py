@@ -17,10 +17,10 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import keys_to_json, with_keys_of_json
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.relay_trust import current_trust
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.network.relay_trust import current_trust
 
 WRITE_AGAIN_S = 3600.0
 """Seconds after which an unchanged twin record is written to Redis again, so that its key does not expire in use."""

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.runtime.output_files import make_directory
+from rmb_peer.runtime.files.output_files import make_directory
 
 if TYPE_CHECKING:
     from rmb_peer.registry.persistent_cache import Call  # imports redis

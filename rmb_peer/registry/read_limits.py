@@ -10,7 +10,7 @@ import aiohttp
 import orjson
 
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
-from rmb_peer.runtime.failures import unexpected
+from rmb_peer.runtime.network.failures import unexpected
 from rmb_peer.runtime.token_bucket import Bucket, Rate
 
 VALUES_MAX = 200_000

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from rmb_peer.registry.pin_tables import PinTable
 from rmb_peer.registry.urls import NETWORK_PREFIX
-from rmb_peer.runtime.relay_trust import current_trust
+from rmb_peer.runtime.network.relay_trust import current_trust
 from rmb_peer.store import exceptions
 
 _UNRELATED = "unrelated:"

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 import aiohttp
 from aiohappyeyeballs import AddrInfoType
 
-from rmb_peer.runtime.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed, proxy_for
-from rmb_peer.runtime.relay_trust import current_trust
+from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed, proxy_for
+from rmb_peer.runtime.network.relay_trust import current_trust
 
 CONNECTIONS_MAX = 100
 """Maximum number of concurrent connections to one server; further requests wait."""

@@ -13,9 +13,9 @@ from rmb_peer.remaphore.core import command_line, configuration, subjects
 from rmb_peer.remaphore.core.command_line import Flag, Parsed, Usage
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.diagnostics import StderrWriter
-from rmb_peer.runtime.command import exit_quickly, run_command
-from rmb_peer.runtime.core_dumps import write_no_core_dumps
-from rmb_peer.runtime.init_process import leave_process_1
+from rmb_peer.runtime.processes.command import exit_quickly, run_command
+from rmb_peer.runtime.processes.core_dumps import write_no_core_dumps
+from rmb_peer.runtime.processes.init_process import leave_process_1
 
 OK = 0
 NOTHING = 1
@@ -149,7 +149,7 @@ def _run(notes: StderrWriter, settings: Settings, start: Callable[[list[str]], C
 
     from rmb_peer.remaphore.core.envelopes import CannotSign
     from rmb_peer.remaphore.loading import load_nats
-    from rmb_peer.runtime.hangups import outlive_hangups
+    from rmb_peer.runtime.processes.hangups import outlive_hangups
 
     outlive_hangups()
     try:

@@ -9,8 +9,8 @@ from pathlib import Path
 from rmb_peer.remaphore.core.configuration import CONFIG_BYTES_MAX, BadConfig, parse
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.text import to_bytes, to_text
-from rmb_peer.runtime.setting_values import file_path, plain
-from rmb_peer.runtime.text_file import NotText, decode_text
+from rmb_peer.runtime.configuration.setting_values import file_path, plain
+from rmb_peer.runtime.files.text_file import NotText, decode_text
 
 DEFAULT_PATH = "/etc/remaphore/remaphore.conf"
 

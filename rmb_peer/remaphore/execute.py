@@ -9,9 +9,9 @@ from asyncio.subprocess import DEVNULL
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from rmb_peer.runtime import program as programs
-from rmb_peer.runtime.executable import obstacle
 from rmb_peer.runtime.former_names import keep_former_names
+from rmb_peer.runtime.processes import program as programs
+from rmb_peer.runtime.processes.executable import obstacle
 
 keep_former_names(__name__)
 

@@ -14,7 +14,7 @@ from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.durable import DurableMessages, T, despite_election
 from rmb_peer.remaphore.intake import Intake
 from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 
 AGAIN_S = 2.0
 """Seconds before a receiver retries JetStream, or a command that could not start. Each attempt is logged."""

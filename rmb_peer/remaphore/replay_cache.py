@@ -13,7 +13,7 @@ import struct
 from collections.abc import Callable
 from pathlib import Path
 
-from rmb_peer.runtime.directory_owner import as_owner
+from rmb_peer.runtime.files.directory_owner import as_owner
 
 FILE_BYTES_MAX = 64 * 1024
 """Size above which the replay cache file is compacted by removing expired entries."""

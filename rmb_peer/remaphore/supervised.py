@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 
 from rmb_peer.remaphore import supervisor
-from rmb_peer.runtime.hangups import end_at_once
-from rmb_peer.runtime.program import REAP_S_MAX, kill_group
+from rmb_peer.runtime.processes.hangups import end_at_once
+from rmb_peer.runtime.processes.program import REAP_S_MAX, kill_group
 
 _ALWAYS_FORWARDED = (signal.SIGINT, signal.SIGTERM)
 """Forwarded even if they were ignored at the start. SIGHUP is not among them, so that `nohup` works."""

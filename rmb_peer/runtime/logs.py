@@ -14,8 +14,8 @@ from typing import Any, Literal, TextIO
 
 import orjson
 
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.display.printable import printable
 
 LogFormat = Literal["auto", "json", "text"]
 TRACE = 5

@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager, suppress
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
+from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.sdk import forks, green
 
 T = TypeVar("T")

@@ -8,7 +8,7 @@ import os
 import signal
 import threading
 
-from rmb_peer.runtime.signals import STOPPING
+from rmb_peer.runtime.processes.signals import STOPPING
 
 _service_handlers: list[object] = []
 

@@ -48,10 +48,10 @@ from rmb_peer.registry.guests import KnownGuests, no_response
 from rmb_peer.registry.name_queue import NameQueue
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.relay_trust import RelayTrust, current_trust
-from rmb_peer.runtime.tasks import Stopped, until_stopped
+from rmb_peer.runtime.network.relay_trust import RelayTrust, current_trust
 from rmb_peer.sdk.calls import ResponseTracker
 from rmb_peer.sdk.errors import RelayUnavailable
 from rmb_peer.sdk.handling import Command, Commands, F, Request

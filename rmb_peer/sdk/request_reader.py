@@ -16,8 +16,8 @@ from redis.exceptions import NoPermissionError, OutOfMemoryError, ResponseError
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.scripts import script_source
+from rmb_peer.runtime.concurrency.tasks import Stopped, end_tasks, is_set_within, unless_stopped
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import Stopped, end_tasks, is_set_within, unless_stopped
 from rmb_peer.sdk.batches import batch_size
 from rmb_peer.sdk.reconnect import RedisRetryBackoff
 from rmb_peer.store.client import StoreClient

@@ -34,9 +34,9 @@ from rmb_peer.queues.leases import LeaseList
 from rmb_peer.queues.program_side import Request as Entry
 from rmb_peer.queues.program_side import ReturnTo, UnreadableRequest, answer_json, read_request
 from rmb_peer.queues.scripts import with_constants
+from rmb_peer.runtime.concurrency.tasks import Stopped, end_tasks, unless_stopped
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.signals import watch_signals
-from rmb_peer.runtime.tasks import Stopped, end_tasks, unless_stopped
+from rmb_peer.runtime.processes.signals import watch_signals
 from rmb_peer.sdk import green
 from rmb_peer.sdk.child_signals import reset_signals_in_children
 from rmb_peer.sdk.errors import BAD_REQUEST, EXPIRED, STOPPED

@@ -8,9 +8,9 @@ from urllib.parse import unquote
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues.redis_url import REDIS_VARIABLE, default_redis
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.setting_values import file_path, plain, variable
-from rmb_peer.runtime.site_files import named_config, nearby_config, read_config_file, with_service_data
+from rmb_peer.runtime.configuration.setting_values import file_path, plain, variable
+from rmb_peer.runtime.configuration.site_files import named_config, nearby_config, read_config_file, with_service_data
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.store.replica_setting import REPLICAS_VARIABLE, has_replicas, read_replicas, with_replicas
 from rmb_peer.store.url import DATA_DEFAULT, embedded_port, is_embedded
 

@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from typing import Self
 
 from rmb_peer.queues.program_side import UnreadableAnswer, read_answer
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.sdk.calls import Answer, Call, ResponseTracker
 from rmb_peer.sdk.errors import BadAnswer, CallError
 from rmb_peer.sdk.reply_lists import POP_S_MAX, RECONNECT_S

@@ -31,7 +31,7 @@ from rmb_peer.queues.topic_messages import (
     write_publication,
     write_subscription,
 )
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.sdk.errors import GatewayError, NoAnswer, NotTaken, StoreUnavailable
 from rmb_peer.sdk.gateway_wait import store_client, time_left_s, wait_for_start
 from rmb_peer.sdk.list_consumer import ListConsumer

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
 from rmb_peer.protocol.errors import LocalError
-from rmb_peer.runtime.output_files import check_output, replacing
-from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.files.output_files import check_output, replacing
 from rmb_peer.store.dump_payload import string_of
 
 MARK = "rmb-backup"

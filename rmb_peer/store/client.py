@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
+from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.store import demotion, exceptions
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.connection import ANSWER_S_MAX, Packed, StoreConnection, pack

@@ -17,9 +17,9 @@ from typing import Any, TypeVar
 
 from redis.exceptions import RedisClusterException, RedisError
 
+from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
-from rmb_peer.runtime.ticks import next_tick
 
 LEASE_S = 5.0
 """Seconds after which a lease (an expiring lock in Redis) expires unless its holder renews it.

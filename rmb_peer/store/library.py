@@ -15,7 +15,7 @@ from redis.backoff import FullJitterBackoff, NoBackoff
 from redis.commands.core import AsyncScript
 from redis.retry import Retry as SynchronousRetry
 
-from rmb_peer.runtime.tasks import TaskSet
+from rmb_peer.runtime.concurrency.tasks import TaskSet
 from rmb_peer.store import demotion
 from rmb_peer.store.address import CONNECT_S_MAX as CONNECT_S_MAX
 from rmb_peer.store.address import SILENT_S, StoreAddress

@@ -12,7 +12,7 @@ from typing import Any
 from redis import exceptions
 
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.runtime.tasks import TaskSet
+from rmb_peer.runtime.concurrency.tasks import TaskSet
 from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, Packed, pack

@@ -12,7 +12,7 @@ from redis.asyncio import Redis
 
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.service_manager import extend_start
+from rmb_peer.runtime.processes.service_manager import extend_start
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.advice import NOT_PERSISTENT as NOT_PERSISTENT
 from rmb_peer.store.advice import PERSISTENCE_ADVICE as PERSISTENCE_ADVICE

@@ -13,8 +13,8 @@ from dataclasses import replace
 
 from redis import exceptions
 
+from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks, is_set_within
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskSet, end_tasks, is_set_within
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.errors import reason_of

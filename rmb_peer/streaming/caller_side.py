@@ -14,9 +14,9 @@ from rmb_peer.queues.destinations import addressed
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import incoming_response, local_error
 from rmb_peer.queues.plain_json import with_json, with_large_json
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-from rmb_peer.runtime.tasks import is_set_within
 from rmb_peer.streaming.core import limits
 from rmb_peer.streaming.core.receiving import Batch, Receiving, closed_frame
 from rmb_peer.streaming.store import NotPushed, StreamStore

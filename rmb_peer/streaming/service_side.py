@@ -19,9 +19,9 @@ from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues.dequeue import entry_order
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import OutgoingResponse
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-from rmb_peer.runtime.tasks import is_set_within
 from rmb_peer.streaming.core import limits
 from rmb_peer.streaming.core.sending import CALLER_CLOSED, Saved, Sending, new_path
 from rmb_peer.streaming.store import StreamStore, stream_id

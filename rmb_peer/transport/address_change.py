@@ -10,7 +10,7 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
-from rmb_peer.runtime.ticks import next_tick
+from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.transport.stall import StallDetector, Verdict
 from rmb_peer.transport.tcp import probe_after, tcp_state
 

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay, relay_of_url
-from rmb_peer.runtime.http_response import HttpResponse
+from rmb_peer.runtime.network.http_response import HttpResponse
 
 TokenFor = Callable[[str], str]
 """A function that returns a new token, valid only at the named relay."""

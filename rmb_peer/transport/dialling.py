@@ -8,8 +8,8 @@ from websockets.client import ClientProtocol
 from websockets.typing import Subprotocol
 from websockets.uri import parse_uri
 
-from rmb_peer.runtime.proxies import proxy_for
-from rmb_peer.runtime.relay_trust import current_trust
+from rmb_peer.runtime.network.proxies import proxy_for
+from rmb_peer.runtime.network.relay_trust import current_trust
 from rmb_peer.transport.client_socket import ClientSocket
 from rmb_peer.transport.proxy import connect_through
 from rmb_peer.transport.tcp import connect_tcp

@@ -19,7 +19,7 @@ from nats.aio.subscription import Subscription
 from nats.aio.transport import TcpTransport
 from nats.protocol.parser import Parser
 
-from rmb_peer.runtime.tasks import TaskSet
+from rmb_peer.runtime.concurrency.tasks import TaskSet
 
 T = TypeVar("T")
 

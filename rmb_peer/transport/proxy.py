@@ -5,8 +5,8 @@ import re
 import socket
 import ssl
 
-from rmb_peer.runtime.failures import why_unreachable
-from rmb_peer.runtime.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed
+from rmb_peer.runtime.network.failures import why_unreachable
+from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed
 from rmb_peer.transport.tcp import connect_tcp
 
 ANSWER_BYTES_MAX = 16 * 1024

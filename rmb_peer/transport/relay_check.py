@@ -19,7 +19,7 @@ from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.token import make_token
 from rmb_peer.protocol.user_agent import user_agent
-from rmb_peer.runtime.failures import why_unreachable
+from rmb_peer.runtime.network.failures import why_unreachable
 from rmb_peer.transport.auth import SignIn
 from rmb_peer.transport.client_socket import ClientSocket, read_response
 from rmb_peer.transport.close_reasons import is_twin_limit

@@ -21,13 +21,13 @@ from rmb_peer.protocol.heartbeat import IDLE_HEADER, KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block, LinkBroken, LinkOutcome, OutcomeCode
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.user_agent import user_agent
-from rmb_peer.runtime.failures import unexpected, why_unreachable
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.http_response import HttpResponse
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.relay_trust import current_trust
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.network.failures import unexpected, why_unreachable
+from rmb_peer.runtime.network.http_response import HttpResponse
+from rmb_peer.runtime.network.relay_trust import current_trust
 from rmb_peer.transport.address_change import watch_address
 from rmb_peer.transport.auth import SignIn
 from rmb_peer.transport.client_socket import ClientSocket, read_response

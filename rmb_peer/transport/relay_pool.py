@@ -19,10 +19,10 @@ from itertools import count
 
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block, LinkOutcome
 from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, end_tasks
+from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-from rmb_peer.runtime.tasks import TaskGroup, end_tasks
-from rmb_peer.runtime.ticks import next_tick
 from rmb_peer.transport.auth import SignIn, TokenFor, is_exposed
 from rmb_peer.transport.client_socket import ClientSocket
 from rmb_peer.transport.deferred import Deferred

@@ -13,10 +13,10 @@ from urllib.parse import urlsplit
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.pasted import visible
+from rmb_peer.runtime.configuration.relay_values import relay_name
+from rmb_peer.runtime.configuration.setting_values import first_field, plain, variable
+from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.relay_values import relay_name
-from rmb_peer.runtime.setting_values import first_field, plain, variable
-from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 TICKET_VARIABLE = "RMB_RELAY_TICKET"
 """Environment variable that holds a ticket, or text in the format of the ticket file."""

@@ -13,7 +13,7 @@ from redis.asyncio import Redis
 
 from rmb_peer.apps import entrance, forwarder_process
 from rmb_peer.apps.logins import CHANGED, LOGINS
-from rmb_peer.runtime.open_files import raise_open_files
+from rmb_peer.runtime.processes.open_files import raise_open_files
 from tests.apps.test_entrance import is_unused, sent
 from tests.apps.test_entrance import site as site
 from tests.support.waiting import until

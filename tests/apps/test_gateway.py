@@ -14,7 +14,7 @@ from redis.asyncio import Redis
 from rmb_peer.cli import main
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.queues import keys
-from rmb_peer.runtime.ports import is_free
+from rmb_peer.runtime.network.ports import is_free
 from tests.apps.test_entrance import sent
 from tests.support.processes import background, run_here, run_peer, start_peer
 from tests.support.programs import GatewayProgram, RelayProgram, new_secret, running

@@ -20,8 +20,8 @@ from typing import Any
 from redis.asyncio import Redis
 
 from rmb_peer.queues import keys
-from rmb_peer.runtime.ports import free_port
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.network.ports import free_port
 from tests.benchmarks.machine import children, cpu_s, resident_bytes
 from tests.benchmarks.rounds import Case, Figures, interleave
 from tests.support.gateways import request_json, response_json

@@ -11,7 +11,7 @@ import sys
 from aiohttp import web
 
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
-from rmb_peer.runtime.server import event_loop_factory
+from rmb_peer.runtime.processes.server import event_loop_factory
 from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.service import Service
 

@@ -22,7 +22,7 @@ from rmb_peer.commands import join
 from rmb_peer.commands.run import load_gateway
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.queues import keys
-from rmb_peer.runtime.open_files import raise_open_files
+from rmb_peer.runtime.processes.open_files import raise_open_files
 from tests.benchmarks.machine import descriptors, resident_bytes
 from tests.benchmarks.readme_network import Machine, ReadmeNetwork
 from tests.support.ports import server_port

@@ -36,8 +36,8 @@ from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.protocol.signatures import Ed25519Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin
-from rmb_peer.runtime.relay_trust import RelayTrust
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 from tests.benchmarks.machine import cpu_s, resident_bytes
 from tests.benchmarks.network_setup import operate, reached, start_direct_relay
 from tests.support.certificates import issue

@@ -11,7 +11,7 @@ from itertools import count
 from pathlib import Path
 from statistics import median
 
-from rmb_peer.runtime.unix_socket import socket_address
+from rmb_peer.runtime.network.unix_socket import socket_address
 
 PAYLOAD = b"x" * 200
 PATIENCE_S = 60

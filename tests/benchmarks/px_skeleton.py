@@ -17,8 +17,8 @@ from rmb_peer.px.storage.blocks import NO_HASH, pack
 from rmb_peer.px.transport.handshake import frame, read_frame
 from rmb_peer.px.transport.quic import QuicCarrier
 from rmb_peer.px.transport.streams import a_task_each
-from rmb_peer.runtime.server import event_loop_factory
-from rmb_peer.runtime.unix_socket import socket_address
+from rmb_peer.runtime.network.unix_socket import socket_address
+from rmb_peer.runtime.processes.server import event_loop_factory
 
 
 async def serve(settings) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.queues import keys
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.benchmarks.machine import cpu_s
 from tests.support.gateways import request_json, response_json
 from tests.support.programs import GatewayProgram, RelayProgram, new_secret, running

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import aiohttp
 
-from rmb_peer.runtime.open_files import raise_open_files
+from rmb_peer.runtime.processes.open_files import raise_open_files
 from tests.benchmarks.helper import BenchmarkFailed
 from tests.benchmarks.machine import cpu_s, resident_bytes
 from tests.benchmarks.relay_alone import carriers

@@ -26,7 +26,7 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
-from rmb_peer.runtime.open_files import raise_open_files
+from rmb_peer.runtime.processes.open_files import raise_open_files
 from tests.benchmarks.machine import cpu_s, peak_resident_bytes
 from tests.benchmarks.tunnels import nginx_hops, rmb_peer, ssh_tunnel
 from tests.benchmarks.wan.profiles import parse_profile

@@ -25,7 +25,7 @@ from rmb_peer.bridges.settings import SubscriptionSettings
 from rmb_peer.bridges.stream_commands import rewind
 from rmb_peer.bridges.streams import _Entry
 from rmb_peer.bridges.subscription import CopyOptions, Subscription, parse_start
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.bridges.nats.test_durable import until_left
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream

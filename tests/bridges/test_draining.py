@@ -17,7 +17,7 @@ from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.standby import Standby
 from rmb_peer.bridges.subscription import Publication
 from rmb_peer.protocol.errors import OtherError
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.bridges.test_standby import IDENTITY
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.waiting import PATIENCE_S, until

@@ -14,7 +14,7 @@ from rmb_peer.bridges.objects import change_feed
 from rmb_peer.bridges.objects.sources import Sources
 from rmb_peer.bridges.positions import FilePositions
 from rmb_peer.bridges.subscription import Subscription
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream
 from tests.support.waiting import until

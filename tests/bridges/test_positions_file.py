@@ -5,7 +5,7 @@ import os
 import stat
 
 from rmb_peer.bridges.positions import FILE, FilePositions
-from rmb_peer.runtime.output_files import replacing
+from rmb_peer.runtime.files.output_files import replacing
 
 
 async def test_saving_syncs_the_file_and_then_the_directory(tmp_path, monkeypatch) -> None:

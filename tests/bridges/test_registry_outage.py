@@ -12,7 +12,7 @@ from rmb_peer.bridges.transport import open_carrier
 from rmb_peer.protocol.errors import DestinationDeleted, NotAllowed
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin
-from rmb_peer.runtime.tasks import Stopped, until_stopped
+from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
 from tests.support.gateways import new_identity
 from tests.support.hosted_registry import scripted_host
 from tests.support.scripted_relay import scripted_relay

@@ -15,7 +15,7 @@ from rmb_peer.bridges.publications import PublicationChecks
 from rmb_peer.bridges.sources import LOOPS
 from rmb_peer.bridges.stream_commands import rewind, skip
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream
 from tests.support.waiting import until

@@ -33,7 +33,7 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.discovered import DiscoveredRegistry
 from rmb_peer.registry.known_twins import KNOWN_TWINS
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.fence import state_key
 from rmb_peer.store.fenced_lease import FencedLease

@@ -15,7 +15,7 @@ from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.durable_names import DurableNames
 from rmb_peer.bridges.objects.key_change import file_under_twin
 from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket, open_subscribed
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.bridges.nats.test_durable import until_left
 from tests.bridges.objects.test_subscriber_db import AUTHOR, OLD, WANTED, change, wanted
 from tests.bridges.test_changed_filters import running

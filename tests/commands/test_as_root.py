@@ -29,9 +29,9 @@ from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.px import cli as px
 from rmb_peer.remaphore.replay_cache import ReplayCache
-from rmb_peer.runtime.directory_owner import owner_of
-from rmb_peer.runtime.output_files import replacing
-from rmb_peer.runtime.ports import free_port
+from rmb_peer.runtime.files.directory_owner import owner_of
+from rmb_peer.runtime.files.output_files import replacing
+from rmb_peer.runtime.network.ports import free_port
 from rmb_peer.sdk.site_redis import site_redis
 from rmb_peer.store.url import DATA_DEFAULT
 from tests.commands.test_every_command import _commands, _leaves

@@ -18,8 +18,8 @@ from rmb_peer.commands.shared.secret import write_secret
 from rmb_peer.commands.systemd import units
 from rmb_peer.gateway.configuration.config import config_of, load_site
 from rmb_peer.px.cli import main as px
-from rmb_peer.runtime import installed_units
-from rmb_peer.runtime.ports import free_port
+from rmb_peer.runtime.network.ports import free_port
+from rmb_peer.runtime.processes import installed_units
 from rmb_peer.sdk.site_redis import site_redis
 
 AS_ME = ("--user", "root") if os.geteuid() == 0 else ()

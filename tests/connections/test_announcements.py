@@ -10,7 +10,7 @@ from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.gateway.receiving import incoming_openings
 from rmb_peer.queues.leases import LeaseList
 from rmb_peer.registry.memory import MemoryRegistry
-from rmb_peer.runtime.reloads import Reloads
+from rmb_peer.runtime.configuration.reloads import Reloads
 from rmb_peer.runtime.tunnel_reports import Report
 from tests.support.endpoints import running_endpoint
 from tests.support.scripted_relay import scripted_relay

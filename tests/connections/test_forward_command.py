@@ -32,7 +32,7 @@ def test_wrong_words_get_both_forms(words, capsys):
 @pytest.mark.parametrize("host", ["", "localhost:"])
 def test_the_address_that_is_in_use_is_named(host, capsys, monkeypatch):
     monkeypatch.setattr("rmb_peer.runtime.logs.setup_logging", lambda *_: None)
-    monkeypatch.setattr("rmb_peer.runtime.server.run_until_signalled", lambda *_, **__: None)
+    monkeypatch.setattr("rmb_peer.runtime.processes.server.run_until_signalled", lambda *_, **__: None)
     port = server_port()  # free on 127.0.0.1 too
     with socket.create_server(("::1", port), family=socket.AF_INET6):
         assert forward.main([f"{host}{port}", "lisbon", "pg", *NO_REDIS]) == 1

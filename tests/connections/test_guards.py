@@ -28,7 +28,7 @@ from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.protocol.pb.stream_pb2 import ConnectionFrame
 from rmb_peer.queues import keys
 from rmb_peer.registry.memory import MemoryRegistry
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
 from tests.support.endpoints import running_endpoint

@@ -14,7 +14,7 @@ from rmb_peer.connections.core import limits
 from rmb_peer.connections.core.budget import PeerBudget, Usage
 from rmb_peer.connections.core.frames import End, Kind, Side
 from rmb_peer.connections.spill_file import SpillFile
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.virtual_time import simulate
 
 pytestmark = pytest.mark.slow

@@ -18,7 +18,7 @@ from rmb_peer.gateway.identity import own_record
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.exclusions import Exclusions
-from rmb_peer.runtime.tasks import Stopped, until_stopped
+from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
 from rmb_peer.sdk import Client
 from rmb_peer.sdk.errors import RelayUnavailable, RmbSdkError
 from tests.integration import test_following_keys, test_following_relays

@@ -15,7 +15,7 @@ from redis.asyncio import Redis
 
 from rmb_peer.embedded import server
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey, url_in
-from rmb_peer.runtime.memory import memory_bytes
+from rmb_peer.runtime.processes.memory import memory_bytes
 from rmb_peer.store.url import normal_url
 from tests.support import own_network
 from tests.support.processes import ROOT

@@ -18,7 +18,7 @@ from rmb_peer.protocol.errors import NoAnswer, UnknownDestination
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
 from rmb_peer.protocol.link.outcomes import IS_SAFE
 from rmb_peer.registry.memory import MemoryRegistry
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.endpoints import Collector, running_endpoint
 from tests.support.gateways import new_identity
 from tests.support.linked_relay import LinkedRelay, linked_relay

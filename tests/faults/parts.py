@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from rmb_peer.runtime.program import end_with_parent
+from rmb_peer.runtime.processes.program import end_with_parent
 from tests.faults.route import LOOPBACK, Route
 from tests.support.tcp_proxy import TcpProxy
 

@@ -11,7 +11,7 @@ from contextlib import AsyncExitStack, suppress
 from itertools import count
 from pathlib import Path
 
-from rmb_peer.runtime.tasks import Stopped, until_stopped
+from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
 from tests.faults.parts import Line
 from tests.simulation.gossip.referee import Referee
 from tests.support.programs import Program, RelayProgram, Site, payload, running, site

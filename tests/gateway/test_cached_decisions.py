@@ -19,7 +19,7 @@ from rmb_peer.registry.errors import UnknownName
 from rmb_peer.registry.exclusions import Exclusion
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.reloads import Reloads
+from rmb_peer.runtime.configuration.reloads import Reloads
 from rmb_peer.runtime.tunnel_reports import Outline
 from tests.gateway.test_network_groups import OWN, config
 from tests.gateway.test_partner_rules import DEPOT, SHOP, WAREHOUSE, Site

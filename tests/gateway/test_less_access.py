@@ -23,7 +23,7 @@ from rmb_peer.protocol.errors import BadRequest, NotAllowed
 from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.reloads import Reloads
+from rmb_peer.runtime.configuration.reloads import Reloads
 from tests.gateway.test_network_groups import OWN, REGISTRY, config
 from tests.gateway.test_partner_rules import GUESTS
 from tests.support.guests import PartnerView

@@ -17,7 +17,7 @@ from rmb_peer.gateway.sending.pending import PendingRequests
 from rmb_peer.queues.answered import AnsweredRecords
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.registry.memory import MemoryRegistry
-from rmb_peer.runtime import sweeper
+from rmb_peer.runtime.concurrency import sweeper
 from rmb_peer.store.library import open_redis
 from tests.support.gateways import running_node
 from tests.support.ports import server_port

@@ -25,7 +25,7 @@ from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.reloads import Reloads
+from rmb_peer.runtime.configuration.reloads import Reloads
 from tests.support.directory import NETWORK, entry, key_of
 
 REGISTRY = f"network:{NETWORK.account.hex()}"

@@ -20,7 +20,7 @@ from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.exclusions import SUSPENDED, Exclusion, Exclusions
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.transport.outgoing_envelope import LinkStatus
 from tests.support.gateways import new_identity
 from tests.support.hosted_registry import hosted, signer

@@ -19,7 +19,7 @@ from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.name_pins import NamePin, StoredName
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.reloads import Reloads
+from rmb_peer.runtime.configuration.reloads import Reloads
 from tests.gateway.test_network_groups import OWN, REGISTRY, config
 from tests.support.guests import ACME, INITECH, PartnerView, export, guest
 

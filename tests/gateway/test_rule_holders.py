@@ -15,7 +15,7 @@ from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.name_pins import NamePins
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.reloads import Reloads
+from rmb_peer.runtime.configuration.reloads import Reloads
 from tests.gateway.test_network_groups import OWN, config
 from tests.support.guests import Directory, guest
 from tests.support.waiting import until

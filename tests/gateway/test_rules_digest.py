@@ -4,7 +4,7 @@ import pytest
 
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.configuration.live_rules import LiveRules
-from rmb_peer.runtime.reloads import Reloads
+from rmb_peer.runtime.configuration.reloads import Reloads
 
 
 def digest(**settings):

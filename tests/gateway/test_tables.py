@@ -17,8 +17,8 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.live_sets import LiveSet
 from rmb_peer.queues.keys import FORMAT, STATUS_LIVE
-from rmb_peer.runtime.reloads import Reloads
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.configuration.reloads import Reloads
 from rmb_peer.runtime.tunnel_reports import Outline, Report
 from rmb_peer.store.library import open_redis
 from tests.commands.conftest import redis as redis

@@ -16,7 +16,7 @@ from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.configuration.config import config_of
 from rmb_peer.protocol.tls_pins import pin_of_certificate
 from rmb_peer.queues import keys
-from rmb_peer.runtime.tasks import Stopped, until_stopped
+from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
 from rmb_peer.sdk import DirectClient, RelayUnavailable
 from tests.support.certificates import authority_pem, issue
 from tests.support.gateways import new_identity

@@ -8,8 +8,8 @@ import pytest
 
 from relay import cli as relay_cli
 from rmb_peer import cli as peer_cli
-from rmb_peer.runtime import reload_command
-from rmb_peer.runtime.reload_socket import find_sockets
+from rmb_peer.runtime.configuration import reload_command
+from rmb_peer.runtime.configuration.reload_socket import find_sockets
 from tests.support.processes import run_here
 from tests.support.programs import GatewayProgram, Program, RelayProgram, network, running
 from tests.support.waiting import until

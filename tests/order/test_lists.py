@@ -25,7 +25,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.connection import connect
 from rmb_peer.queues.ordered_messages import OrderedEntry, write_entry
 from rmb_peer.queues.redis_queues import RedisQueues
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.sdk import Client, GatewayError, NoAnswer, NotTaken, OrderGap
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, closing
 from rmb_peer.px.commands.bootstrap import make_cluster
 from rmb_peer.px.node import Node
 from rmb_peer.px.settings import read_settings
-from rmb_peer.runtime.unix_socket import socket_address
+from rmb_peer.runtime.network.unix_socket import socket_address
 from tests.support.ports import server_port
 from tests.support.waiting import until
 

@@ -13,7 +13,7 @@ from rmb_peer.queues import janitor, keys, lease_upkeep
 from rmb_peer.queues.janitor import Janitor
 from rmb_peer.queues.lease_upkeep import GatewayJanitor
 from rmb_peer.queues.stranded import StrandedRequests
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.store.library import open_redis
 from tests.support.requests import entry
 from tests.support.services import valkey

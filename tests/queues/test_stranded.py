@@ -11,7 +11,7 @@ from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.queues import keys, lease_upkeep
 from rmb_peer.queues.lease_upkeep import GatewayJanitor
 from rmb_peer.queues.stranded import StrandedRequests
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.requests import entry
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S, until

@@ -12,7 +12,7 @@ from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.hosted_registry import scripted_host
 from tests.support.waiting import until
 

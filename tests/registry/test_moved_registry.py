@@ -9,7 +9,7 @@ from rmb_peer.registry.exclusions import Exclusion, Exclusions
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.persistent_cache import decode_twin, encode_twin
 from rmb_peer.registry.pin_tables import MemoryPinTable
-from rmb_peer.runtime.relay_trust import RelayTrust
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 from tests.support.hosted_registry import record
 
 KEY, OTHER_KEY = (f"sha256/{letter * 42}A=" for letter in "AB")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rmb_peer.runtime.address import address_text, parse_address
+from rmb_peer.runtime.network.address import address_text, parse_address
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-_RUN = "import sys; from rmb_peer.runtime.command import run_command; sys.exit(run_command({}))"
+_RUN = "import sys; from rmb_peer.runtime.processes.command import run_command; sys.exit(run_command({}))"
 
 
 @pytest.mark.slow

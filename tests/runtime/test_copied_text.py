@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.runtime.copied_text import parse_copied, parse_toml
+from rmb_peer.runtime.configuration.copied_text import parse_copied, parse_toml
 
 MEANT = {"relay": ["wss://a", "wss://b"], "workers": 2, "data": "it\u2019s here"}
 

@@ -6,7 +6,7 @@ from relay.commands.common import complain as relay_complain
 from rmb_peer.commands import run
 from rmb_peer.commands.shared.command_line import complain
 from rmb_peer.protocol.errors import OtherError
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ def test_a_gateway_that_cannot_start_prints_no_prefix(monkeypatch, capsys) -> No
     def fail(*_: object, **_options: object) -> None:
         raise OtherError("another gateway uses this Redis")
 
-    monkeypatch.setattr("rmb_peer.runtime.server.run_until_signalled", fail)
+    monkeypatch.setattr("rmb_peer.runtime.processes.server.run_until_signalled", fail)
     monkeypatch.setattr("rmb_peer.runtime.logs.setup_logging", lambda *_: None)
     assert run.main(["--seed", "0x" + "11" * 32]) == 1
     assert capsys.readouterr().err == "rmb-peer: another gateway uses this Redis\n"

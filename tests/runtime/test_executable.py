@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from rmb_peer.runtime.executable import obstacle
+from rmb_peer.runtime.processes.executable import obstacle
 
 _ELF = bytearray(Path(sys.executable).read_bytes()[:4096])
 

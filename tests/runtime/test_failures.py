@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from aiohttp import ClientConnectorError, ClientSession
 
-from rmb_peer.runtime.failures import why_unreachable
+from rmb_peer.runtime.network.failures import why_unreachable
 from tests.support.certificates import issue
 from tests.support.ports import server_port
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, HttpResponse, one_line
+from rmb_peer.runtime.network.http_response import TEXT_CHARS_MAX, HttpResponse, one_line
 
 NOW_S = 1_700_000_000.0  # Tue, 14 Nov 2023 22:13:20 GMT
 

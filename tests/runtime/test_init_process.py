@@ -18,7 +18,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="containers run 
 _PR_SET_CHILD_SUBREAPER = 36
 _BEGIN = f"""
 import ctypes, os, signal, subprocess, sys, time
-from rmb_peer.runtime.init_process import fork_below_init
+from rmb_peer.runtime.processes.init_process import fork_below_init
 ctypes.CDLL(None).prctl({_PR_SET_CHILD_SUBREAPER}, 1, 0, 0, 0)
 fork_below_init()
 """

@@ -14,9 +14,9 @@ from types import SimpleNamespace
 import pytest
 
 from rmb_peer.connections import listener
-from rmb_peer.runtime.open_files import raise_open_files
-from rmb_peer.runtime.output_files import sync_directory
-from rmb_peer.runtime.unix_socket import socket_address
+from rmb_peer.runtime.files.output_files import sync_directory
+from rmb_peer.runtime.network.unix_socket import socket_address
+from rmb_peer.runtime.processes.open_files import raise_open_files
 from rmb_peer.transport.tcp import probe_after
 from tests.support.processes import ROOT
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from rmb_peer.embedded import valkey
-from rmb_peer.runtime import memory
+from rmb_peer.runtime.processes import memory
 
 
 def test_the_lower_limit_counts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from rmb_peer.runtime.output_files import WrongFile, check_output, ownership_advice, replacing
+from rmb_peer.runtime.files.output_files import WrongFile, check_output, ownership_advice, replacing
 
 USER = 65534
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can change owners")

@@ -13,7 +13,7 @@ from rmb_peer.embedded.folder import EmbeddedServerFailed, make_folder
 from rmb_peer.embedded.valkey import EmbeddedValkey, url_in
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import Invitation
-from rmb_peer.runtime.site_files import nearby_config
+from rmb_peer.runtime.configuration.site_files import nearby_config
 from rmb_peer.sdk.site_redis import site_redis
 from tests.support.ports import CLOSED
 from tests.support.processes import run_here

@@ -6,7 +6,7 @@ import pytest
 
 from rmb_peer.commands.joining import ports as joining
 from rmb_peer.embedded import folder
-from rmb_peer.runtime import ports
+from rmb_peer.runtime.network import ports
 
 
 @pytest.mark.parametrize("free_port", [folder.free_port, joining.free_port])

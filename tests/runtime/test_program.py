@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from rmb_peer.runtime import program
-from rmb_peer.runtime.process_group import has_only_exited
-from rmb_peer.runtime.program import run
+from rmb_peer.runtime.processes import program
+from rmb_peer.runtime.processes.process_group import has_only_exited
+from rmb_peer.runtime.processes.program import run
 from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 SHELL = ("/bin/sh", "-c")

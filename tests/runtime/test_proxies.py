@@ -2,7 +2,7 @@
 
 import pytest
 
-from rmb_peer.runtime.proxies import Proxy, ProxyFailed, proxy_for
+from rmb_peer.runtime.network.proxies import Proxy, ProxyFailed, proxy_for
 from tests.support.forward_proxy import forget_proxies
 
 

@@ -20,7 +20,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.tls_pins import pin_of_certificate
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.http import JsonClient
-from rmb_peer.runtime.relay_trust import PinMismatch, RelayTrust
+from rmb_peer.runtime.network.relay_trust import PinMismatch, RelayTrust
 from rmb_peer.transport.dialling import dial
 from tests.support.certificates import START, Pem, authority_pem, issue
 from tests.support.forward_proxy import ForwardProxy, forget_proxies

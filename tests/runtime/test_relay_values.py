@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from rmb_peer.gateway.configuration.config import config_of
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.relay_values import relay_name, relay_url
+from rmb_peer.runtime.configuration.relay_values import relay_name, relay_url
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 
 PROGRAM = """
 import asyncio, os, sys
-from rmb_peer.runtime import server
+from rmb_peer.runtime.processes import server
 
 server.RELEASE_S, server.RELEASE_SHARE_MAX = 0.01, 1
 

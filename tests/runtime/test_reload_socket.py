@@ -5,9 +5,9 @@ import os
 
 import pytest
 
-from rmb_peer.runtime import reload_socket
-from rmb_peer.runtime.reload_socket import find_sockets, request_reload, serving_reloads
-from rmb_peer.runtime.reloads import ReloadResult
+from rmb_peer.runtime.configuration import reload_socket
+from rmb_peer.runtime.configuration.reload_socket import find_sockets, request_reload, serving_reloads
+from rmb_peer.runtime.configuration.reloads import ReloadResult
 from tests.support.waiting import PATIENCE_S
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 import pytest
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.reloads import NeedsRestart, Reloads
+from rmb_peer.runtime.configuration.reloads import NeedsRestart, Reloads
 from tests.support.relay import LogLines
 
 

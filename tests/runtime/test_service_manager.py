@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 
 from rmb_peer.embedded.valkey import EmbeddedValkey
-from rmb_peer.runtime import service_manager
+from rmb_peer.runtime.processes import service_manager
 from tests.support.programs import Program, RelayProgram, new_secret, running
 from tests.support.waiting import PATIENCE_S
 

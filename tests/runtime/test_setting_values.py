@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.runtime import setting_values as values
+from rmb_peer.runtime.configuration import setting_values as values
 
 WORDS = "garage dad improve reunion girl saddle theory know label reason fantasy deputy"
 

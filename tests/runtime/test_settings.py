@@ -2,7 +2,7 @@
 
 from argparse import ArgumentParser
 
-from rmb_peer.runtime.settings import merge_layers, read_flags
+from rmb_peer.runtime.configuration.settings import merge_layers, read_flags
 
 DEFAULTS = {"a": 1, "b": None, "c": None}
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from rmb_peer.runtime.settings import DEFAULT, Settings
-from rmb_peer.runtime.shown_settings import lines_of, masked
+from rmb_peer.runtime.configuration.settings import DEFAULT, Settings
+from rmb_peer.runtime.configuration.shown_settings import lines_of, masked
 from rmb_peer.store.url import public_url, split_primary
 
 

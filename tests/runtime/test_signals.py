@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from rmb_peer.runtime import signal_copies
-from rmb_peer.runtime.hangups import Terminal
-from rmb_peer.runtime.signals import STOPPING, watch_signals
+from rmb_peer.runtime.processes import signal_copies
+from rmb_peer.runtime.processes.hangups import Terminal
+from rmb_peer.runtime.processes.signals import STOPPING, watch_signals
 from tests.support.waiting import NEVER_S, until
 
 pytestmark = pytest.mark.real_start

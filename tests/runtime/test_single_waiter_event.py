@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 
 
 async def test_it_wakes_who_waits() -> None:

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from rmb_peer.runtime.tables import print_table, wrapped
+from rmb_peer.runtime.display.tables import print_table, wrapped
 
 
 @pytest.mark.parametrize("columns", [40, 57, 58, 59, 60, 80, 200])

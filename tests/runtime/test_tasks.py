@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from rmb_peer.runtime.tasks import Stopped, end_tasks, finish, until_stopped
+from rmb_peer.runtime.concurrency.tasks import Stopped, end_tasks, finish, until_stopped
 from tests.support.waiting import PATIENCE_S
 
 
@@ -43,7 +43,7 @@ async def test_work_may_begin_while_everything_ends() -> None:
 
 async def test_a_task_that_swallows_a_cancellation_ends_all_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
     """Some libraries swallow one; it is asked again until it is gone."""
-    monkeypatch.setattr("rmb_peer.runtime.tasks.AGAIN_S", 0.001)
+    monkeypatch.setattr("rmb_peer.runtime.concurrency.tasks.AGAIN_S", 0.001)
     swallowed = 0
 
     async def stubborn() -> None:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.runtime.text_file import NotText, TooLarge, decode_text, read_text_file
+from rmb_peer.runtime.files.text_file import NotText, TooLarge, decode_text, read_text_file
 
 TEXT = "relay = 'a'\n# Gr\u00f6\u00dfe\n"
 

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from rmb_peer.runtime import ticks
+from rmb_peer.runtime.concurrency import ticks
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ import pytest
 from aiohttp import web
 
 from rmb_peer.registry.memory import MemoryRegistry
-from rmb_peer.runtime.http_response import TICKET_HEADER
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.network.http_response import TICKET_HEADER
 from rmb_peer.sdk import DirectClient
 from tests.support.gateways import new_identity
 from tests.support.hosted_registry import serve

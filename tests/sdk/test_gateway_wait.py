@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from rmb_peer.queues import keys
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.sdk import Client, StoreUnavailable, SyncClient, topics
 from rmb_peer.sdk.gateway_wait import WaitingClient
 from rmb_peer.sdk.pushing import GatewayClock

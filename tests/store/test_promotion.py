@@ -9,7 +9,7 @@ from redis import exceptions
 
 from rmb_peer.commands.diagnostics.store import examine_store
 from rmb_peer.gateway.configuration.config import GatewayConfig
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.store import replicas
 from rmb_peer.store.library import open_redis, open_synchronous_redis
 from rmb_peer.store.promotion import LAG_S, RETRY_S, RETRY_WAIT_S, Pace, Replicas

@@ -17,7 +17,7 @@ from rmb_peer.commands.diagnostics.store import examine_store
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.site_store import open_store
 from rmb_peer.queues import keys
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.store import replicas
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.backup import BackupScope

@@ -16,7 +16,7 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.memory import MemoryRegistry
-from rmb_peer.runtime.tasks import Stopped, until_stopped
+from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
 from tests.support.gateways import new_identity
 from tests.support.waiting import PATIENCE_S
 

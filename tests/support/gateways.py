@@ -38,8 +38,8 @@ from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.memory import MemoryRegistry
-from rmb_peer.runtime.reloads import Reloads
-from rmb_peer.runtime.tasks import Stopped, until_stopped
+from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
+from rmb_peer.runtime.configuration.reloads import Reloads
 from rmb_peer.store.library import open_redis
 from rmb_peer.transport.relay_pool import RelayPool
 from tests.support.databases import Database, new_database

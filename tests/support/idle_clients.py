@@ -17,7 +17,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Window
 from rmb_peer.protocol.token import make_token
-from rmb_peer.runtime.open_files import raise_open_files
+from rmb_peer.runtime.processes.open_files import raise_open_files
 from tests.support.hosted_registry import signer
 
 CONNECTING_MAX = 64

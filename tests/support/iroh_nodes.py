@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 
 from rmb_peer.gossip.iroh_topic import read_ticket
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.processes import background
 from tests.support.programs import Site
 from tests.support.topics import DIRECT

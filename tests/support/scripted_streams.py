@@ -11,7 +11,7 @@ from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.subscriber import Follower, Subscription
 from rmb_peer.protocol.errors import RefusedByRelay
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 
 NETWORK = "tests"
 

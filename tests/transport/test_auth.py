@@ -7,7 +7,7 @@ import pytest
 
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.token import parse_token
-from rmb_peer.runtime.http_response import RELAY_HEADER, HttpResponse
+from rmb_peer.runtime.network.http_response import RELAY_HEADER, HttpResponse
 from rmb_peer.transport.auth import SignIn, is_exposed
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.relay_pool import RelayPool

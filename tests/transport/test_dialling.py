@@ -12,7 +12,7 @@ import uvloop
 from websockets.asyncio.server import ServerConnection, serve
 from websockets.exceptions import ConnectionClosed
 
-from rmb_peer.runtime.proxies import ProxyFailed
+from rmb_peer.runtime.network.proxies import ProxyFailed
 from rmb_peer.transport.dialling import dial
 from tests.support.certificates import authority_pem, issue
 from tests.support.forward_proxy import ForwardProxy, forget_proxies

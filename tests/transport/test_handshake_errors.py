@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.runtime.http_response import HttpResponse
+from rmb_peer.runtime.network.http_response import HttpResponse
 from rmb_peer.transport.handshake_errors import NOT_ADMITTED_S, RETRY_AFTER_S_MAX, HandshakeRejection, understand
 
 

@@ -24,7 +24,7 @@ from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner, Pa
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.fingerprint import fingerprint
 from rmb_peer.protocol.site_names import twin_label
-from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.display.printable import printable
 
 TEXT_BYTES_MAX = 400
 

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from relay.limits.client_address import IpAddress, Network, read_address
+from rmb_peer.runtime.configuration.relay_values import relay_name
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.relay_values import relay_name
 
 Resolve = Callable[[str], Awaitable[Iterable[str]]]
 """A function that resolves a host to its addresses; it raises `OSError` if there are none or DNS fails."""

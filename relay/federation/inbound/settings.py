@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any
 
 from relay.federation.inbound.allowlist import Listed, parse_listed
-from rmb_peer.runtime.quantities import read_integer
-from rmb_peer.runtime.setting_values import several
-from rmb_peer.runtime.settings import Several, flag_type, path_type
+from rmb_peer.runtime.configuration.quantities import read_integer
+from rmb_peer.runtime.configuration.setting_values import several
+from rmb_peer.runtime.configuration.settings import Several, flag_type, path_type
 
 POSTS_PER_MINUTE = 30_000
 """Default limit on messages that one remote relay may post to this one per minute, even in a single burst.

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Sequence
 
 from relay.federation.outbound.transport import PostResult, QueuedEnvelope, RelayTransport, TryAgain
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 
 OVERLAP_AFTER_S = 0.02
 """Seconds for which a batch waits for the earlier ones. On a fast link they end sooner, so batches stay large."""

@@ -3,7 +3,7 @@
 import ssl
 
 from relay.federation.outbound.transport import TryAgain
-from rmb_peer.runtime.relay_trust import PinMismatch
+from rmb_peer.runtime.network.relay_trust import PinMismatch
 
 SELF_SIGNED = "certificate"
 """The failure reason for a relay that has signed its own certificate. Retrying does not help until that changes."""

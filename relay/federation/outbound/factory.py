@@ -25,7 +25,7 @@ from relay.federation.resolver import CheckedResolver
 from relay.federation.settings import FederationSettings
 from rmb_peer.protocol.address import Address
 from rmb_peer.registry.lookup import RefreshingLookup
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 
 
 @asynccontextmanager

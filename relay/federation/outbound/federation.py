@@ -19,8 +19,8 @@ from relay.routing_rules import RETRY_STORE_MS, Refusal, is_foreign
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.large_envelope import for_routing
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
 
 if TYPE_CHECKING:
     from relay.directory.border import Border

@@ -18,7 +18,7 @@ from typing import Any
 import orjson
 
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.http_response import CLOCK_S_MAX
+from rmb_peer.runtime.network.http_response import CLOCK_S_MAX
 
 keep_former_names(__name__)
 

@@ -32,8 +32,8 @@ from rmb_peer.protocol.errors import MessageTooLarge
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.flows import flow_by_source
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Allowance, LinkBroken, LinkOutcome
-from rmb_peer.runtime.http_response import one_line
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.network.http_response import one_line
 from rmb_peer.transport.client_socket import read_response
 from rmb_peer.transport.dialling import Connect, dial
 from rmb_peer.transport.driver import DriverContext

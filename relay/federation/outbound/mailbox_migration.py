@@ -33,10 +33,10 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup import TwinLookup
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.tasks import end_tasks
 
 keep_former_names(__name__)
 

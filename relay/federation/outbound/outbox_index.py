@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 
 from relay.store.client import STORE_ERRORS, Store, is_cluster, unless_shard_hangs
 from relay.store.keys import OUTBOXES
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.store.full import call_despite_full
 from rmb_peer.store.topology import SILENT_S
 

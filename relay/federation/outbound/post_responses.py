@@ -10,7 +10,7 @@ other server.
 
 from relay.federation.outbound.transport import Accepted, PostResult, Rejected, TryAgain
 from relay.routing_rules import NOT_LISTED, OFFLINE, UNKNOWN_TWIN
-from rmb_peer.runtime.http_response import HttpResponse, one_line, read_date
+from rmb_peer.runtime.network.http_response import HttpResponse, one_line, read_date
 
 REJECTED = "remote relay rejected permanently: "
 """The prefix of the error message for a permanent rejection by a remote relay (spec rmb 6.8)."""

@@ -21,8 +21,8 @@ from relay.federation.resolver import CheckedResolver
 from relay.federation.web_proxy import RelayConnector
 from rmb_peer.protocol.envelope import destination_of, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
-from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, HttpResponse
-from rmb_peer.runtime.tasks import TaskGroup
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
+from rmb_peer.runtime.network.http_response import TEXT_CHARS_MAX, HttpResponse
 
 BYTES_PER_S = 256 * 1024
 """Upload speed, in bytes per second, that is assumed for the timeout of an HTTP POST.

@@ -15,8 +15,8 @@ from relay.federation.outbound.outbox_records import OutboxFailed, OutboxView
 from relay.federation.outbound.sender import RelaySender
 from relay.federation.outbound.transport import RelayTransport
 from relay.federation.settings import FederationSettings
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
 
 IDLE_S = 60.0
 """Seconds for which an outbox may stay empty before its forwarding task stops.

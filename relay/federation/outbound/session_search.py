@@ -23,8 +23,8 @@ from rmb_peer.protocol.envelope import FAIL_FAST, relay_error
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.lookup import TwinLookup
+from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
 
 PAUSE_S_FIRST = 1.0
 PAUSE_S_MAX = 30.0

@@ -16,7 +16,7 @@ import orjson
 from relay.federation.address_policy import AddressForbidden, AddressPolicy
 from relay.federation.outbound.post_transport import read_answer
 from relay.federation.peers import FAILED_S, KeyUnknown
-from rmb_peer.runtime.http_response import HttpResponse
+from rmb_peer.runtime.network.http_response import HttpResponse
 
 PATH = ".well-known/rmb"
 FIELD = "relay_key"

@@ -43,7 +43,7 @@ from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.http import Reply
 from rmb_peer.registry.network.referrals import successors
 from rmb_peer.registry.network.relay_entries import send_invited
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 _TICKET_BYTES = 16
 

@@ -20,9 +20,9 @@ from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, Reply
 from rmb_peer.registry.read_limits import PageBudget, parse_body, read_body
 from rmb_peer.registry.session import new_socket
 from rmb_peer.registry.urls import http_of_relay, parse_registry_url
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.failures import why_unreachable
-from rmb_peer.runtime.relay_trust import mismatch_behind, pinned_context
+from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.network.failures import why_unreachable
+from rmb_peer.runtime.network.relay_trust import mismatch_behind, pinned_context
 
 _address_of = lru_cache(maxsize=4 * PARTNERS_MAX)(PartnerAddress)
 """Keeps each relay's TLS context, because connections are pooled by context."""

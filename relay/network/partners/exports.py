@@ -17,8 +17,8 @@ from rmb_peer.protocol.directory.facts import SITES, Fact, Membership, Removal, 
 from rmb_peer.protocol.directory.partner_facts import SHARED_MAX, Export, Guest, PartnerRelay, Share, former_after
 from rmb_peer.protocol.directory.partners import Partners
 from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import is_set_within
 
 _LOG = get_logger("relay.partners")
 

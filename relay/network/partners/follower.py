@@ -24,11 +24,11 @@ from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.network.relay_entries import fetch_relay_entries
 from rmb_peer.registry.read_limits import PageBudget
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.failures import unexpected
+from rmb_peer.runtime.concurrency.tasks import Stopped, is_set_within, unless_stopped
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.relay_trust import is_untrusted
-from rmb_peer.runtime.tasks import Stopped, is_set_within, unless_stopped
+from rmb_peer.runtime.network.failures import unexpected
+from rmb_peer.runtime.network.relay_trust import is_untrusted
 from rmb_peer.runtime.token_bucket import Rate
 
 READS = Rate(PAGE_BYTES_MAX / 4, 16 * PAGE_BYTES_MAX)

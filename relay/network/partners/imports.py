@@ -19,7 +19,7 @@ from rmb_peer.protocol.directory.partner_facts import (
 )
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.names import relay_of_url
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 
 @dataclass(slots=True)

@@ -21,7 +21,7 @@ from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import fact_of
 from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner, PartnerRelay, Share
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 
 PARTS = 32
 

@@ -40,8 +40,8 @@ from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.twin_record import hex_field
 from rmb_peer.registry.credentials import proven_account
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import is_set_within
 
 FAILED_JOINS_PER_MINUTE = 60.0
 """Maximum requests without a valid invitation per minute from one IP address."""

@@ -21,7 +21,7 @@ from relay.store.lease import Lease
 from rmb_peer.protocol.directory.partner_facts import Partner
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.runtime.tasks import TaskGroup, end_tasks
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, end_tasks
 
 
 class PartnerLinks:

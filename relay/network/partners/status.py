@@ -20,7 +20,7 @@ from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.directory.partner_facts import SHARED_MAX, Partner
 from rmb_peer.protocol.directory.partners import Partners
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.runtime.durations import span_text
+from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.problems import Severity
 
 HEADS = ("partner", "link", "age of its data", "shared with it", "shared by it", "waiting", "last error")

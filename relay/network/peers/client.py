@@ -17,7 +17,7 @@ from rmb_peer.registry.http import TOTAL_S_MAX, JsonClient, Reply
 from rmb_peer.registry.network.relay_entries import fetch_relay_entries
 from rmb_peer.registry.read_limits import PageBudget
 from rmb_peer.registry.urls import WELL_KNOWN_PATH, http_of_relay, parse_registry_url
-from rmb_peer.runtime.relay_trust import RelayTrust, is_untrusted
+from rmb_peer.runtime.network.relay_trust import RelayTrust, is_untrusted
 
 
 class RelaySigner:

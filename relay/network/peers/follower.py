@@ -32,7 +32,7 @@ from rmb_peer.registry.base import NotAdmitted, RegistryRefused, RegistryUnavail
 from rmb_peer.registry.network.relay_entries import fetch_relay_entries, return_entry
 from rmb_peer.registry.read_limits import failing_alone
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.relay_trust import is_untrusted
+from rmb_peer.runtime.network.relay_trust import is_untrusted
 
 RETRY_S_MAX = 2.0
 

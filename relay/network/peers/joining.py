@@ -30,7 +30,7 @@ from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.http import Reply
 from rmb_peer.registry.network.referrals import successors
 from rmb_peer.registry.network.relay_entries import send_invited
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
 
 _RESPONSE_BYTES_MAX = 1024 * 1024

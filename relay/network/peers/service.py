@@ -40,9 +40,9 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.credentials import proven_account
 from rmb_peer.registry.read_limits import PageBudget
 from rmb_peer.registry.urls import REGISTRY_PATH
-from rmb_peer.runtime.http_response import TICKET_HEADER
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, end_tasks
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup, end_tasks
+from rmb_peer.runtime.network.http_response import TICKET_HEADER
 
 CATCH_UP_S_MAX = 5.0
 """Seconds for which a starting relay copies from the others before it serves. It then continues in the background."""

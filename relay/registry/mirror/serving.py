@@ -22,7 +22,7 @@ from rmb_peer.registry.copies import first_success
 from rmb_peer.registry.exclusions import ACTIVE, Exclusion, Exclusions
 from rmb_peer.registry.http import JsonClient
 from rmb_peer.registry.relay_hosted import HELD_BACK_S, RelayHostedRegistry
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 
 LOOK_S = 1.0
 """Seconds between two reads of the copy's state, which another process may write."""

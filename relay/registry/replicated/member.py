@@ -24,10 +24,10 @@ from rmb_peer.px.node import FolderDeleted, JournalError, Node, NodeError
 from rmb_peer.px.settings import Settings, read_settings
 from rmb_peer.px.storage.reader import Archive
 from rmb_peer.px.storage.writer import Journal
-from rmb_peer.runtime.directory_owner import STAY_ROOT, open_output, owner_of
+from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.files.directory_owner import STAY_ROOT, open_output, owner_of
+from rmb_peer.runtime.files.output_files import make_directory
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.output_files import make_directory
-from rmb_peer.runtime.tasks import end_tasks
 
 ENTRY_BYTES_MIN = 32 * 1024
 """Lowest value allowed for `log.message_bytes_max`, the px setting that limits the size of a log entry.

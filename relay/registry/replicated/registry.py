@@ -25,7 +25,7 @@ from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.px.api.socket_client import Forgotten, MemberSocket, MemberUnavailable, connected
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.urls import SHARED_FEED_PREFIX
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
+from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 
 AGREE_S_MAX = 4.0
 """Timeout, in seconds, for one operation on the registry's replicated log (px).

@@ -6,8 +6,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import BinaryIO, Self
 
-from rmb_peer.runtime.directory_owner import open_output
-from rmb_peer.runtime.disk_sync import sync_file
+from rmb_peer.runtime.files.directory_owner import open_output
+from rmb_peer.runtime.files.disk_sync import sync_file
 
 
 class ContentChanged(Exception):

@@ -9,8 +9,8 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from rmb_peer.bridges.core.subjects import BadSubject, check_subject
-from rmb_peer.runtime.directory_owner import reading_settings
-from rmb_peer.runtime.text_file import read_text_file
+from rmb_peer.runtime.files.directory_owner import reading_settings
+from rmb_peer.runtime.files.text_file import read_text_file
 
 NAME = "rmb-bridge"
 

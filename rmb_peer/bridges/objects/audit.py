@@ -20,7 +20,7 @@ from rmb_peer.bridges.objects.subscriber_db import ReplicatedObject, SubscribedB
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.s3.headers import lacks_headers
 from rmb_peer.bridges.s3.store import BucketMissing, ObjectArchived, ObjectChanged, ObjectGone, StoreError, Version
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 
 EVERY_S = 15.0
 RETRY_S = 3.0

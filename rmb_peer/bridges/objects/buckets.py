@@ -32,8 +32,8 @@ from rmb_peer.bridges.s3.store import S3Store
 from rmb_peer.bridges.s3.write_guard import WriteGuard
 from rmb_peer.direct.core.path_choice import Route
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
 
 if TYPE_CHECKING:
     from nacl.signing import SigningKey

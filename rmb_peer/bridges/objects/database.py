@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Literal
 
 from rmb_peer.protocol.errors import OtherError
-from rmb_peer.runtime.output_files import make_directory
+from rmb_peer.runtime.files.output_files import make_directory
 
 
 class Database:

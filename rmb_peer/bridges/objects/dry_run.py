@@ -6,7 +6,7 @@ from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.objects.subscriber import BucketFollower
 from rmb_peer.bridges.objects.subscriber_db import PendingObject
 from rmb_peer.bridges.s3.store import ObjectArchived
-from rmb_peer.runtime.tasks import TaskGroup
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 
 READY_EVERY_S = 0.1
 LOOKUPS = 8

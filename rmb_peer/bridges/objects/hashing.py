@@ -21,9 +21,9 @@ from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 from rmb_peer.bridges.s3.read_ahead import ReadAhead
 from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, Version
-from rmb_peer.runtime.disk_sync import sync_file
+from rmb_peer.runtime.files.disk_sync import sync_file
+from rmb_peer.runtime.files.output_files import make_directory
 from rmb_peer.runtime.former_names import keep_former_names
-from rmb_peer.runtime.output_files import make_directory
 
 keep_former_names(__name__)
 

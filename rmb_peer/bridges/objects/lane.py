@@ -11,7 +11,7 @@ from functools import partial
 
 from rmb_peer.bridges.objects.subscriber_db import PendingObject, SubscribedBucket
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.runtime.tasks import TaskGroup, is_set_within
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within
 
 RETRY_S_FIRST = 0.25
 RETRY_S_MAX = 10.0

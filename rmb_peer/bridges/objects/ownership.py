@@ -32,8 +32,8 @@ from rmb_peer.bridges.s3.store import (
     StoreError,
     Version,
 )
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.printable import printable
 
 _LOG = get_logger("bridge")
 

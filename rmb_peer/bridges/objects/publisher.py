@@ -36,8 +36,8 @@ from rmb_peer.bridges.objects.sidecars import Sidecars
 from rmb_peer.bridges.objects.trees import LocalTrees
 from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, StoreError, Version
 from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup
 
 SMALL_BYTES = 1024 * 1024
 """Objects up to this size are read in one request, several at a time; larger ones are hashed one at a time."""

@@ -38,7 +38,7 @@ from rmb_peer.bridges.s3.read_ahead import ReadAhead
 from rmb_peer.bridges.s3.store import AccessDenied, ObjectArchived, ObjectChanged, ObjectGone, S3Store, StoreError
 from rmb_peer.protocol.errors import PeerError
 from rmb_peer.protocol.live_sets import includes
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 
 if TYPE_CHECKING:
     from nacl.signing import SigningKey

@@ -12,7 +12,7 @@ from rmb_peer.bridges.objects.subscriber import BucketFollower
 from rmb_peer.bridges.objects.subscriber_db import LEFT, PENDING
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.live_sets import listed
-from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.display.printable import printable
 
 Status = dict[str, Any]
 

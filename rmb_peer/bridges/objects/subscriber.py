@@ -48,9 +48,9 @@ from rmb_peer.bridges.s3.headers import has_headers
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import RmbError
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.tasks import TaskGroup
 
 BATCH = 64
 """Maximum number of small objects per request."""

@@ -15,7 +15,7 @@ from rmb_peer.bridges.core.object_requests import Piece
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
 from rmb_peer.bridges.objects.sources import NotFetched, Sources
 from rmb_peer.bridges.objects.subscriber_db import PendingObject
-from rmb_peer.runtime.tasks import TaskGroup
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 
 BATCH_BYTES = 1024 * 1024
 """Maximum bytes in one request for several small objects."""

@@ -7,8 +7,8 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from rmb_peer.runtime.disk_sync import sync_file
-from rmb_peer.runtime.output_files import make_directory
+from rmb_peer.runtime.files.disk_sync import sync_file
+from rmb_peer.runtime.files.output_files import make_directory
 
 
 class LocalTrees:

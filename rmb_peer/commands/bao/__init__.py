@@ -8,8 +8,8 @@ import re
 from pathlib import Path
 
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_USAGE, complain, exit_on_sigterm, make_parser
-from rmb_peer.runtime.quantities import read_integer, read_size
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.quantities import read_integer, read_size
+from rmb_peer.runtime.configuration.settings import flag_type
 
 PROG = "rmb-peer bao"
 

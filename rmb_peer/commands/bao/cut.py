@@ -25,7 +25,7 @@ from rmb_peer.commands.bao.common import (
 )
 from rmb_peer.commands.bao.stored import open_stored
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
-from rmb_peer.runtime.progress import progress
+from rmb_peer.runtime.display.progress import progress
 
 
 def cut(arguments: argparse.Namespace) -> int:

@@ -10,7 +10,7 @@ from rmb_peer.bao.files.verify import findings
 from rmb_peer.commands.bao.common import PROG, JsonReport, damage_fields, engine_of, source_name, threads_of
 from rmb_peer.commands.bao.stored import open_stored
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
-from rmb_peer.runtime.progress import progress
+from rmb_peer.runtime.display.progress import progress
 
 _RANGES_SHOWN = 20
 """Maximum number of damaged ranges listed on standard error; the rest are only counted."""

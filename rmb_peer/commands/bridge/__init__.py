@@ -16,8 +16,8 @@ from rmb_peer.commands.shared.command_line import (
 from rmb_peer.commands.shared.secret import add_secret_flags
 from rmb_peer.commands.shared.site import require_config
 from rmb_peer.protocol.site_names import names_a_site
-from rmb_peer.runtime.directory_owner import running_as_owner
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.files.directory_owner import running_as_owner
 from rmb_peer.store.replica_setting import REPLICAS_HELP, read_replicas
 
 if TYPE_CHECKING:

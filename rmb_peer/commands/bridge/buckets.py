@@ -8,8 +8,8 @@ from rmb_peer.commands.shared.amounts import bytes_text
 from rmb_peer.commands.shared.command_line import print_table
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.protocol.site_names import twin_label, twin_labels
-from rmb_peer.runtime.durations import span_text
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.display.durations import span_text
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 _COUNTS = {
     "left_out": "left out",

@@ -107,8 +107,8 @@ def run_once(
     from rmb_peer.bridges.bucket_settings import SingleRun
     from rmb_peer.bridges.objects.operations import select
     from rmb_peer.bridges.runner import WatchedBridge
-    from rmb_peer.runtime.malloc_tuning import give_memory_back
-    from rmb_peer.runtime.server import run_until_signalled
+    from rmb_peer.runtime.processes.malloc_tuning import give_memory_back
+    from rmb_peer.runtime.processes.server import run_until_signalled
 
     assert settings.buckets is not None
     chosen = tuple(select(settings.buckets.subscribe, bucket))

@@ -28,8 +28,8 @@ from rmb_peer.commands.shared.request_arguments import (
     read_data,
 )
 from rmb_peer.queues.keys import LOCAL_REQUESTS
-from rmb_peer.runtime.quantities import read_duration
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.quantities import read_duration
+from rmb_peer.runtime.configuration.settings import flag_type
 
 if TYPE_CHECKING:
     from rmb_peer.sdk.calls import Answer, Call, Outcome

@@ -9,7 +9,7 @@ import shlex
 import sys
 from urllib.parse import urlsplit
 
-from rmb_peer.runtime.interpreter import PACKAGES, PYTHON
+from rmb_peer.runtime.processes.interpreter import PACKAGES, PYTHON
 
 PAYLOAD = b"hello"
 LIFETIME_S = 30

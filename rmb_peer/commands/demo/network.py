@@ -18,7 +18,7 @@ from rmb_peer.commands.shared.secret import read_secret, write_secret
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.secret import mnemonic_of
 from rmb_peer.protocol.signatures import KeyType
-from rmb_peer.runtime.interpreter import PYTHON
+from rmb_peer.runtime.processes.interpreter import PYTHON
 
 READY_S_MAX = 30.0
 """Timeout for a process to become ready. Measured: about a second; more on a loaded machine."""

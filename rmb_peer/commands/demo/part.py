@@ -11,8 +11,8 @@ from typing import Any, Self
 
 from rmb_peer.commands.demo.log_lines import LineCutter, LogLine
 from rmb_peer.commands.shared.secret import SECRET_VARIABLE
-from rmb_peer.runtime.interpreter import PYTHON, with_own_packages
-from rmb_peer.runtime.program import end_with_parent
+from rmb_peer.runtime.processes.interpreter import PYTHON, with_own_packages
+from rmb_peer.runtime.processes.program import end_with_parent
 
 LAST_LINES = 20
 """Number of final log lines shown for a dead process; enough for a stack trace."""

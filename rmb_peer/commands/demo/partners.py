@@ -26,7 +26,7 @@ from rmb_peer.commands.demo.network import (
     until_serving,
 )
 from rmb_peer.commands.demo.part import PartFailed, output_of
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 
 
 class _Side(NamedTuple):

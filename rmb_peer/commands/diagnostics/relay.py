@@ -13,9 +13,9 @@ from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.relay_facts import ask_relay, facts_of
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.registry.base import RegistryUnavailable
-from rmb_peer.runtime.failures import why_unreachable
-from rmb_peer.runtime.proxies import ProxyFailed, proxy_for
-from rmb_peer.runtime.relay_trust import PinMismatch, current_trust, is_untrusted, pinned_context, server_name
+from rmb_peer.runtime.network.failures import why_unreachable
+from rmb_peer.runtime.network.proxies import ProxyFailed, proxy_for
+from rmb_peer.runtime.network.relay_trust import PinMismatch, current_trust, is_untrusted, pinned_context, server_name
 from rmb_peer.transport.tcp import connect_tcp
 
 STEP_S_MAX = 10.0

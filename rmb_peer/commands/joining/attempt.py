@@ -24,7 +24,7 @@ from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.registry.errors import NameTaken, NotAdmitted, RateLimited, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.network.referrals import successors
 from rmb_peer.registry.network.relay_entries import InvitationEnded, present_pin
-from rmb_peer.runtime.relay_trust import PinMismatch, is_untrusted
+from rmb_peer.runtime.network.relay_trust import PinMismatch, is_untrusted
 from rmb_peer.sdk.errors import RelayUnavailable
 
 RETRY_S = (0.5, 15.0)

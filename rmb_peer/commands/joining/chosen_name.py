@@ -6,10 +6,10 @@ from pathlib import Path
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.registry.network.own_file import saved_site
-from rmb_peer.runtime.directory_owner import as_owner
-from rmb_peer.runtime.output_files import replacing
-from rmb_peer.runtime.site_files import own_file
-from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
+from rmb_peer.runtime.configuration.site_files import own_file
+from rmb_peer.runtime.files.directory_owner import as_owner
+from rmb_peer.runtime.files.output_files import replacing
+from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 
 FILE = "chosen-name"
 

@@ -20,15 +20,21 @@ from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
 from rmb_peer.protocol.secret import mnemonic_of
 from rmb_peer.registry.network.relay_file import read_relay_file, read_saved_keys, write_relay_file
 from rmb_peer.registry.urls import network_key_of, network_url, parse_registry_url
-from rmb_peer.runtime.copied_text import parse_toml
-from rmb_peer.runtime.directory_owner import as_owner
-from rmb_peer.runtime.output_files import check_output, make_directory, replacing
-from rmb_peer.runtime.ownership import foreign_control
-from rmb_peer.runtime.relay_trust import BY_CA, RelayTrust
-from rmb_peer.runtime.relay_values import relay_url
-from rmb_peer.runtime.settings import CONFIG_BYTES_MAX
-from rmb_peer.runtime.site_files import CONFIG_NAME, DIRECTORY_DEFAULT, foreign_site, read_config_file, relay_file
-from rmb_peer.runtime.text_file import read_text_file
+from rmb_peer.runtime.configuration.copied_text import parse_toml
+from rmb_peer.runtime.configuration.relay_values import relay_url
+from rmb_peer.runtime.configuration.settings import CONFIG_BYTES_MAX
+from rmb_peer.runtime.configuration.site_files import (
+    CONFIG_NAME,
+    DIRECTORY_DEFAULT,
+    foreign_site,
+    read_config_file,
+    relay_file,
+)
+from rmb_peer.runtime.files.directory_owner import as_owner
+from rmb_peer.runtime.files.output_files import check_output, make_directory, replacing
+from rmb_peer.runtime.files.ownership import foreign_control
+from rmb_peer.runtime.files.text_file import read_text_file
+from rmb_peer.runtime.network.relay_trust import BY_CA, RelayTrust
 from rmb_peer.store.url import SOCKET_ONLY, is_embedded, public_url
 from rmb_peer.transport.tickets import Tickets
 

@@ -29,14 +29,20 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import Invitation, is_given_as_path, read_invitation
 from rmb_peer.queues import keys
 from rmb_peer.registry.persistent_cache import decode_twin
-from rmb_peer.runtime.directory_owner import as_owner
+from rmb_peer.runtime.configuration.setting_values import variable
+from rmb_peer.runtime.configuration.settings import CONFIG_BYTES_MAX
+from rmb_peer.runtime.configuration.site_files import (
+    CONFIG_NAME,
+    DIRECTORY_DEFAULT,
+    foreign_site,
+    named_config,
+    nearby_config,
+)
+from rmb_peer.runtime.files.directory_owner import as_owner
+from rmb_peer.runtime.files.output_files import make_directory
+from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
-from rmb_peer.runtime.output_files import make_directory
-from rmb_peer.runtime.relay_trust import BY_CA
-from rmb_peer.runtime.setting_values import variable
-from rmb_peer.runtime.settings import CONFIG_BYTES_MAX
-from rmb_peer.runtime.site_files import CONFIG_NAME, DIRECTORY_DEFAULT, foreign_site, named_config, nearby_config
-from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
+from rmb_peer.runtime.network.relay_trust import BY_CA
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import open_synchronous_redis

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.setting_values import plain, several
+from rmb_peer.runtime.configuration.setting_values import plain, several
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.invitation import Invitation

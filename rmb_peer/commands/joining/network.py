@@ -18,8 +18,8 @@ from rmb_peer.registry.network.own_file import saved_site, write_own_file
 from rmb_peer.registry.network.relays import addresses_of
 from rmb_peer.registry.network_view import name_mismatch
 from rmb_peer.registry.urls import network_key_of
-from rmb_peer.runtime.directory_owner import as_owner
-from rmb_peer.runtime.site_files import own_file
+from rmb_peer.runtime.configuration.site_files import own_file
+from rmb_peer.runtime.files.directory_owner import as_owner
 
 _FOR_MEMBERS = (
     "this invitation only gives the network's address to its members, and the network does not know this key. To "

@@ -2,9 +2,9 @@
 
 from collections.abc import Collection
 
-from rmb_peer.runtime.ports import PORTS as PORTS
-from rmb_peer.runtime.ports import free_port as free_port
-from rmb_peer.runtime.ports import is_free
+from rmb_peer.runtime.network.ports import PORTS as PORTS
+from rmb_peer.runtime.network.ports import free_port as free_port
+from rmb_peer.runtime.network.ports import is_free
 
 REDIS_PORT = 6379
 """Redis's default port. If it is in use on localhost, `join` assumes that a Redis server runs there."""

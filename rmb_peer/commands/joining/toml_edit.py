@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.copied_text import parse_toml, toml_statements
+from rmb_peer.runtime.configuration.copied_text import parse_toml, toml_statements
 
 Value = str | bool | list[str]
 

@@ -19,9 +19,9 @@ from rmb_peer.commands.twin.common import (
     read_identity,
     told_failures,
 )
-from rmb_peer.runtime.quantities import read_whole_duration
-from rmb_peer.runtime.relay_values import relay_url
-from rmb_peer.runtime.settings import Several, flag_type, list_type, path_type
+from rmb_peer.runtime.configuration.quantities import read_whole_duration
+from rmb_peer.runtime.configuration.relay_values import relay_url
+from rmb_peer.runtime.configuration.settings import Several, flag_type, list_type, path_type
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.identity import Identity

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from enum import Enum
 
 from rmb_peer.commands.serving.streamed_output import StreamedOutput
-from rmb_peer.runtime import program as programs
-from rmb_peer.runtime.executable import obstacle
+from rmb_peer.runtime.processes import program as programs
+from rmb_peer.runtime.processes.executable import obstacle
 
 STDERR_TAIL_BYTES = 2000
 """Bytes kept from the end of the standard error of the program that handles a request.

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.sdk.part_sizes import SMALL_PART_BYTES
 
 PART_BYTES_MAX = 64 * 1024

@@ -20,10 +20,10 @@ from rmb_peer.protocol.groups import Groups, is_in_network
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.site_names import IdOf, is_site_name
 from rmb_peer.registry.live_groups import LiveGroups
-from rmb_peer.runtime.directory_owner import reading_settings
-from rmb_peer.runtime.installed_units import BRIDGE
-from rmb_peer.runtime.settings import read_toml
-from rmb_peer.runtime.site_files import with_resolved_paths, with_service_data
+from rmb_peer.runtime.configuration.settings import read_toml
+from rmb_peer.runtime.configuration.site_files import with_resolved_paths, with_service_data
+from rmb_peer.runtime.files.directory_owner import reading_settings
+from rmb_peer.runtime.processes.installed_units import BRIDGE
 from rmb_peer.store.url import DATA_DEFAULT
 
 _OF_GATEWAY = ("metered", "data", "redis_replicas")

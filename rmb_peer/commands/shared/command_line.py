@@ -12,12 +12,12 @@ from typing import Never
 
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.queues.redis_url import REDIS_DEFAULT, REDIS_VARIABLE
-from rmb_peer.runtime.arguments import DiscreetParser, SuggestingParser
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.setting_values import variable
-from rmb_peer.runtime.settings import flag_type
-from rmb_peer.runtime.signal_copies import without_copies
-from rmb_peer.runtime.tables import print_table as print_table
+from rmb_peer.runtime.configuration.arguments import DiscreetParser, SuggestingParser
+from rmb_peer.runtime.configuration.setting_values import variable
+from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.display.tables import print_table as print_table
+from rmb_peer.runtime.processes.signal_copies import without_copies
 from rmb_peer.store.advice import advice_if_full
 from rmb_peer.store.errors import StoreCause, store_cause
 from rmb_peer.store.replica_setting import REPLICAS_HELP, read_replicas

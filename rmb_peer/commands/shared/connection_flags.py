@@ -2,8 +2,8 @@
 
 import argparse
 
-from rmb_peer.runtime.quantities import read_duration, read_integer
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.quantities import read_duration, read_integer
+from rmb_peer.runtime.configuration.settings import flag_type
 
 CONNECTIONS_MAX = 65_536
 DRAIN_S_MAX = 86_400

@@ -19,10 +19,10 @@ from rmb_peer.protocol.errors import BadSecret, LocalError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.signatures import KEY_TYPES
 from rmb_peer.protocol.ss58 import encode_account
-from rmb_peer.runtime.directory_owner import reading_settings
-from rmb_peer.runtime.setting_values import file_path, plain, secret_text, variable
-from rmb_peer.runtime.site_files import read_config_file
-from rmb_peer.runtime.text_file import read_text_file
+from rmb_peer.runtime.configuration.setting_values import file_path, plain, secret_text, variable
+from rmb_peer.runtime.configuration.site_files import read_config_file
+from rmb_peer.runtime.files.directory_owner import reading_settings
+from rmb_peer.runtime.files.text_file import read_text_file
 from rmb_peer.store.library import AWAY, open_synchronous_redis
 from rmb_peer.store.url import public_url
 

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TYPE_CHECKING
 
-from rmb_peer.runtime.address import address_text, parse_address
+from rmb_peer.runtime.network.address import address_text, parse_address
 
 if TYPE_CHECKING:
     import asyncio

@@ -9,7 +9,7 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.opening import open_registry
-from rmb_peer.runtime.site_files import relay_file
+from rmb_peer.runtime.configuration.site_files import relay_file
 from rmb_peer.transport.tickets import Tickets
 
 

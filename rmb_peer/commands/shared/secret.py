@@ -12,13 +12,13 @@ from argparse import ArgumentParser
 from pathlib import Path
 
 from rmb_peer.protocol.errors import BadSecret
-from rmb_peer.runtime.directory_owner import reading_settings
+from rmb_peer.runtime.configuration.setting_values import secret_text
+from rmb_peer.runtime.configuration.settings import path_type
+from rmb_peer.runtime.configuration.site_files import CONFIG_NAME
+from rmb_peer.runtime.files.directory_owner import reading_settings
+from rmb_peer.runtime.files.output_files import check_file_name, create_file
+from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.output_files import check_file_name, create_file
-from rmb_peer.runtime.setting_values import secret_text
-from rmb_peer.runtime.settings import path_type
-from rmb_peer.runtime.site_files import CONFIG_NAME
-from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
 
 SECRET_VARIABLE = "RMB_MNEMONIC"  # noqa: S105 - the name of a variable, not what it holds
 """Environment variable that may hold the mnemonic or seed."""

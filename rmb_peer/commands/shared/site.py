@@ -9,9 +9,9 @@ from rmb_peer.commands.shared.command_line import add_config_flag
 from rmb_peer.commands.shared.secret import SECRET_VARIABLE
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.signatures import KEY_TYPES
-from rmb_peer.runtime.relay_values import relay_url
-from rmb_peer.runtime.setting_values import several, variable
-from rmb_peer.runtime.site_files import named_config, nearby_config
+from rmb_peer.runtime.configuration.relay_values import relay_url
+from rmb_peer.runtime.configuration.setting_values import several, variable
+from rmb_peer.runtime.configuration.site_files import named_config, nearby_config
 
 if TYPE_CHECKING:
     from rmb_peer.gateway.configuration.config import GatewayConfig

@@ -16,8 +16,8 @@ from rmb_peer.protocol.site_names import split_sites
 from rmb_peer.registry.base import NotAdmitted, Registry, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.site_files import named_config, nearby_config
+from rmb_peer.runtime.configuration.site_files import named_config, nearby_config
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.sdk.site_redis import redis_and_site
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import AWAY, open_redis

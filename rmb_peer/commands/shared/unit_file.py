@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from pathlib import Path
 
-from rmb_peer.runtime.service_manager import START_S, STOP_S
+from rmb_peer.runtime.processes.service_manager import START_S, STOP_S
 
 WATCHDOG_S = 60
 """Seconds for which a service's event loop may stall before systemd's watchdog restarts the service.

@@ -9,12 +9,12 @@ from rmb_peer.commands.systemd.programs import BRIDGE, GATEWAY, PX, RELAY, SERVE
 from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.px.settings import read_settings
-from rmb_peer.runtime.installed_units import InstalledUnit, is_same_file, take_flag
+from rmb_peer.runtime.configuration.setting_values import file_path
+from rmb_peer.runtime.configuration.settings import read_toml
+from rmb_peer.runtime.configuration.site_files import read_config_file
+from rmb_peer.runtime.files.ownership import planted
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.ownership import planted
-from rmb_peer.runtime.setting_values import file_path
-from rmb_peer.runtime.settings import read_toml
-from rmb_peer.runtime.site_files import read_config_file
+from rmb_peer.runtime.processes.installed_units import InstalledUnit, is_same_file, take_flag
 from rmb_peer.store.url import DATA_DEFAULT, is_embedded
 
 RELAY_DATA = Path("rmb-relay-data")

@@ -12,10 +12,10 @@ from typing import Any
 
 from rmb_peer.commands.shared.unit_file import Unit
 from rmb_peer.commands.systemd.hand_run import Process
-from rmb_peer.runtime.installed_units import unit_directories
-from rmb_peer.runtime.output_files import check_output, make_directory, replacing, sync_directory
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.service_manager import STOP_S
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.files.output_files import check_output, make_directory, replacing, sync_directory
+from rmb_peer.runtime.processes.installed_units import unit_directories
+from rmb_peer.runtime.processes.service_manager import STOP_S
 
 _LOG_LINES = 8
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 from rmb_peer.commands.systemd.hand_run import Process, hand_run
 from rmb_peer.commands.systemd.manager import CannotServe
-from rmb_peer.runtime import installed_units
-from rmb_peer.runtime.installed_units import is_same_file, take_flag
-from rmb_peer.runtime.site_files import CONFIG_NAME, CONFIG_VARIABLE, DIRECTORY_DEFAULT, config_file
+from rmb_peer.runtime.configuration.site_files import CONFIG_NAME, CONFIG_VARIABLE, DIRECTORY_DEFAULT, config_file
+from rmb_peer.runtime.processes import installed_units
+from rmb_peer.runtime.processes.installed_units import is_same_file, take_flag
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,10 +31,10 @@ from rmb_peer.commands.systemd.programs import (
 )
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.px.settings import read_settings
-from rmb_peer.runtime.executable import obstacle
-from rmb_peer.runtime.installed_units import installed_units, read_unit, take_flag, unit_directories
-from rmb_peer.runtime.ownership import is_trusted
-from rmb_peer.runtime.settings import read_toml
+from rmb_peer.runtime.configuration.settings import read_toml
+from rmb_peer.runtime.files.ownership import is_trusted
+from rmb_peer.runtime.processes.executable import obstacle
+from rmb_peer.runtime.processes.installed_units import installed_units, read_unit, take_flag, unit_directories
 
 _HOMES = ("/home/", "/root/", "/run/user/")
 """The home directories, which systemd's `ProtectHome` option hides from a service (systemd.exec(5))."""

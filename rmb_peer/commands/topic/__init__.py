@@ -24,8 +24,8 @@ from rmb_peer.commands.shared.payload_text import json_field, one_line, printabl
 from rmb_peer.commands.shared.store import add_store_flags, print_json, with_store
 from rmb_peer.commands.topic.iroh_join import PROG, add_join, join
 from rmb_peer.protocol.site_names import names_a_site, twin_labels
-from rmb_peer.runtime.directory_owner import open_output
-from rmb_peer.runtime.settings import path_type
+from rmb_peer.runtime.configuration.settings import path_type
+from rmb_peer.runtime.files.directory_owner import open_output
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.store_reader import StoreReader
@@ -267,7 +267,7 @@ def _ticket(arguments: argparse.Namespace) -> int:
     from rmb_peer.commands.shared.site_registry import twin_ids
     from rmb_peer.gossip.core.tickets import SECRET_BYTES, Ticket
     from rmb_peer.protocol.errors import BadRequest, LocalError
-    from rmb_peer.runtime.output_files import check_output
+    from rmb_peer.runtime.files.output_files import check_output
 
     try:
         peers = tuple(twin_ids(PROG, arguments.peer, arguments.config))

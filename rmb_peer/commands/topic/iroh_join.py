@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import EXIT_OK, add_redis_flag, complain
 from rmb_peer.commands.shared.payload_text import printable
-from rmb_peer.runtime.address import address_text, parse_address
-from rmb_peer.runtime.setting_values import plain
-from rmb_peer.runtime.settings import path_type
-from rmb_peer.runtime.signal_copies import without_copies
+from rmb_peer.runtime.configuration.setting_values import plain
+from rmb_peer.runtime.configuration.settings import path_type
+from rmb_peer.runtime.network.address import address_text, parse_address
+from rmb_peer.runtime.processes.signal_copies import without_copies
 
 if TYPE_CHECKING:
     from rmb_peer.direct.core.addresses import Address
@@ -182,7 +182,7 @@ def _seed(file: Path | None) -> bytes:
     A missing file is created with a random key. If `file` is None, return a random key without saving it.
     """
     from rmb_peer.commands.shared.secret import SECRET_BYTES_MAX, write_secret
-    from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
+    from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 
     if file is None:
         return os.urandom(KEY_BYTES)

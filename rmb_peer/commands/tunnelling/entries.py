@@ -16,11 +16,11 @@ from rmb_peer.gateway.configuration.settings import SETTINGS, read_groups
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.live_sets import LiveSet
-from rmb_peer.runtime.address import address_text
-from rmb_peer.runtime.setting_values import plain, several, switch
-from rmb_peer.runtime.site_files import read_config_file, read_tunnel_tables
+from rmb_peer.runtime.configuration.setting_values import plain, several, switch
+from rmb_peer.runtime.configuration.site_files import read_config_file, read_tunnel_tables
+from rmb_peer.runtime.configuration.tunnel_tables import FORWARD, PROXY, SERVE, Table
+from rmb_peer.runtime.network.address import address_text
 from rmb_peer.runtime.tunnel_reports import Outline
-from rmb_peer.runtime.tunnel_tables import FORWARD, PROXY, SERVE, Table
 
 _PARSERS = {SERVE: serve.build_parser, FORWARD: forward.build_parser, PROXY: proxy.build_parser}
 _OF_PROCESS = ("metrics", "redis", "redis-replicas", "config", "debug", "log-format")

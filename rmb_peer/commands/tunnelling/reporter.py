@@ -14,7 +14,7 @@ from rmb_peer.commands.tunnelling.servers import Unavailable
 from rmb_peer.connections.channels import REDIS_S_MAX
 from rmb_peer.connections.gateway_link import GatewayLink
 from rmb_peer.queues.keys import STATUS_LIVE
-from rmb_peer.runtime.tasks import end_tasks, is_set_within
+from rmb_peer.runtime.concurrency.tasks import end_tasks, is_set_within
 from rmb_peer.runtime.tunnel_reports import QUESTION, REPORT, Question, Report, Verdict
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import AWAY, open_redis

@@ -13,11 +13,11 @@ from rmb_peer.commands.tunnelling.reporter import Reporter
 from rmb_peer.commands.tunnelling.servers import Server, Unavailable, make_server, program_problem
 from rmb_peer.monitoring.prometheus import family, merged
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.concurrency.tasks import Stopped, end_tasks, in_own_task, is_set_within, unless_stopped
+from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.service_manager import tell
-from rmb_peer.runtime.tasks import Stopped, end_tasks, in_own_task, is_set_within, unless_stopped
+from rmb_peer.runtime.processes.service_manager import tell
 from rmb_peer.runtime.tunnel_reports import STARTING, Report
 
 RETRY_S_MIN = 0.01

@@ -16,8 +16,8 @@ from rmb_peer.connections.drain import Drain
 from rmb_peer.connections.service import ConnectionService
 from rmb_peer.monitoring.status_page.access import read_token
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.tunnel_tables import FORWARD, SERVE
+from rmb_peer.runtime.configuration.tunnel_tables import FORWARD, SERVE
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.sdk.service import Service
 
 

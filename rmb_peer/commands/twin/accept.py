@@ -22,8 +22,8 @@ from rmb_peer.commands.shared.command_line import (
 )
 from rmb_peer.commands.shared.store import EXIT_NO_STORE
 from rmb_peer.commands.twin.common import PROG, twin_or_name
-from rmb_peer.runtime.directory_owner import running_as_owner
-from rmb_peer.runtime.site_files import named_config, nearby_config
+from rmb_peer.runtime.configuration.site_files import named_config, nearby_config
+from rmb_peer.runtime.files.directory_owner import running_as_owner
 
 if TYPE_CHECKING:
     from rmb_peer.registry.known_twins import Change, KnownTwins

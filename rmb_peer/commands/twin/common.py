@@ -14,10 +14,10 @@ from rmb_peer.commands.shared.secret import SECRET_VARIABLE, add_secret_flags, r
 from rmb_peer.commands.shared.site import add_site_defaults
 from rmb_peer.protocol.signatures import KEY_TYPES
 from rmb_peer.protocol.site_names import names_a_site
-from rmb_peer.runtime.relay_values import relay_url
-from rmb_peer.runtime.setting_values import plain, several, variable
-from rmb_peer.runtime.settings import Several, list_type, path_type
-from rmb_peer.runtime.site_files import own_file, relay_file
+from rmb_peer.runtime.configuration.relay_values import relay_url
+from rmb_peer.runtime.configuration.setting_values import plain, several, variable
+from rmb_peer.runtime.configuration.settings import Several, list_type, path_type
+from rmb_peer.runtime.configuration.site_files import own_file, relay_file
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.identity import Identity
@@ -110,7 +110,7 @@ def open_named(
     """
     from rmb_peer.registry.credentials import Credentials
     from rmb_peer.registry.opening import open_registry, open_tfchain
-    from rmb_peer.runtime.relay_trust import RelayTrust
+    from rmb_peer.runtime.network.relay_trust import RelayTrust
     from rmb_peer.transport.tickets import Tickets
 
     RelayTrust(getattr(arguments, "relay_pin", None) or (), getattr(arguments, "ca_file", None)).apply()

@@ -33,7 +33,7 @@ def list_twins(arguments: argparse.Namespace) -> int:
 async def _list(arguments: argparse.Namespace) -> int:
     from rmb_peer.protocol.errors import BadRequest
     from rmb_peer.registry.opening import open_tfchain
-    from rmb_peer.runtime.relay_values import relay_name
+    from rmb_peer.runtime.configuration.relay_values import relay_name
 
     urls = chain_urls(arguments)
     if not urls:

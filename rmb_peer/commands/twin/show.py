@@ -20,9 +20,9 @@ from rmb_peer.commands.twin.common import (
     twin_or_name,
 )
 from rmb_peer.queues.redis_url import REDIS_VARIABLE
-from rmb_peer.runtime.relay_values import relay_url
-from rmb_peer.runtime.setting_values import several, variable
-from rmb_peer.runtime.settings import flag_type
+from rmb_peer.runtime.configuration.relay_values import relay_url
+from rmb_peer.runtime.configuration.setting_values import several, variable
+from rmb_peer.runtime.configuration.settings import flag_type
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.twin import Twin

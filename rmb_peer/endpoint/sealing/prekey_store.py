@@ -22,9 +22,9 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.keys import FORMAT_PINS, PREKEYS
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.persistent_cache import Call
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.problems import Problem, Severity
-from rmb_peer.runtime.tasks import TaskGroup
 from rmb_peer.store.errors import StoreCause, store_cause
 
 LOOK_S = 5.0

@@ -43,9 +43,9 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.lifetime import stamp_envelope
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.runtime.interpreter import PYTHON, with_own_packages
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup
+from rmb_peer.runtime.processes.interpreter import PYTHON, with_own_packages
 
 JOB_BYTES_MAX = 16 * 1024
 """Maximum size of an envelope that is passed to a worker. The gateway encrypts or decrypts larger ones itself.

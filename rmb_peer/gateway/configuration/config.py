@@ -25,13 +25,13 @@ from rmb_peer.queues.journal import AGE_S_DEFAULT, BYTES_DEFAULT
 from rmb_peer.queues.ordered_messages import GROUPS_MAX, check_group
 from rmb_peer.queues.quotas import WaitingLimits
 from rmb_peer.registry.tfchain.urls import check_node_urls
+from rmb_peer.runtime.configuration.setting_values import listen_address, plain
+from rmb_peer.runtime.configuration.settings import merge_layers
+from rmb_peer.runtime.configuration.site_files import config_file, with_service_data
+from rmb_peer.runtime.configuration.site_files import read_config_file as read_config_file
 from rmb_peer.runtime.logs import LogFormat
-from rmb_peer.runtime.memory import memory_bytes
-from rmb_peer.runtime.relay_trust import RelayTrust
-from rmb_peer.runtime.setting_values import listen_address, plain
-from rmb_peer.runtime.settings import merge_layers
-from rmb_peer.runtime.site_files import config_file, with_service_data
-from rmb_peer.runtime.site_files import read_config_file as read_config_file
+from rmb_peer.runtime.network.relay_trust import RelayTrust
+from rmb_peer.runtime.processes.memory import memory_bytes
 from rmb_peer.runtime.tunnel_reports import Outline
 from rmb_peer.store.replica_setting import split_replicas, with_replicas
 from rmb_peer.store.url import DATA_DEFAULT, FORMS, embedded_port, is_embedded, normal_url

@@ -26,10 +26,10 @@ from rmb_peer.protocol.live_sets import LiveSet
 from rmb_peer.registry.group_members import GroupMembers
 from rmb_peer.registry.live_groups import LiveGroups
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.configuration.reloads import Reloads, reload_problems
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.problems import Problem, Severity
-from rmb_peer.runtime.reloads import Reloads, reload_problems
 from rmb_peer.store.handover import rules_digest
 
 JOINING_S = 15.0

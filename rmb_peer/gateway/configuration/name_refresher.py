@@ -8,8 +8,8 @@ from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.configured_names import RETRY_S, ConfiguredNames, name_warnings
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.problems import Problem, Severity
-from rmb_peer.runtime.tasks import is_set_within
 
 REVIEW_S = 1.0
 """Seconds between the checks of whether a name's new holder has been accepted. They read only the pins."""

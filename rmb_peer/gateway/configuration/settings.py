@@ -13,11 +13,19 @@ from typing import Any, NamedTuple
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.groups import is_group_word, is_guest_word
 from rmb_peer.protocol.site_names import is_site_name
-from rmb_peer.runtime.address import PUBLIC_ADDRESS_FORM, address_text, public_address
-from rmb_peer.runtime.quantities import read_integer, read_size, read_whole_duration
-from rmb_peer.runtime.relay_values import distinct_relays, relay_url
-from rmb_peer.runtime.setting_values import file_path, keyword, listen_address, plain, several, switch, whole_number
-from rmb_peer.runtime.settings import flag_type, path_type
+from rmb_peer.runtime.configuration.quantities import read_integer, read_size, read_whole_duration
+from rmb_peer.runtime.configuration.relay_values import distinct_relays, relay_url
+from rmb_peer.runtime.configuration.setting_values import (
+    file_path,
+    keyword,
+    listen_address,
+    plain,
+    several,
+    switch,
+    whole_number,
+)
+from rmb_peer.runtime.configuration.settings import flag_type, path_type
+from rmb_peer.runtime.network.address import PUBLIC_ADDRESS_FORM, address_text, public_address
 from rmb_peer.store.replica_setting import REPLICAS_HELP, REPLICAS_MAX, REPLICAS_VARIABLE, read_replicas
 
 

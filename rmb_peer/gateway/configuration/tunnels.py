@@ -13,11 +13,11 @@ from redis.asyncio import Redis
 from rmb_peer.connections.channels import REDIS_S_MAX
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.protocol.errors import LocalError
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.reloads import Reloads
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.concurrency.tasks import is_set_within
+from rmb_peer.runtime.configuration.reloads import Reloads
+from rmb_peer.runtime.configuration.tunnel_tables import SERVE
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.runtime.tunnel_reports import STARTING, Question, Report, Verdict
-from rmb_peer.runtime.tunnel_tables import SERVE
 from rmb_peer.store.library import AWAY
 
 CHECK_S = 3.0

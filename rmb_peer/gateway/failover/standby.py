@@ -21,10 +21,10 @@ from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.queues import keys
 from rmb_peer.queues.instance_guard import DEAD_IDLE_S, AnotherGateway, describe
 from rmb_peer.registry.pin_copy import PinCopy
+from rmb_peer.runtime.concurrency.tasks import end_tasks, unless_stopped
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.service_manager import READY, tell
-from rmb_peer.runtime.tasks import end_tasks, unless_stopped
+from rmb_peer.runtime.processes.service_manager import READY, tell
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.errors import reason_of

@@ -42,8 +42,8 @@ from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import MalformedMessage, local_error
 from rmb_peer.queues.program_side import JSON_SCHEMA, Answer, read_answer, request_json
 from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup
 from rmb_peer.store.address import StoreAddress
 
 LIFETIME_S_MIN = 60

@@ -25,7 +25,7 @@ from rmb_peer.queues.rollbacks import Rollbacks
 from rmb_peer.queues.service_lists import ServiceLists
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.tasks import TaskGroup
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.store.url import is_embedded
 
 

@@ -24,8 +24,8 @@ from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.queues.withheld import Letter, WithheldLetters
 from rmb_peer.registry.base import Registry, RegistryUnavailable
 from rmb_peer.registry.network_view import NetworkView
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup, is_set_within
 
 HOLD_S = 60.0
 """Maximum seconds for which a site's later durable messages wait behind its letters."""

@@ -22,9 +22,9 @@ from rmb_peer.queues import keys
 from rmb_peer.registry.errors import AccountDeleted, NotAdmitted, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.persistent_cache import decode_twin
 from rmb_peer.registry.urls import network_key_of
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.service_manager import waiting_for_registry
+from rmb_peer.runtime.processes.service_manager import waiting_for_registry
 from rmb_peer.store.full import Call
 
 if TYPE_CHECKING:  # shell commands import this module, and must start quickly

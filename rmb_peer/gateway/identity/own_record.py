@@ -27,9 +27,9 @@ from rmb_peer.registry.errors import AccountDeleted
 from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.persistent_cache import decode_twin, encode_twin
 from rmb_peer.registry.tfchain.errors import WrongChain
+from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import end_tasks
-from rmb_peer.runtime.ticks import next_tick
 from rmb_peer.transport.outgoing_envelope import LinkStatus
 
 RETRY_S_FIRST = 0.5

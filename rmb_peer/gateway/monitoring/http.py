@@ -12,7 +12,7 @@ from rmb_peer.gateway.monitoring.status import StatusProvider
 from rmb_peer.monitoring.http import Page, json_page, serve_pages
 from rmb_peer.monitoring.prometheus import CONTENT_TYPE
 from rmb_peer.protocol.errors import BadRequest, OtherError
-from rmb_peer.runtime.setting_values import listen_address
+from rmb_peer.runtime.configuration.setting_values import listen_address
 
 HOST_DEFAULT = "127.0.0.1"
 """Default bind address. Metrics reveal traffic patterns, so remote access requires an explicit address."""

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from rmb_peer.registry.cached import FRESH_S, CachedRegistry
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.runtime.ticks import next_tick
+from rmb_peer.runtime.concurrency.ticks import next_tick
 
 LOOK_S = 5.0
 """Seconds between two reads of the conflicts, which `twin accept` and other programs change too."""

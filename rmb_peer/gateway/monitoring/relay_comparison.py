@@ -12,8 +12,8 @@ from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.discovered import WELL_KNOWN_PATH, registry_of_relay
 from rmb_peer.registry.http import JsonClient
 from rmb_peer.registry.urls import http_of_relay, parse_registry_url
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup
 
 RETRY_S_FIRST = 5.0
 RETRY_S_MAX = 300.0

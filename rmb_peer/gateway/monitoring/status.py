@@ -38,12 +38,12 @@ from rmb_peer.queues.base import LocalQueues
 from rmb_peer.queues.dead_totals import DeadTotals, read_totals
 from rmb_peer.queues.journal import CODES, Journal
 from rmb_peer.queues.keys import KEEP_OVERDUE_FIELD
-from rmb_peer.runtime.http_response import CLOCK_S_MAX
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.tasks import is_set_within
+from rmb_peer.runtime.concurrency.ticks import until_tick_s
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.network.http_response import CLOCK_S_MAX
 from rmb_peer.runtime.problems import ProblemSource, Severity
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-from rmb_peer.runtime.tasks import is_set_within
-from rmb_peer.runtime.ticks import until_tick_s
 from rmb_peer.store.heartbeats import SAVE_EVERY_S
 from rmb_peer.store.library import AWAY
 

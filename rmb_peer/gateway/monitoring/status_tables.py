@@ -8,8 +8,8 @@ from rmb_peer.inspection.recent_messages import RecentMessage
 from rmb_peer.inspection.store_reader import DurableQueue, Letter, Queue
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, shortened
 from rmb_peer.queues import keys
-from rmb_peer.runtime.durations import span_text
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.display.durations import span_text
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 ROWS_MAX = 100
 """Maximum number of rows in a table; a gateway may have thousands of lists or peers."""

@@ -11,7 +11,7 @@ from rmb_peer.inspection.network_text import age_text
 from rmb_peer.inspection.store_reader import Queue
 from rmb_peer.monitoring.status_page.history import Series
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
-from rmb_peer.runtime.durations import span_text
+from rmb_peer.runtime.display.durations import span_text
 
 SERIES = (
     Series("sent", "Requests from local programs"),

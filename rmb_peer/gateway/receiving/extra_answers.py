@@ -5,7 +5,7 @@ are always delivered; surplus ones are subject to the per-sender quota, like req
 """
 
 from rmb_peer.queues.base import PendingRequest
-from rmb_peer.runtime.sweeper import Sweeper
+from rmb_peer.runtime.concurrency.sweeper import Sweeper
 
 RELAYS = -1
 """The placeholder twin id for relays, which have none.

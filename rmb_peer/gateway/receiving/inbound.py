@@ -54,9 +54,9 @@ from rmb_peer.queues.messages import incoming_request, incoming_response
 from rmb_peer.queues.overdue_search import LIST_SPARE_S
 from rmb_peer.queues.plain_json import PAYLOAD_BYTES_MAX, with_json, with_large_json
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.tasks import TaskSet
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-from rmb_peer.runtime.tasks import TaskSet
 from rmb_peer.store.value_limit import TOO_LARGE
 from rmb_peer.streaming.core.limits import UID_CHARS_MAX
 from rmb_peer.streaming.store import request_mark, stream_id

@@ -22,8 +22,8 @@ from rmb_peer.queues.leases import LeaseList
 from rmb_peer.queues.messages import MalformedMessage, parse_response
 from rmb_peer.queues.no_worker import NO_WORKER, NO_WORKER_TEXT
 from rmb_peer.registry.persistent_cache import Call
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
 from rmb_peer.store.library import AWAY
 
 SERVICES_MAX = 4096

@@ -18,9 +18,9 @@ from rmb_peer.queues.overdue_search import OverdueSearch
 from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.queues.service_lists import ServiceLists
 from rmb_peer.queues.unanswered import RETURN_S, Unanswered
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
-from rmb_peer.runtime.tasks import is_set_within
 
 OVERRUN_S = 1800
 """Seconds after a request's expiry for which the worker that took it still counts as busy."""

@@ -29,8 +29,8 @@ from rmb_peer.queues.destinations import addressed, is_extended
 from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.messages import local_error
 from rmb_peer.registry.guests import KnownGuests, no_response
+from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.ticks import next_tick
 
 GRACE_S = 2
 """Seconds between a request's expiry and its timeout error.

@@ -48,8 +48,8 @@ from rmb_peer.queues.messages import (
 )
 from rmb_peer.registry.group_members import GroupMembers
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import TaskGroup
 from rmb_peer.streaming.streams import Streams
 
 TAKE_COUNT = 256

@@ -14,7 +14,7 @@ from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues.base import DamagedRecord, LocalQueues, PendingRequest
 from rmb_peer.queues.keys import DEADLINES
 from rmb_peer.registry.persistent_cache import Call
-from rmb_peer.runtime.sweeper import Sweeper
+from rmb_peer.runtime.concurrency.sweeper import Sweeper
 
 REQUESTS_MAX = 10_000
 """Maximum number of sent requests that are cached in memory while they await responses; about 5 MB.

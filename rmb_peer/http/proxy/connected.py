@@ -13,9 +13,9 @@ from rmb_peer.http.proxy.errors import ProxyError, failed_call, failed_connectio
 from rmb_peer.http.proxy.limits import Limits
 from rmb_peer.http.proxy.routes import Route
 from rmb_peer.http.raw_io import write_all
-from rmb_peer.runtime.error_text import without_wire_prefix
+from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.tasks import TaskSet, end_tasks
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.errors import BAD_REQUEST, CallError, RemoteError, StoreUnavailable
 

@@ -23,8 +23,8 @@ from rmb_peer.http.proxy.routes import Route
 from rmb_peer.monitoring.prometheus import family
 from rmb_peer.monitoring.request_counts import RequestCounts, by_code
 from rmb_peer.monitoring.status_page.access import TokenFile
-from rmb_peer.runtime.address import address_text
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.network.address import address_text
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.errors import STOPPED
 

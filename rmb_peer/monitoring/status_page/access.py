@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Literal
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.setting_values import plain, secret_text
-from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
+from rmb_peer.runtime.configuration.setting_values import plain, secret_text
+from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 
 TOKEN_CHARS_MIN = 16
 """Minimum length of the status page's access token.

@@ -18,7 +18,7 @@ from aiohttp import hdrs, web
 from rmb_peer.monitoring.status_page.access import Access, is_from_the_page
 from rmb_peer.monitoring.status_page.history import STEP_S, History, Series
 from rmb_peer.monitoring.status_page.view import View
-from rmb_peer.runtime.tasks import end_tasks, is_set_within
+from rmb_peer.runtime.concurrency.tasks import end_tasks, is_set_within
 
 LOOK_S = 2.0
 """Seconds between the updates sent to a browser that has the status page open."""

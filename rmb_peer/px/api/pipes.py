@@ -23,12 +23,12 @@ from rmb_peer.px.core.events import Deliver
 from rmb_peer.px.core.state import CLUSTER_ID_BYTES, Era
 from rmb_peer.px.settings import Settings
 from rmb_peer.px.storage.history import History, News
-from rmb_peer.runtime.directory_owner import open_output
-from rmb_peer.runtime.disk_sync import sync_file
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
+from rmb_peer.runtime.files.directory_owner import open_output
+from rmb_peer.runtime.files.disk_sync import sync_file
+from rmb_peer.runtime.files.output_files import replacing, sync_directory
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.output_files import replacing, sync_directory
 from rmb_peer.runtime.problems import Problem, Severity
-from rmb_peer.runtime.tasks import TaskGroup
 
 READ_BYTES = 1 << 16
 AGAIN_S = 1.0

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import orjson
 import pybase64
 
-from rmb_peer.runtime.unix_socket import socket_address
+from rmb_peer.runtime.network.unix_socket import socket_address
 
 AGAIN_S = 0.1
 """Delay before resubmitting messages that a busy member rejected."""

@@ -15,7 +15,7 @@ from rmb_peer.px.core.submissions import BATCH_MAX
 from rmb_peer.px.settings import Settings
 from rmb_peer.px.storage.history import History
 from rmb_peer.px.transport.streams import a_task_each
-from rmb_peer.runtime.unix_socket import socket_address
+from rmb_peer.runtime.network.unix_socket import socket_address
 
 READ_BYTES = 256 << 10
 ID_CHARACTERS_MAX = 128

@@ -17,9 +17,9 @@ from rmb_peer.px.storage.file_sets import new_directory
 from rmb_peer.px.storage.reader import IDENTITY, NUMBERED, SEGMENT, SNAPSHOT, Archive, JournalError, file_name
 from rmb_peer.px.storage.verify import Content, check, recovered_from
 from rmb_peer.px.storage.writer import ROOM_BYTES, Journal
-from rmb_peer.runtime.directory_owner import as_owner
-from rmb_peer.runtime.output_files import check_file_name, replacing
-from rmb_peer.runtime.progress import progress
+from rmb_peer.runtime.display.progress import progress
+from rmb_peer.runtime.files.directory_owner import as_owner
+from rmb_peer.runtime.files.output_files import check_file_name, replacing
 
 COPY_BYTES = 1 << 20
 ATTEMPTS = 20

@@ -22,7 +22,7 @@ from rmb_peer.px.certs import (
 from rmb_peer.px.settings import read_json, read_settings
 from rmb_peer.px.storage.file_sets import new_directory, write_files
 from rmb_peer.px.validity import root_warning
-from rmb_peer.runtime.address import address_text, parse_address
+from rmb_peer.runtime.network.address import address_text, parse_address
 
 RETRY_MS = 500
 _PER_MEMBER_KEYS = ("data", "in", "out", "socket", "reader")

@@ -19,9 +19,9 @@ from rmb_peer.px.api.removal import REMOVED, is_removed
 from rmb_peer.px.commands.member_change import MemberChange
 from rmb_peer.px.problems import listed_problems, sentence
 from rmb_peer.px.settings import Settings
-from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.network.unix_socket import socket_address
 from rmb_peer.runtime.problems import is_healthy
-from rmb_peer.runtime.unix_socket import socket_address
 
 READ_BYTES = 1 << 16
 OPEN_MAX = 1000

@@ -13,8 +13,8 @@ from typing import IO, NamedTuple
 
 from blake3 import blake3
 
-from rmb_peer.runtime.disk_sync import sync_file
-from rmb_peer.runtime.output_files import replacing
+from rmb_peer.runtime.files.disk_sync import sync_file
+from rmb_peer.runtime.files.output_files import replacing
 
 HASH_BYTES = 16
 NO_HASH = bytes(HASH_BYTES)

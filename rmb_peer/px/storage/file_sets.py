@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from rmb_peer.runtime.output_files import make_directory, replacing
+from rmb_peer.runtime.files.output_files import make_directory, replacing
 
 
 def write_files(contents: Mapping[Path, bytes], private: Collection[Path] = ()) -> None:

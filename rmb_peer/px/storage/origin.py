@@ -9,7 +9,7 @@ from pathlib import Path
 from struct import Struct
 
 from rmb_peer.px.storage.blocks import sync_path
-from rmb_peer.runtime.disk_sync import sync_file
+from rmb_peer.runtime.files.disk_sync import sync_file
 
 ORIGIN = "origin"
 

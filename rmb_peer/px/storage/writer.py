@@ -32,10 +32,10 @@ from rmb_peer.px.storage.reader import (
     Start,
     file_name,
 )
-from rmb_peer.runtime.disk_sync import sync_file
+from rmb_peer.runtime.files.disk_sync import sync_file
+from rmb_peer.runtime.files.output_files import make_directory
+from rmb_peer.runtime.files.unfinished_files import remove_unfinished
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.output_files import make_directory
-from rmb_peer.runtime.unfinished_files import remove_unfinished
 
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
 

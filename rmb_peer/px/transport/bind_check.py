@@ -4,7 +4,7 @@ import errno
 import socket
 
 from rmb_peer.px.settings import Settings
-from rmb_peer.runtime.address import address_text
+from rmb_peer.runtime.network.address import address_text
 
 
 def address_problem(settings: Settings) -> str:

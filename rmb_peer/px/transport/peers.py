@@ -40,10 +40,10 @@ from rmb_peer.px.transport.handshake import Handshaker, Removed, frame
 from rmb_peer.px.transport.legacy_nodes import Guests
 from rmb_peer.px.transport.streams import UNPROVEN_MAX, Stream, a_task_each
 from rmb_peer.px.transport.tcp import Carrier, make_carriers
-from rmb_peer.runtime.address import address_text
+from rmb_peer.runtime.concurrency.tasks import is_set_within
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.printable import printable
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.network.address import address_text
 
 CONNECT_S = 3.0
 ATTEMPTS_BEFORE_TCP = 3

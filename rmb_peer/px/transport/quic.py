@@ -22,7 +22,7 @@ from qh3.tls import SignatureAlgorithm
 from rmb_peer.px.certs import invalid_now
 from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.transport.streams import ALPN, HELLO_S, UNPROVEN_MAX, Stream
-from rmb_peer.runtime.directory_owner import reading_settings
+from rmb_peer.runtime.files.directory_owner import reading_settings
 
 GUEST_ALPN = "h3"
 """The protocol name (ALPN) that nodes of the older px implementation use in the TLS handshake.

@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple, ParamSpec
 
-from rmb_peer.runtime.tasks import TaskSet
+from rmb_peer.runtime.concurrency.tasks import TaskSet
 
 ALPN = "px-log/1"
 HELLO_S = 5.0

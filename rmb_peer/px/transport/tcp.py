@@ -13,7 +13,7 @@ from typing import Protocol
 
 from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.transport.streams import ALPN, HELLO_S, Stream
-from rmb_peer.runtime.directory_owner import reading_settings
+from rmb_peer.runtime.files.directory_owner import reading_settings
 from rmb_peer.runtime.logs import event, get_logger
 
 BUFFER_BYTES = 1 << 20

@@ -23,7 +23,7 @@ from rmb_peer.registry.network.stored import OWN, Position, StoredDirectory
 from rmb_peer.registry.network.void_review import Review
 from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.relay_trust import current_trust
+from rmb_peer.runtime.network.relay_trust import current_trust
 
 STAMP_S = 300
 """Seconds after which the time of the last confirmation is stored again, although nothing has changed."""

@@ -16,8 +16,8 @@ from rmb_peer.registry.network.copy import DirectoryCopy
 from rmb_peer.registry.network.exchange import Compared, Exchange
 from rmb_peer.registry.network.relays import Address, NetworkHosts
 from rmb_peer.registry.relay_hosted import unusable
+from rmb_peer.runtime.concurrency.tasks import Stopped, is_set_within, unless_stopped
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.tasks import Stopped, is_set_within, unless_stopped
 
 PAUSE_S = 2.5
 """Seconds between long polls. With a second for each of two relays, a change arrives within five seconds."""

@@ -17,8 +17,8 @@ from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.network.copy import DirectoryCopy
 from rmb_peer.registry.network.relay_entries import fetch_relay_entries, return_entry
 from rmb_peer.registry.urls import http_of_relay
-from rmb_peer.runtime.relay_trust import RelayTrust
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.concurrency.tasks import is_set_within
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 
 AGAIN_S = 5.0
 """Minimum seconds between two searches, and between questions that one relay's entries cause."""

@@ -10,9 +10,9 @@ from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Site, fact_of, site_place
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.network.relay_file import UNUSABLE, read_entries, read_field
-from rmb_peer.runtime.directory_owner import as_owner
+from rmb_peer.runtime.files.directory_owner import as_owner
+from rmb_peer.runtime.files.output_files import replacing
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.output_files import replacing
 
 _LOG = get_logger("registry")
 

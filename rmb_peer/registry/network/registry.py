@@ -33,9 +33,9 @@ from rmb_peer.registry.network_view import NetworkView, name_mismatch
 from rmb_peer.registry.pins import PINS_MAX
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.registry.urls import network_url
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.runtime.relay_trust import current_trust
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.network.relay_trust import current_trust
 
 if TYPE_CHECKING:
     from rmb_peer.registry.known_twins import KnownTwins

@@ -17,7 +17,7 @@ from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.http import JsonClient, Reply
 from rmb_peer.registry.urls import REGISTRY_PATH, http_of_relay
-from rmb_peer.runtime.relay_trust import current_trust, is_untrusted
+from rmb_peer.runtime.network.relay_trust import current_trust, is_untrusted
 
 FETCH_S_MAX = 5.0
 

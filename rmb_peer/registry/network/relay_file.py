@@ -11,9 +11,9 @@ from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.fields import read_key
 from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.runtime.files.output_files import replacing
+from rmb_peer.runtime.files.text_file import read_text_file
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.output_files import replacing
-from rmb_peer.runtime.text_file import read_text_file
 
 _BYTES_MAX = 1024 * 1024
 UNUSABLE = (OSError, ValueError, TypeError, KeyError, RecursionError, BadRequest, InvalidSignature)

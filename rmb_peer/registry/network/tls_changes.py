@@ -15,7 +15,7 @@ from rmb_peer.registry.network.relay_entries import FETCH_S_MAX, return_entry
 from rmb_peer.registry.network.relays import NetworkHosts
 from rmb_peer.registry.urls import WELL_KNOWN_PATH, http_of_relay
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.relay_trust import RelayTrust
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 
 AGAIN_S = 5.0
 """Seconds for which an address is not asked again, if asking has changed nothing."""

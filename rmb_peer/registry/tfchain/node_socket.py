@@ -15,7 +15,7 @@ from websockets.exceptions import WebSocketException
 from websockets.sync.client import ClientConnection, connect
 
 from rmb_peer.registry.tfchain.errors import NodeFailed
-from rmb_peer.runtime.proxies import SOCKS_PACKAGE, proxy_for
+from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, proxy_for
 
 MESSAGE_BYTES_MAX = 32 * 1024 * 1024
 """Maximum size of one WebSocket message from a tfchain (blockchain) node.

@@ -13,9 +13,9 @@ from rmb_peer.registry.tfchain.progress import Progress
 from rmb_peer.registry.tfchain.reading import Tip, read_tip
 from rmb_peer.registry.tfchain.urls import shown_url
 from rmb_peer.registry.tfchain.worker import NodeJob, Nodes, Worker
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.problems import Problem, Severity
-from rmb_peer.runtime.tasks import end_tasks
 
 OUTAGE_S = 30.0
 """Seconds for which all checks must have failed before that is a problem."""

@@ -9,7 +9,7 @@ from rmb_peer.bridges.core.confirmations import EXPIRE_S, Confirmation, Confirma
 from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.durable_names import DurableNames
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.bridges.nats.test_cursor import read_all
 from tests.bridges.nats.test_limits import opened
 from tests.support.nats import connected, make_stream, nats_server

@@ -8,7 +8,7 @@ from rmb_peer.bridges.nats.connection import NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.lease import STREAM, NatsLease
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.protocol.errors import OtherError
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.nats import connected, nats_server
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.login import BadLogin, NatsLogin, public
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.certificates import authority_pem, issue
 from tests.support.nats import connected, nats_server
 from tests.support.nats_login import make_operator

@@ -18,7 +18,7 @@ from rmb_peer.protocol.directory.facts import Site
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.registry.errors import RateLimited, RegistryUnavailable
-from rmb_peer.runtime.site_files import own_file
+from rmb_peer.runtime.configuration.site_files import own_file
 from tests.commands.joining.test_first_start import start as start
 from tests.commands.joining.test_network import command, gateway, join
 from tests.relay.network.test_relays import host as host

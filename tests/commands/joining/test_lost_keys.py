@@ -7,7 +7,7 @@ import pytest
 
 from rmb_peer.commands.joining import MNEMONIC
 from rmb_peer.gateway.app import Gateway
-from rmb_peer.runtime.site_files import own_file
+from rmb_peer.runtime.configuration.site_files import own_file
 from tests.commands.joining.test_network import command, gateway, join
 from tests.relay.network.test_relays import host as host
 from tests.relay.network.test_relays import records

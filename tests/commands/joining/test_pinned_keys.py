@@ -13,7 +13,7 @@ from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.network.registry import NetworkRegistry
 from rmb_peer.registry.network.relay_file import read_saved_keys
-from rmb_peer.runtime.relay_trust import RelayTrust
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 from tests.commands.joining.test_network import command, gateway, join, rejection
 from tests.relay.network import test_relays
 from tests.relay.network.test_replace_key import founded, now, result

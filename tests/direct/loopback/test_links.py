@@ -16,7 +16,7 @@ from rmb_peer.direct.quic import open_socket
 from rmb_peer.direct.twins import Twins
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import NoAnswer
-from rmb_peer.runtime.tasks import Stopped, until_stopped
+from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
 from tests.support.ports import CLOSED, CLOSED_2
 from tests.support.steady_clock import steady_clock
 from tests.support.waiting import NEVER_S, PATIENCE_S, until

@@ -13,7 +13,7 @@ from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.links import Links
 from rmb_peer.direct.nodes import Nodes
 from rmb_peer.direct.quic import open_socket
-from rmb_peer.runtime.tasks import Stopped, until_stopped
+from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
 from tests.support.steady_clock import steady_clock
 from tests.support.waiting import PATIENCE_S, until
 

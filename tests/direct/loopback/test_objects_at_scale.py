@@ -17,7 +17,7 @@ import pytest
 from nats.errors import Error as NatsError
 
 from rmb_peer.bridges.nats.connection import NatsUnavailable
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.bucket_clusters import (
     PATIENCE_S,
     STAMP,

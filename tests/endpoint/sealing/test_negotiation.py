@@ -13,7 +13,7 @@ from rmb_peer.endpoint.sealing.offline_receivers import OfflineReceivers
 from rmb_peer.endpoint.workers.pool import open_workers
 from rmb_peer.protocol.envelope import Envelope, relay_error
 from rmb_peer.registry.memory import MemoryRegistry
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.direct_peer import direct_peer
 from tests.support.gateways import new_identity, running_node
 from tests.support.programs import now_s, payload

@@ -15,7 +15,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.connection import connect
 from rmb_peer.queues.keys import FORMAT_PINS, PREKEYS
 from rmb_peer.queues.redis_queues import RedisQueues
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.gateways import new_identity
 from tests.support.hosted_registry import prekey
 from tests.support.services import emptied

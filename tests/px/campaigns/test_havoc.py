@@ -11,7 +11,7 @@ from contextlib import AsyncExitStack
 from redis.asyncio import Redis
 
 from rmb_peer.embedded.valkey import EmbeddedValkey
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.px.campaigns.cluster import cluster, havoc, outputs_of, short_and_long, start, wired
 from tests.px.campaigns.verdict import findings
 from tests.px.campaigns.writers import PACE_S, writing

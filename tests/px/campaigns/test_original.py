@@ -8,7 +8,7 @@ from importlib import import_module
 
 import pytest
 
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.px.campaigns.cluster import THREE, cluster, short_and_long, start
 from tests.px.campaigns.verdict import findings
 from tests.px.campaigns.writers import writing

@@ -20,7 +20,7 @@ from rmb_peer.registry.network.registry import NetworkRegistry
 from rmb_peer.registry.persistent_cache import PersistentTwinCache
 from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.directory import NETWORK, entry, key_of
 from tests.support.hosted_registry import signer
 

@@ -17,7 +17,7 @@ from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.network.copy import DirectoryCopy
 from rmb_peer.registry.network.key_changes import KeyChanges
 from rmb_peer.registry.network_view import NetworkView
-from rmb_peer.runtime.relay_trust import RelayTrust
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 from tests.support.directory import NETWORK, entry, key_of
 
 RELAY, RECOVERY, SECOND = (Ed25519Signer(key_of(number)) for number in range(3))

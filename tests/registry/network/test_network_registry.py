@@ -17,7 +17,7 @@ from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.network import exchange, feed
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.urls import network_url, parse_registry_url
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.directory import key_of
 from tests.support.named_network import named_relay, relay_on
 from tests.support.services import put_back, snapshot, valkey

@@ -25,7 +25,7 @@ from rmb_peer.registry.network.relays import addresses_of
 from rmb_peer.registry.network.stored import StoredDirectory
 from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.registry.pin_tables import MemoryPinTable
-from rmb_peer.runtime.relay_trust import RelayTrust
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 from tests.support.directory import NETWORK, entry, key_of
 from tests.support.waiting import PATIENCE_S
 

@@ -24,7 +24,7 @@ from rmb_peer.registry.network.registry import NetworkRegistry
 from rmb_peer.registry.network.void_sites import VoidSites
 from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.registry.site_names import SiteNames
-from rmb_peer.runtime.relay_trust import RelayTrust
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 from tests.support.directory import NETWORK, key_of
 from tests.support.waiting import NEVER_S, until
 

@@ -13,7 +13,7 @@ from rmb_peer.registry.chain_memory import ChainMemory
 from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.registry.tfchain import node_watch
 from rmb_peer.registry.tfchain.errors import ChainUnavailable
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.chain import Fail, Ignore, needs_chain_data, stand_in_node
 from tests.support.chain_client import chain_registry, have_twin, new_identity
 from tests.support.waiting import NEVER_S, PATIENCE_S, until

@@ -13,7 +13,7 @@ from relay.settings.flags import parse_arguments
 from relay.start_failed import StartFailed
 from relay.store import keys
 from rmb_peer.commands import service
-from rmb_peer.runtime import installed_units
+from rmb_peer.runtime.processes import installed_units
 from tests.support.named_network import relay_on
 from tests.support.ports import server_port
 from tests.support.processes import run_here

@@ -6,7 +6,7 @@ import pytest
 
 from relay.commands.relay_locator import add_locator_flags, find_relay
 from rmb_peer.commands.shared.unit_file import Unit
-from rmb_peer.runtime import installed_units
+from rmb_peer.runtime.processes import installed_units
 
 
 def data_of(*words):

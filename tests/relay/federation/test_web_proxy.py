@@ -13,8 +13,8 @@ from relay.federation.address_policy import AddressForbidden, AddressPolicy
 from relay.federation.outbound.post_transport import open_session
 from relay.network.partners.client import PartnerClient
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.runtime import proxies
-from rmb_peer.runtime.relay_trust import is_untrusted
+from rmb_peer.runtime.network import proxies
+from rmb_peer.runtime.network.relay_trust import is_untrusted
 from tests.support.forward_proxy import ForwardProxy, forget_proxies
 from tests.support.named_network import named_relay
 from tests.support.partners import make_partners, share

@@ -16,7 +16,7 @@ from relay.limits.settings import LimitSettings
 from relay.signin.admission import hash_of
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.outcomes import OutcomeCode
-from rmb_peer.runtime.http_response import REFUSAL_HEADER
+from rmb_peer.runtime.network.http_response import REFUSAL_HEADER
 from rmb_peer.runtime.token_bucket import Rate
 from rmb_peer.transport.handshake_errors import TICKET_HEADER
 from tests.support.certificates import authority_pem, issue

@@ -25,7 +25,7 @@ from relay.store.keys import OUTBOX_CALLS, presence_key, stored_key
 from relay.store.lease import Lease
 from relay.store.settings import Timing
 from rmb_peer.protocol.address import Address
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.cluster import ClusterNode, cluster
 from tests.support.hosted_registry import signer
 from tests.support.ports import CLOSED

@@ -20,7 +20,7 @@ from relay.store.client import connect, topology_of
 from relay.store.keys import STORED, lease_key, shard_stored_key
 from relay.store.lease import Lease
 from rmb_peer.protocol.address import Address
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.cluster import cluster, shard_of, tolerate_stalls
 from tests.support.relay import request
 from tests.support.waiting import until

@@ -20,7 +20,7 @@ from relay.store.keys import mailbox_key
 from relay.store.lease import Lease
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.address import Address
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.mailboxes import redis_mailboxes
 from tests.support.relay import request
 from tests.support.services import valkey

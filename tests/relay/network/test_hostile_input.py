@@ -30,7 +30,7 @@ from rmb_peer.protocol.twin_record import sign_twin
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.network.relays import addresses_of
 from rmb_peer.registry.urls import http_of_relay, parse_registry_url
-from rmb_peer.runtime.relay_trust import RelayTrust
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 from tests.registry.network.test_network_trust import OTHER, PORTO, PRIMARY, client
 from tests.relay.network.test_relays import host  # noqa: F401
 from tests.support import hostile

@@ -35,7 +35,7 @@ from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.token import make_token
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin
-from rmb_peer.runtime.relay_trust import RelayTrust
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 from tests.support.cluster import cluster, tolerate_stalls
 from tests.support.directory import entry, key_of
 from tests.support.hosted_registry import signer

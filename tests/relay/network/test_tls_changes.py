@@ -27,7 +27,7 @@ from rmb_peer.registry.network.registry import NetworkRegistry
 from rmb_peer.registry.network.relay_entries import present_pin
 from rmb_peer.registry.network.relay_file import write_relay_file
 from rmb_peer.registry.urls import network_key_of
-from rmb_peer.runtime.relay_trust import RelayTrust
+from rmb_peer.runtime.network.relay_trust import RelayTrust
 from tests.relay.network.test_relays import listing
 from tests.support.certificates import authority_pem, issue
 from tests.support.directory import key_of

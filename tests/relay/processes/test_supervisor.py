@@ -15,7 +15,7 @@ from websockets.exceptions import ConnectionClosed
 
 from relay.cli import main
 from rmb_peer.protocol.address import Address
-from rmb_peer.runtime.reload_socket import find_sockets
+from rmb_peer.runtime.configuration.reload_socket import find_sockets
 from tests.support.hosted_registry import signer
 from tests.support.processes import background, environment, run_here
 from tests.support.programs import RelayProgram, running

@@ -20,7 +20,7 @@ from rmb_peer.endpoint.sealing.own_prekeys import OwnPrekeys
 from rmb_peer.protocol.address import Address
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.hosted_registry import Listener, record, serve, signer
 from tests.support.waiting import NEVER_S, until
 

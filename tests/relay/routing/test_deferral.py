@@ -21,7 +21,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.link.outcomes import LinkOutcome, Window
 from rmb_peer.protocol.token import make_token
 from rmb_peer.registry.memory import MemoryRegistry
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.relay_pool import RelayPool
 from tests.support.federation import nodes

@@ -3,7 +3,7 @@
 import asyncio
 
 from relay.routing.fair_scheduler import CROWD, LONG_TURN, SHORT_TURN, UNSTORED_MAX, FairScheduler
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 
 
 async def test_one_sender_has_long_turns_whatever_the_store_does():

@@ -12,7 +12,7 @@ from relay.commands.run import parse_arguments
 from relay.limits.windows import RateLimit
 from relay.settings.config import RelayConfig
 from relay.settings.parser import SettingsParser, WrongSetting, add_config_flag, read_settings
-from rmb_peer.runtime.settings import CONFIG_BYTES_MAX
+from rmb_peer.runtime.configuration.settings import CONFIG_BYTES_MAX
 
 
 @pytest.fixture

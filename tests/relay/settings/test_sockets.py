@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from relay.settings.sockets import address_of, listen, local_address_of
-from rmb_peer.runtime.open_files import raise_open_files
+from rmb_peer.runtime.processes.open_files import raise_open_files
 from tests.support.waiting import PATIENCE_S
 
 

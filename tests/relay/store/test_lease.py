@@ -9,7 +9,7 @@ import pytest_asyncio
 from redis.asyncio import Redis
 
 from relay.store.lease import Lease
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.proxy import proxy
 from tests.support.services import valkey
 from tests.support.waiting import until

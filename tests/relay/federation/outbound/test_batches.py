@@ -12,7 +12,7 @@ from relay.federation.outbound.batches import Batches
 from relay.federation.outbound.link_transport import RelayLinkTransport
 from relay.federation.outbound.transport import QueuedEnvelope, TryAgain
 from rmb_peer.protocol.link.outcomes import IS_SAFE, LinkOutcome, OutcomeCode
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.transport import rmb2
 from tests.support.far_relay import far_relay
 from tests.support.relay import request

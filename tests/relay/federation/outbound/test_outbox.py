@@ -12,7 +12,7 @@ from redis.backoff import NoBackoff
 
 from relay.federation.outbound.outbox import PAGE_BYTES_MAX, PAGE_ENTRIES_MAX, START, Outboxes
 from relay.federation.outbound.outbox_records import OperatorFlags, OutboxFailed, OutboxFull
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.proxy import proxy
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S, until

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from relay.federation.outbound.post_responses import REJECTED, outcome_of, wait_s
 from relay.federation.outbound.transport import Accepted, PostResult, Rejected, TryAgain
-from rmb_peer.runtime.http_response import TEXT_CHARS_MAX, HttpResponse
+from rmb_peer.runtime.network.http_response import TEXT_CHARS_MAX, HttpResponse
 
 
 def outcome(status: int, body: bytes = b"", **headers: str) -> PostResult:

@@ -19,7 +19,7 @@ from rmb_peer.px.api.socket_client import connected
 from rmb_peer.px.node import JournalError, Node
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.network.registry import NetworkRegistry
-from rmb_peer.runtime.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.relay.network.test_fleets import rush
 from tests.relay.network.test_returned_entries import give_back, lost, site
 from tests.support.hosted_registry import signer

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
-from rmb_peer.runtime.copied_text import parse_toml
-from rmb_peer.runtime.quantities import read_duration, read_integer
-from rmb_peer.runtime.setting_values import file_path, plain, several
-from rmb_peer.runtime.text_file import NotText, read_text_file
+from rmb_peer.runtime.configuration.copied_text import parse_toml
+from rmb_peer.runtime.configuration.quantities import read_duration, read_integer
+from rmb_peer.runtime.configuration.setting_values import file_path, plain, several
+from rmb_peer.runtime.files.text_file import NotText, read_text_file
 
 Value = TypeVar("Value")
 

@@ -11,8 +11,8 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, cast
 
-from rmb_peer.runtime.process_group import ending_with_us, has_only_exited, kill_session
-from rmb_peer.runtime.tasks import is_set_within
+from rmb_peer.runtime.concurrency.tasks import is_set_within
+from rmb_peer.runtime.processes.process_group import ending_with_us, has_only_exited, kill_session
 
 AnyPath = str | bytes
 Write = Callable[[bytes], object]

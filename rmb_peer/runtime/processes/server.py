@@ -8,10 +8,10 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
 from typing import Protocol, TypeVar
 
-from rmb_peer.runtime.command import GARBAGE_OBJECTS
-from rmb_peer.runtime.malloc_tuning import reuse_memory, trim
-from rmb_peer.runtime.service_manager import kept_alive, report_ready
-from rmb_peer.runtime.signals import watch_signals
+from rmb_peer.runtime.processes.command import GARBAGE_OBJECTS
+from rmb_peer.runtime.processes.malloc_tuning import reuse_memory, trim
+from rmb_peer.runtime.processes.service_manager import kept_alive, report_ready
+from rmb_peer.runtime.processes.signals import watch_signals
 
 RELEASE_S = 120.0
 """Seconds between two returns of unused memory to the OS."""

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from rmb_peer.runtime.address import parse_address
+from rmb_peer.runtime.network.address import parse_address
 
 _BLANKS = (
     string.whitespace

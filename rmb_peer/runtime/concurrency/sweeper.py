@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from rmb_peer.runtime.ticks import until_tick_s
+from rmb_peer.runtime.concurrency.ticks import until_tick_s
 
 SWEEP_S = 60.0
 IDLE_SWEEPS = 5

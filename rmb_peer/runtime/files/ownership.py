@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from rmb_peer.runtime.setting_values import variable
+from rmb_peer.runtime.configuration.setting_values import variable
 
 
 def foreign_control(directory: Path, files: Iterable[Path]) -> str:

@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.directory_owner import check_chosen_data
-from rmb_peer.runtime.installed_units import GATEWAY, service_data
-from rmb_peer.runtime.ownership import foreign_control
-from rmb_peer.runtime.setting_values import file_path, plain, variable
-from rmb_peer.runtime.settings import CONFIG_BYTES_MAX, read_toml
-from rmb_peer.runtime.text_file import NotText, TooLarge, read_text_file
-from rmb_peer.runtime.tunnel_tables import KINDS, Table, tables_of
+from rmb_peer.runtime.configuration.setting_values import file_path, plain, variable
+from rmb_peer.runtime.configuration.settings import CONFIG_BYTES_MAX, read_toml
+from rmb_peer.runtime.configuration.tunnel_tables import KINDS, Table, tables_of
+from rmb_peer.runtime.files.directory_owner import check_chosen_data
+from rmb_peer.runtime.files.ownership import foreign_control
+from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
+from rmb_peer.runtime.processes.installed_units import GATEWAY, service_data
 
 CONFIG_VARIABLE = "RMB_CONFIG"
 """The environment variable that names a gateway's configuration file, or its directory."""

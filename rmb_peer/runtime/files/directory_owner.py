@@ -14,8 +14,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from rmb_peer.runtime.roots_data import holds_roots_data, warn_of_user
-from rmb_peer.runtime.setting_values import variable
+from rmb_peer.runtime.configuration.setting_values import variable
+from rmb_peer.runtime.files.roots_data import holds_roots_data, warn_of_user
 
 STAY_ROOT = "RMB_STAY_ROOT"
 """The environment variable that, set to 1, keeps root's rights in every directory."""

@@ -9,7 +9,7 @@ import re
 from contextlib import suppress
 from typing import Any
 
-from rmb_peer.runtime.setting_values import keyword
+from rmb_peer.runtime.configuration.setting_values import keyword
 
 NUMBER_MAX = 10**18 - 1
 """Default upper limit of an integer or size; it fits into 64 bits."""

@@ -22,8 +22,8 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import asdict
 from pathlib import Path
 
+from rmb_peer.runtime.configuration.reloads import ReloadResult
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.reloads import ReloadResult
 
 IS_ABSTRACT = sys.platform == "linux"
 DIRECTORY = Path("/tmp")  # noqa: S108 - for other systems; the socket is private, and its owner is checked

@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay, relay_of_url
-from rmb_peer.runtime.setting_values import plain
+from rmb_peer.runtime.configuration.setting_values import plain
 
 _WEBSOCKET = {"http": "ws", "https": "wss", "ws": "ws", "wss": "wss"}
 

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.tls_pins import is_pin, issuer_of_certificate, pin_of_certificate
-from rmb_peer.runtime.directory_owner import reading_settings
-from rmb_peer.runtime.proxies import Proxy
-from rmb_peer.runtime.relay_values import relay_name
+from rmb_peer.runtime.configuration.relay_values import relay_name
+from rmb_peer.runtime.files.directory_owner import reading_settings
+from rmb_peer.runtime.network.proxies import Proxy
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.directory.facts import Relay

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Coroutine, Iterable
 from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
 
-from rmb_peer.runtime.single_waiter_event import SingleWaiterEvent
+from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 
 T = TypeVar("T")
 F = TypeVar("F", bound="asyncio.Future[Any]")

@@ -5,8 +5,8 @@ import json
 import re
 from typing import Any
 
-from rmb_peer.runtime.address import address_text
-from rmb_peer.runtime.settings import DEFAULT, Settings
+from rmb_peer.runtime.configuration.settings import DEFAULT, Settings
+from rmb_peer.runtime.network.address import address_text
 
 MASK = "***"
 

@@ -12,10 +12,7 @@ from dataclasses import dataclass, field, fields, is_dataclass, replace
 from typing import Any, Generic, TypeVar
 
 from rmb_peer.protocol.errors import LocalError
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-
-keep_former_names(__name__)
 
 Config = TypeVar("Config")
 Apply = Callable[[Any], None]

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 
-from rmb_peer.runtime.error_text import without_wire_prefix
-from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.display.printable import printable
 
 EXIT_REJECTED = 1
 EXIT_NOT_FOUND = 3
@@ -38,8 +38,8 @@ def add_reload_flags(parser: argparse.ArgumentParser) -> None:
 
 def reload_program(prog: str, program: str, paths: Sequence[Path], flags: argparse.Namespace) -> int:
     """Reload each `program` that `find_sockets` selects, print the results, and return the exit code."""
-    from rmb_peer.runtime.reload_socket import find_sockets, request_reload  # slow to import
-    from rmb_peer.runtime.reloads import ReloadResult
+    from rmb_peer.runtime.configuration.reload_socket import find_sockets, request_reload  # slow to import
+    from rmb_peer.runtime.configuration.reloads import ReloadResult
 
     wanted = " or ".join(str(path.absolute()) for path in paths) or f"the process id {flags.pid}"
     error = (

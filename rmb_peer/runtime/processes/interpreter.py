@@ -12,7 +12,7 @@ PYTHON = (sys.executable, "-P")
 `-P` keeps the working directory off the module path, so that a file there cannot replace one of our modules.
 """
 
-PACKAGES = str(Path(__file__).parents[2])
+PACKAGES = str(Path(__file__).parents[3])
 """The directory that contains `rmb_peer` and `relay`."""
 
 

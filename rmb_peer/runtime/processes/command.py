@@ -8,8 +8,8 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from rmb_peer.runtime.directory_owner import OwnerCannot
-from rmb_peer.runtime.printable import printable
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.files.directory_owner import OwnerCannot
 
 FAILED = 1
 INTERRUPTED = 130

@@ -12,8 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from rmb_peer.runtime.ownership import is_trusted
-from rmb_peer.runtime.settings import read_toml
+from rmb_peer.runtime.configuration.settings import read_toml
+from rmb_peer.runtime.files.ownership import is_trusted
 
 SYSTEM_UNITS = Path("/etc/systemd/system")
 SYSTEM_STATE = Path("/var/lib")

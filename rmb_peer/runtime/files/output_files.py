@@ -8,11 +8,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from rmb_peer.runtime.directory_owner import DESCRIPTORS, output_name
-from rmb_peer.runtime.disk_sync import sync_file
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
+from rmb_peer.runtime.files.directory_owner import DESCRIPTORS, output_name
+from rmb_peer.runtime.files.disk_sync import sync_file
 
 _NAME_CHARS_KEPT = 40
 """Maximum number of characters copied from an output file's name into the name of its temporary file.

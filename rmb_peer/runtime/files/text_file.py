@@ -9,7 +9,7 @@ import re
 from itertools import count
 from pathlib import Path
 
-from rmb_peer.runtime.directory_owner import reading_settings
+from rmb_peer.runtime.files.directory_owner import reading_settings
 
 _BEFORE_COMMENT = re.compile(r"""(?:"[^"]*"|'[^']*'|[^"'#]|(?<=\S)#)*""")
 

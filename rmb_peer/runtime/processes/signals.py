@@ -5,11 +5,11 @@ import logging
 import signal
 from collections.abc import Callable
 
-from rmb_peer.runtime.hangups import Terminal, end_at_once
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.service_manager import STOPPING as STOPPING_STATE
-from rmb_peer.runtime.service_manager import tell
-from rmb_peer.runtime.signal_copies import without_copies
+from rmb_peer.runtime.processes.hangups import Terminal, end_at_once
+from rmb_peer.runtime.processes.service_manager import STOPPING as STOPPING_STATE
+from rmb_peer.runtime.processes.service_manager import tell
+from rmb_peer.runtime.processes.signal_copies import without_copies
 
 STOPPING = (signal.SIGTERM, signal.SIGINT)
 

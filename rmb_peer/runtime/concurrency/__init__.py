@@ -1,0 +1,1 @@
+"""Tasks, timers and events on top of asyncio."""

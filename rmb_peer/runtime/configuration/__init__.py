@@ -1,0 +1,1 @@
+"""Reading, showing and reloading of settings from flags, variables and files."""

@@ -1,0 +1,1 @@
+"""Formatting of text that people read."""

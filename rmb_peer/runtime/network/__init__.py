@@ -1,0 +1,1 @@
+"""Addresses, proxies, trusted servers, and the causes of failed connections."""

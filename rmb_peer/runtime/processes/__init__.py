@@ -1,0 +1,1 @@
+"""The start, signals, limits and end of this process and its children."""
