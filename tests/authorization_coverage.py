@@ -73,7 +73,7 @@ MODULES = {
         "gateway/test_authorize_first.py"
     ),
     "rmb_peer/connections/switch.py": "connections/test_guards.py connections/test_switch_input.py",
-    "rmb_peer/bridges/admission.py": (
+    "rmb_peer/bridges/transports/admission.py": (
         "bridges/test_admission_rules.py gateway/test_partner_rules.py gateway/test_less_access.py"
     ),
     "relay/registry/access.py": "",

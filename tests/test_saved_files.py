@@ -13,8 +13,8 @@ import pytest
 from relay.federation.identity import identity_in_file
 from relay.settings.flags import parse_arguments
 from relay.signin.admission import hash_of, read_admission
-from rmb_peer.bridges import rhio_settings, toml_settings
-from rmb_peer.bridges.keys import read_seed
+from rmb_peer.bridges.configuration import rhio_settings, toml_settings
+from rmb_peer.bridges.identity.signing_key import read_seed
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.commands.shared.secret import read_secret
 from rmb_peer.gateway.configuration.config import config_of, read_config_file

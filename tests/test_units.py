@@ -10,7 +10,7 @@ import pytest
 
 from relay.commands import COMMANDS as RELAY_COMMANDS
 from relay.commands.run import parse_arguments
-from rmb_peer.bridges import toml_settings
+from rmb_peer.bridges.configuration import toml_settings
 from rmb_peer.commands import COMMANDS, run
 from rmb_peer.gateway.configuration.config import config_of
 from rmb_peer.px import cli as px

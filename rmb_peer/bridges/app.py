@@ -12,25 +12,25 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer import __version__
-from rmb_peer.bridges.admission import Admission
-from rmb_peer.bridges.author_search import AUTHOR, announcement
-from rmb_peer.bridges.authors import Authors
+from rmb_peer.bridges.configuration.preflight import check_settings
+from rmb_peer.bridges.configuration.settings import BridgeSettings
 from rmb_peer.bridges.control import serve_commands
 from rmb_peer.bridges.core.object_requests import BUCKET_COMMANDS
-from rmb_peer.bridges.former_stores import TakingOver, leave, left_in
+from rmb_peer.bridges.failover.standby import Standby, Term, check_standby
+from rmb_peer.bridges.failover.standby_check import BridgeRelayCheck
+from rmb_peer.bridges.failover.takeover_notice import TAKEOVER, OpenRequests, RecentReaders
 from rmb_peer.bridges.health import health, metrics, readiness
-from rmb_peer.bridges.keys import author_key
+from rmb_peer.bridges.identity.author_search import AUTHOR, announcement
+from rmb_peer.bridges.identity.authors import Authors
+from rmb_peer.bridges.identity.signing_key import author_key
+from rmb_peer.bridges.messages.streams import Streams
 from rmb_peer.bridges.nats.connection import NatsConnection
-from rmb_peer.bridges.positions import OWNER, SAVED_BY, STATUS_EVERY_S, Positions, open_positions
-from rmb_peer.bridges.positions import STATUS as STATUS
-from rmb_peer.bridges.preflight import check_settings
 from rmb_peer.bridges.problems import state_problems
-from rmb_peer.bridges.settings import BridgeSettings
-from rmb_peer.bridges.standby import Standby, Term, check_standby
-from rmb_peer.bridges.standby_check import BridgeRelayCheck
-from rmb_peer.bridges.streams import Streams
-from rmb_peer.bridges.takeover_notice import TAKEOVER, OpenRequests, RecentReaders
-from rmb_peer.bridges.transport import BridgeTransport, open_carrier
+from rmb_peer.bridges.state.former_stores import TakingOver, leave, left_in
+from rmb_peer.bridges.state.positions import OWNER, SAVED_BY, STATUS_EVERY_S, Positions, open_positions
+from rmb_peer.bridges.state.positions import STATUS as STATUS
+from rmb_peer.bridges.transports.admission import Admission
+from rmb_peer.bridges.transports.transport import BridgeTransport, open_carrier
 from rmb_peer.endpoint.answers import ErrorAnswer, UnknownCommand
 from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.monitoring.http import Page, json_page, serve_pages

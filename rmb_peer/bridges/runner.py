@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.bridges.app import Bridge
-from rmb_peer.bridges.fields import BadSetting
-from rmb_peer.bridges.named_settings import NamedSettings
-from rmb_peer.bridges.settings import BridgeSettings
+from rmb_peer.bridges.configuration.fields import BadSetting
+from rmb_peer.bridges.configuration.named_settings import NamedSettings
+from rmb_peer.bridges.configuration.settings import BridgeSettings
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.runtime.files.directory_owner import reading_settings

@@ -10,8 +10,8 @@ from typing import Any
 
 import orjson
 
-from rmb_peer.bridges.backup_files import own_record, saved_record, snapshots
-from rmb_peer.bridges.positions import LEASE_KEY
+from rmb_peer.bridges.state.backup_files import own_record, saved_record, snapshots
+from rmb_peer.bridges.state.positions import LEASE_KEY
 from rmb_peer.commands.shared.command_line import add_redis_flag, make_parser
 from rmb_peer.embedded.backup_commands import EXIT_OK, add_backup_flags, back_up_command, reporting_errors
 from rmb_peer.embedded.valkey import STORE_FOLDER

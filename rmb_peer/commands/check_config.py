@@ -108,7 +108,7 @@ def check_files(config: "GatewayConfig", mnemonic: str | None) -> None:
     config.closed_topics()
     read_token(config.status_token_file)
     if config.iroh_relay:
-        from rmb_peer.bridges.settings import check_iroh_relay
+        from rmb_peer.bridges.configuration.settings import check_iroh_relay
 
         try:
             for url in config.iroh_relay:
@@ -127,8 +127,8 @@ def check_bridge(path: Path) -> list[str]:
     """
     if "bridge" not in read_toml(path):
         return []
-    from rmb_peer.bridges.named_settings import naming_placeholders
-    from rmb_peer.bridges.preflight import check_configuration
+    from rmb_peer.bridges.configuration.named_settings import naming_placeholders
+    from rmb_peer.bridges.configuration.preflight import check_configuration
     from rmb_peer.commands.shared.bridge_file import BridgeFile
 
     settings, site_names = BridgeFile(path).named.outline()

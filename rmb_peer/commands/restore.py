@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from rmb_peer.apps.logins import LOGINS, Login, read_logins
-from rmb_peer.bridges.backup_files import mark_restored, names_in, restore_files
+from rmb_peer.bridges.state.backup_files import mark_restored, names_in, restore_files
 from rmb_peer.commands.app import acl_command
 from rmb_peer.commands.backup import GATEWAY, add_place_flags, bridge_data, last_status, place_of
 from rmb_peer.commands.shared.command_line import make_parser

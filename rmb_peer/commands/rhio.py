@@ -17,7 +17,7 @@ from rmb_peer.runtime.processes.command import exit_quickly, run_command, start_
 from rmb_peer.runtime.processes.init_process import leave_process_1
 
 if TYPE_CHECKING:
-    from rmb_peer.bridges.settings import BridgeSettings
+    from rmb_peer.bridges.configuration.settings import BridgeSettings
     from rmb_peer.protocol.identity import Identity
 
 PROG = "rhio"
@@ -84,8 +84,8 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def _run(arguments: argparse.Namespace) -> int:
-    from rmb_peer.bridges import rhio_settings
-    from rmb_peer.bridges.fields import BadSetting, Fields
+    from rmb_peer.bridges.configuration import rhio_settings
+    from rmb_peer.bridges.configuration.fields import BadSetting, Fields
     from rmb_peer.protocol.errors import BadRequest, LocalError
     from rmb_peer.runtime.logs import setup_logging
 
@@ -116,8 +116,8 @@ def _run(arguments: argparse.Namespace) -> int:
             _check(settings(), identity)
             return EXIT_OK
 
+        from rmb_peer.bridges.configuration.settings import DATA_FILES
         from rmb_peer.bridges.runner import run
-        from rmb_peer.bridges.settings import DATA_FILES
 
         data = settings().data
         try:
@@ -144,8 +144,8 @@ def _check(settings: "BridgeSettings", identity: "Identity") -> None:
     Raises:
         BadSetting: the settings are invalid.
     """
-    from rmb_peer.bridges.keys import author_key
-    from rmb_peer.bridges.preflight import check_configuration
+    from rmb_peer.bridges.configuration.preflight import check_configuration
+    from rmb_peer.bridges.identity.signing_key import author_key
 
     author = bytes(author_key(identity).verify_key)
     check_configuration(settings, author)
@@ -175,7 +175,7 @@ def _identity(path: Path | None) -> "Identity":
     Raises:
         BadRequest: there is no usable key. The message includes no part of it.
     """
-    from rmb_peer.bridges.keys import read_seed
+    from rmb_peer.bridges.identity.signing_key import read_seed
     from rmb_peer.protocol.errors import BadRequest
     from rmb_peer.protocol.identity import Identity
 

@@ -2,12 +2,12 @@
 
 import pytest
 
-from rmb_peer.bridges import subscriber
 from rmb_peer.bridges.absence import Absence, error_text, summary_of
+from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.health import health
-from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.messages import subscriber
+from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.protocol.errors import NoAnswer
 from tests.bridges.test_app import relay  # noqa: F401
 from tests.support.bridge_programs import running

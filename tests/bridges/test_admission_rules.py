@@ -3,7 +3,7 @@
 import pytest
 
 from rmb_peer.bridges.core.requests import MESSAGES
-from rmb_peer.bridges.takeover_notice import TAKEOVER
+from rmb_peer.bridges.failover.takeover_notice import TAKEOVER
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import NotAllowed
 from tests.gateway.test_partner_rules import DEPOT, OTHER, SHOP, Bridge

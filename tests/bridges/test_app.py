@@ -4,12 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from rmb_peer.bridges import subscriber, toml_settings
-from rmb_peer.bridges.fields import BadSetting
+from rmb_peer.bridges.configuration import toml_settings
+from rmb_peer.bridges.configuration.fields import BadSetting
+from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.health import health, metrics
-from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.messages import subscriber
+from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.commands.bridge import status as bridge_status
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.sdk import DirectClient

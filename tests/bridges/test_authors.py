@@ -6,12 +6,12 @@ from dataclasses import replace
 import pytest
 from nacl.signing import SigningKey
 
-from rmb_peer.bridges import author_search, authors
-from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.configuration.subscription import CopyOptions
+from rmb_peer.bridges.identity import author_search, authors
+from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.positions import FilePositions
-from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
-from rmb_peer.bridges.subscription import CopyOptions
+from rmb_peer.bridges.state.positions import FilePositions
 from rmb_peer.protocol.errors import NoAnswer
 from tests.bridges.test_app import relay as relay
 from tests.support.bridge_programs import running, working_key

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from redis import Redis
 
-from rmb_peer.bridges.backup_files import names_in
 from rmb_peer.bridges.objects import subscriber_db
 from rmb_peer.bridges.objects.database import Database
+from rmb_peer.bridges.state.backup_files import names_in
 from rmb_peer.commands import backup, restore
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry import known_twins

@@ -4,9 +4,9 @@ import time
 
 import pytest
 
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.start import NEW, Start
-from rmb_peer.bridges.subscription import Publication
 from tests.bridges.test_changed_filters import sites as sites
 from tests.support.nats import make_stream
 from tests.support.waiting import until

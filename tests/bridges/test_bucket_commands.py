@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from rmb_peer.bridges import toml_settings
+from rmb_peer.bridges.configuration import toml_settings
 from rmb_peer.commands import bridge
 from tests.bridges.test_app import relay
 from tests.bridges.test_buckets import settings, settings_text

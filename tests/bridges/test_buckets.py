@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from rmb_peer.bridges import toml_settings
-from rmb_peer.bridges.fields import BadSetting
+from rmb_peer.bridges.configuration import toml_settings
+from rmb_peer.bridges.configuration.fields import BadSetting
 from rmb_peer.bridges.health import health, metrics
 from rmb_peer.bridges.objects import change_feed
 from tests.bridges.test_app import relay, running

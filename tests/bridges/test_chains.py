@@ -10,10 +10,10 @@ from nacl.signing import SigningKey
 from rmb_peer.bridges.core import progress
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import NEW, Start
-from rmb_peer.bridges.earlier_keys import add_earlier_key
-from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.identity.earlier_keys import add_earlier_key
+from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.stream import stream_facts
-from rmb_peer.bridges.positions import FilePositions
+from rmb_peer.bridges.state.positions import FilePositions
 from tests.bridges.test_discontinuities import copy_through
 from tests.bridges.test_replication import back_up, clusters, holds, numbers, recreate, restore, write
 from tests.bridges.test_replication import short_pauses as short_pauses
@@ -224,7 +224,7 @@ async def test_mirrors_do_not_vouch_for_each_other(chain):
 
 
 async def test_new_includes_a_stream_that_reaches_the_chain_later(chain, monkeypatch):
-    monkeypatch.setattr("rmb_peer.bridges.subscriber.LOOK_FOR_STREAMS_EVERY_S", 0.05)
+    monkeypatch.setattr("rmb_peer.bridges.messages.subscriber.LOOK_FOR_STREAMS_EVERY_S", 0.05)
     source, mirror, end = chain
     await recreate(source, "s.a")
     await make_stream(source.connection, "LATER", "s.b")
@@ -378,7 +378,7 @@ async def test_a_chain_ends_without_its_mirror_once_the_publisher_shares_as_much
 
 
 async def test_a_partial_reader_is_told_what_its_mirror_has_and_gets_it_in_a_chain(chain, monkeypatch):
-    monkeypatch.setattr("rmb_peer.bridges.subscriber.LOOK_FOR_STREAMS_EVERY_S", 0.05)
+    monkeypatch.setattr("rmb_peer.bridges.messages.subscriber.LOOK_FOR_STREAMS_EVERY_S", 0.05)
     source, mirror, end = chain
     source.publish(FOR_THE_MIRROR, replace(FOR_ALL, subject="s.news"))
     await write(source, [0])

@@ -9,22 +9,22 @@ from dataclasses import replace
 import pytest
 from nacl.signing import SigningKey
 
-from rmb_peer.bridges import subscriber
+from rmb_peer.bridges.configuration.settings import SubscriptionSettings
+from rmb_peer.bridges.configuration.subscription import CopyOptions, Subscription, parse_start
 from rmb_peer.bridges.core.confirmations import Confirmation, Confirmations
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.requests import MessagesRequest
 from rmb_peer.bridges.core.start import NEW
 from rmb_peer.bridges.core.succession import Scope, change_share
-from rmb_peer.bridges.deliveries import Deliveries, Span
-from rmb_peer.bridges.earlier_keys import add_earlier_key
-from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.identity.earlier_keys import add_earlier_key
+from rmb_peer.bridges.messages import subscriber
+from rmb_peer.bridges.messages.deliveries import Deliveries, Span
+from rmb_peer.bridges.messages.message_server import Publication
+from rmb_peer.bridges.messages.stream_commands import rewind
+from rmb_peer.bridges.messages.streams import _Entry
 from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.target import Target
-from rmb_peer.bridges.settings import SubscriptionSettings
-from rmb_peer.bridges.stream_commands import rewind
-from rmb_peer.bridges.streams import _Entry
-from rmb_peer.bridges.subscription import CopyOptions, Subscription, parse_start
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.bridges.nats.test_durable import until_left
 from tests.support.bridges import NETWORK, sides

@@ -5,14 +5,14 @@ from dataclasses import replace
 
 import pytest
 
-from rmb_peer.bridges import key_checks, key_server
-from rmb_peer.bridges.backup_files import snapshots
 from rmb_peer.bridges.core.key_lists import is_marker
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import Start
 from rmb_peer.bridges.errors import OriginAway
-from rmb_peer.bridges.message_server import Publication
-from rmb_peer.bridges.stream_commands import rewind, skip
+from rmb_peer.bridges.kv import key_checks, key_server
+from rmb_peer.bridges.messages.message_server import Publication
+from rmb_peer.bridges.messages.stream_commands import rewind, skip
+from rmb_peer.bridges.state.backup_files import snapshots
 from tests.bridges.test_replication import (
     back_up,
     clusters,

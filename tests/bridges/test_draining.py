@@ -10,12 +10,12 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from rmb_peer.bridges.app import Bridge
+from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.configuration.subscription import Publication
+from rmb_peer.bridges.failover.standby import Standby
 from rmb_peer.bridges.nats.lease import NatsLease
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.positions import open_file
-from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
-from rmb_peer.bridges.standby import Standby
-from rmb_peer.bridges.subscription import Publication
+from rmb_peer.bridges.state.positions import open_file
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.bridges.test_standby import IDENTITY

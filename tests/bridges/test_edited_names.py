@@ -3,7 +3,7 @@
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
-from rmb_peer.bridges.named_settings import NamedSettings, with_ids
+from rmb_peer.bridges.configuration.named_settings import NamedSettings, with_ids
 from rmb_peer.registry.site_names import SiteNames
 from tests.support.gateways import new_identity
 

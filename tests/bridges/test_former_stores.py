@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
+from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.progress import Progress
-from rmb_peer.bridges.former_stores import TakingOver
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.positions import FILE, FilePositions
-from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
-from rmb_peer.bridges.subscription import Publication
+from rmb_peer.bridges.state.former_stores import TakingOver
+from rmb_peer.bridges.state.positions import FILE, FilePositions
 from tests.support.bridge_programs import running, two_clusters
 from tests.support.ports import CLOSED
 from tests.support.scripted_streams import SavedPositions

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from blake3 import blake3
 
-from rmb_peer.bridges import message_server
-from rmb_peer.bridges.bucket_settings import BucketPublication, BucketSettings
+from rmb_peer.bridges.configuration.bucket_settings import BucketPublication, BucketSettings
+from rmb_peer.bridges.configuration.settings import NETWORK, BridgeSettings
 from rmb_peer.bridges.core.object_requests import (
     BYTES,
     OBJECTS,
@@ -21,9 +21,9 @@ from rmb_peer.bridges.core.object_requests import (
     read_bytes_answer,
 )
 from rmb_peer.bridges.core.requests import MESSAGES, MessagesRequest, Reply
-from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.messages import message_server
+from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.settings import NETWORK, BridgeSettings
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.pb import bridge_pb2 as pb
 from rmb_peer.sdk import DirectClient

@@ -8,11 +8,12 @@ from random import Random
 
 import pytest
 
-from rmb_peer.bridges import restarts, subscriber
+from rmb_peer.bridges import restarts
 from rmb_peer.bridges.core.progress import RANGES_MAX, SKIPPED_MAX
 from rmb_peer.bridges.core.requests import Reply
+from rmb_peer.bridges.messages import subscriber
+from rmb_peer.bridges.messages.receive_window import BUFFER_BYTES_MAX
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.receive_window import BUFFER_BYTES_MAX
 from rmb_peer.protocol.errors import RefusedByRelay
 from rmb_peer.protocol.pb.bridge_pb2 import MessagesAnswer
 from tests.support import hostile

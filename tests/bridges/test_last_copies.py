@@ -5,15 +5,15 @@ from dataclasses import replace
 import pytest
 from nacl.signing import SigningKey
 
-from rmb_peer.bridges import key_server
 from rmb_peer.bridges.core.requests import Reply
 from rmb_peer.bridges.core.start import ALL
-from rmb_peer.bridges.earlier_keys import add_earlier_key
-from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.identity.earlier_keys import add_earlier_key
+from rmb_peer.bridges.kv import key_server
+from rmb_peer.bridges.messages.message_server import Publication
+from rmb_peer.bridges.messages.stream_commands import rewind
 from rmb_peer.bridges.nats import scan
 from rmb_peer.bridges.nats.cursor import Cursor
-from rmb_peer.bridges.positions import FilePositions
-from rmb_peer.bridges.stream_commands import rewind
+from rmb_peer.bridges.state.positions import FilePositions
 from tests.bridges.test_discontinuities import KEYS, buckets, compact, copy_through, put, values
 from tests.bridges.test_replication import back_up, pair, restore, short_pauses
 from tests.support.waiting import until

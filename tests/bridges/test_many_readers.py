@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from rmb_peer.bridges import message_server
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
-from rmb_peer.bridges.deliveries import Deliveries, Span
-from rmb_peer.bridges.message_server import Publication
-from rmb_peer.bridges.positions import FilePositions
+from rmb_peer.bridges.messages import message_server
+from rmb_peer.bridges.messages.deliveries import Deliveries, Span
+from rmb_peer.bridges.messages.message_server import Publication
+from rmb_peer.bridges.state.positions import FilePositions
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream
 

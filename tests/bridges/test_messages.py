@@ -6,7 +6,7 @@ import gc
 import pytest
 
 from rmb_peer.bridges.core.positions import Step
-from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.messages.message_server import Publication
 from tests.support.bridges import sides
 from tests.support.nats import make_stream
 from tests.support.waiting import NEVER_S, PATIENCE_S, until
@@ -26,7 +26,7 @@ async def pair(tmp_path):
 @pytest.fixture
 def endless_polls(monkeypatch):
     """A long poll ends only because of a message."""
-    monkeypatch.setattr("rmb_peer.bridges.subscriber.WAIT_S", NEVER_S)
+    monkeypatch.setattr("rmb_peer.bridges.messages.subscriber.WAIT_S", NEVER_S)
     monkeypatch.setattr("rmb_peer.bridges.core.requests.WAIT_S_MAX", NEVER_S)
 
 

@@ -6,14 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from rmb_peer.bridges import subscriber
+from rmb_peer.bridges.configuration.subscription import Subscription
 from rmb_peer.bridges.core.requests import WAIT_S_MAX, MessagesRequest
-from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.messages import subscriber
+from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.objects import change_feed
 from rmb_peer.bridges.objects.sources import Sources
-from rmb_peer.bridges.positions import FilePositions
-from rmb_peer.bridges.subscription import Subscription
+from rmb_peer.bridges.state.positions import FilePositions
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream

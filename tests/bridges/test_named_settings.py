@@ -2,9 +2,9 @@
 
 import pytest
 
-from rmb_peer.bridges import toml_settings
-from rmb_peer.bridges.fields import BadSetting
-from rmb_peer.bridges.named_settings import with_ids
+from rmb_peer.bridges.configuration import toml_settings
+from rmb_peer.bridges.configuration.fields import BadSetting
+from rmb_peer.bridges.configuration.named_settings import with_ids
 from rmb_peer.commands.check_config import check_bridge
 from rmb_peer.protocol.groups import Groups
 

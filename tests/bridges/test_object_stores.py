@@ -7,14 +7,14 @@ from hashlib import sha256
 
 import pytest
 
-from rmb_peer.bridges import key_checks, key_server
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.errors import OriginAway
-from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.kv import key_checks, key_server
+from rmb_peer.bridges.messages.message_server import Publication
+from rmb_peer.bridges.messages.stream_commands import rewind
 from rmb_peer.bridges.nats.stream import stream_facts
-from rmb_peer.bridges.stream_commands import rewind
 from tests.bridges.test_discontinuities import copy_through
 from tests.bridges.test_replication import back_up, pair, restore, short_pauses
 from tests.support.bridges import NETWORK

@@ -4,13 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from rmb_peer.bridges import subscriber, toml_settings
+from rmb_peer.bridges.configuration import toml_settings
+from rmb_peer.bridges.configuration.fields import BadSetting
 from rmb_peer.bridges.core.records import SIGNATURE, block_at_target
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.signatures import Signing
-from rmb_peer.bridges.fields import BadSetting
-from rmb_peer.bridges.message_server import MessageServer, Publication
-from rmb_peer.bridges.sources import LOOPS, SMALL_RECORD_BYTES, UNSIGNED
+from rmb_peer.bridges.messages import subscriber
+from rmb_peer.bridges.messages.message_server import MessageServer, Publication
+from rmb_peer.bridges.messages.sources import LOOPS, SMALL_RECORD_BYTES, UNSIGNED
 from rmb_peer.protocol.errors import NoAnswer
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream

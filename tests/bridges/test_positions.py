@@ -2,7 +2,7 @@
 
 import pytest
 
-from rmb_peer.bridges.positions import FILE, open_positions
+from rmb_peer.bridges.state.positions import FILE, open_positions
 from rmb_peer.protocol.errors import OtherError
 
 

@@ -4,7 +4,7 @@ import asyncio
 import os
 import stat
 
-from rmb_peer.bridges.positions import FILE, FilePositions
+from rmb_peer.bridges.state.positions import FILE, FilePositions
 from rmb_peer.runtime.files.output_files import replacing
 
 

@@ -9,15 +9,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from rmb_peer.bridges import app, standby, toml_settings
-from rmb_peer.bridges.bucket_settings import BucketSubscription
+from rmb_peer.bridges import app
+from rmb_peer.bridges.configuration import toml_settings
+from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
+from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.failover import standby
 from rmb_peer.bridges.health import health, metrics, problems
-from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.objects.status import of_unknown
 from rmb_peer.bridges.problems import listed_problems
 from rmb_peer.bridges.runner import RunningBridge
-from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.commands.bridge.status import EXIT_TROUBLE, running_status, show_status
 from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.store.lease_members import Member

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
+from rmb_peer.bridges.configuration.subscription import Publication
+from rmb_peer.bridges.messages.publications import PublicationChecks
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.publications import PublicationChecks
-from rmb_peer.bridges.subscription import Publication
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.waiting import until

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from rmb_peer.bridges import receive_window
 from rmb_peer.bridges.core.errors import BadRecord
-from rmb_peer.bridges.receive_window import BUFFER_BYTES_MAX, WINDOW_BYTES, ReceiveWindow
+from rmb_peer.bridges.messages import receive_window
+from rmb_peer.bridges.messages.receive_window import BUFFER_BYTES_MAX, WINDOW_BYTES, ReceiveWindow
 
 
 async def test_backlog_requests_wait_in_order_and_long_polls_do_not():

@@ -5,10 +5,10 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from rmb_peer.bridges import relay_transport
+from rmb_peer.bridges.configuration.settings import BridgeSettings
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.settings import BridgeSettings
-from rmb_peer.bridges.transport import open_carrier
+from rmb_peer.bridges.transports import relay_transport
+from rmb_peer.bridges.transports.transport import open_carrier
 from rmb_peer.protocol.errors import DestinationDeleted, NotAllowed
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin

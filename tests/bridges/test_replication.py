@@ -6,14 +6,14 @@ from contextlib import aclosing, asynccontextmanager
 
 import pytest
 
-from rmb_peer.bridges import publications, subscriber
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.errors import OriginAway
-from rmb_peer.bridges.message_server import ALIKE_FLOWS_MAX, Publication
-from rmb_peer.bridges.publications import PublicationChecks
-from rmb_peer.bridges.sources import LOOPS
-from rmb_peer.bridges.stream_commands import rewind, skip
+from rmb_peer.bridges.messages import publications, subscriber
+from rmb_peer.bridges.messages.message_server import ALIKE_FLOWS_MAX, Publication
+from rmb_peer.bridges.messages.publications import PublicationChecks
+from rmb_peer.bridges.messages.sources import LOOPS
+from rmb_peer.bridges.messages.stream_commands import rewind, skip
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.bridges import NETWORK, sides

@@ -7,8 +7,8 @@ import pytest
 
 from rmb_peer.bridges.core.pacing import Batching
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
-from rmb_peer.bridges.receive_window import WINDOW_BYTES, ReceiveWindow
-from rmb_peer.bridges.request_pipeline import RequestPipeline
+from rmb_peer.bridges.messages.receive_window import WINDOW_BYTES, ReceiveWindow
+from rmb_peer.bridges.messages.request_pipeline import RequestPipeline
 from tests.support.virtual_time import simulate
 
 QUESTION = MessagesRequest("tests", bytes(32), (">",), "S", wait_s=15)

@@ -7,7 +7,7 @@ import pytest
 from redis import Redis
 
 from rmb_peer.bridges.core.progress import Progress
-from rmb_peer.bridges.positions import KEY
+from rmb_peer.bridges.state.positions import KEY
 from rmb_peer.commands import backup, restore
 
 

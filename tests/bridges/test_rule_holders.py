@@ -5,7 +5,8 @@ import shlex
 
 import pytest
 
-from rmb_peer.bridges import app, transport
+from rmb_peer.bridges import app
+from rmb_peer.bridges.transports import transport
 from rmb_peer.cli import main
 from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.registry.known_twins import open_known_twins

@@ -8,13 +8,13 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.bridges import rhio_settings, toml_settings
-from rmb_peer.bridges.bucket_settings import BucketPublication, BucketSettings, BucketSubscription
-from rmb_peer.bridges.fields import BadSetting
-from rmb_peer.bridges.keys import read_seed
-from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.configuration import rhio_settings, toml_settings
+from rmb_peer.bridges.configuration.bucket_settings import BucketPublication, BucketSettings, BucketSubscription
+from rmb_peer.bridges.configuration.fields import BadSetting
+from rmb_peer.bridges.configuration.settings import DirectLinks, SubscriptionSettings, check_rules
+from rmb_peer.bridges.identity.signing_key import read_seed
+from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.s3.login import S3Login
-from rmb_peer.bridges.settings import DirectLinks, SubscriptionSettings, check_rules
 from rmb_peer.direct.core.peers import peer_of_key
 from rmb_peer.gateway.configuration.config import read_config_file
 from tests.support.toml_values import ANY_VALUE

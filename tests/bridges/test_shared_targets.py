@@ -6,11 +6,11 @@ from functools import partial
 
 import pytest
 
+from rmb_peer.bridges.configuration.subscription import Subscription
 from rmb_peer.bridges.core.positions import Step
 from rmb_peer.bridges.core.progress import as_restored
+from rmb_peer.bridges.messages.stream_copy import StreamCopy
 from rmb_peer.bridges.nats.target import NotStored, Target
-from rmb_peer.bridges.stream_copy import StreamCopy
-from rmb_peer.bridges.subscription import Subscription
 from tests.bridges.test_beginnings import copied_through
 from tests.bridges.test_changed_filters import sites as sites
 from tests.support.nats import make_stream

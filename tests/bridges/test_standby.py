@@ -11,21 +11,21 @@ from types import SimpleNamespace
 import pytest
 
 from rmb_peer.bridges.app import Bridge
-from rmb_peer.bridges.bucket_settings import BucketSettings
+from rmb_peer.bridges.configuration.bucket_settings import BucketSettings
+from rmb_peer.bridges.configuration.fields import BadSetting
+from rmb_peer.bridges.configuration.preflight import check_configuration
+from rmb_peer.bridges.configuration.settings import BridgeSettings
 from rmb_peer.bridges.core.object_requests import BYTES
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.progress import Progress
-from rmb_peer.bridges.fields import BadSetting
-from rmb_peer.bridges.former_stores import LeftInNats, TakingOver, left_in
+from rmb_peer.bridges.failover.standby import Standby
+from rmb_peer.bridges.failover.takeover_notice import OpenRequests
 from rmb_peer.bridges.health import health, readiness
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.positions import KEY, LEASE_KEY, STATUS, load_all
-from rmb_peer.bridges.preflight import check_configuration
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.store import S3Store
-from rmb_peer.bridges.settings import BridgeSettings
-from rmb_peer.bridges.standby import Standby
-from rmb_peer.bridges.takeover_notice import OpenRequests
+from rmb_peer.bridges.state.former_stores import LeftInNats, TakingOver, left_in
+from rmb_peer.bridges.state.positions import KEY, LEASE_KEY, STATUS, load_all
 from rmb_peer.commands import bridge as command
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import OtherError
@@ -318,7 +318,7 @@ async def test_a_standby_that_was_never_active_lists_the_positions_in_nats(tmp_p
 
 @pytest.mark.slow
 async def test_a_waiting_standby_keeps_the_positions_that_redis_loses(tmp_path, monkeypatch):
-    monkeypatch.setattr("rmb_peer.bridges.standby.STATUS_EVERY_S", 0)
+    monkeypatch.setattr("rmb_peer.bridges.failover.standby.STATUS_EVERY_S", 0)
     async with valkey(tmp_path / "valkey") as (server, redis):
         active = replace(OFFLINE, redis=server.url, data=tmp_path / "a")
         waiting = []

@@ -11,12 +11,12 @@ import nats
 import pytest
 from nats.js.errors import NoKeysError
 
-from rmb_peer.bridges import subscriber as subscriber_module
-from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.messages import subscriber as subscriber_module
+from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.connection import NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, StreamGone
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
 from tests.support.bridge_programs import running
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.ports import server_port

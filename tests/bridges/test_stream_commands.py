@@ -2,15 +2,15 @@
 
 import pytest
 
-from rmb_peer.bridges import toml_settings
+from rmb_peer.bridges.configuration import toml_settings
+from rmb_peer.bridges.configuration.fields import BadSetting
+from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.configuration.subscription import CopyOptions
 from rmb_peer.bridges.control import send_command
 from rmb_peer.bridges.core.start import NEW, Start
 from rmb_peer.bridges.core.subjects import mapped
-from rmb_peer.bridges.fields import BadSetting
-from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.settings import BridgeSettings, SubscriptionSettings
-from rmb_peer.bridges.subscription import CopyOptions
 from rmb_peer.protocol.errors import BadRequest
 from tests.support.bridge_programs import running, two_clusters
 from tests.support.nats import make_stream
@@ -56,7 +56,7 @@ def test_wildcards_are_mapped_in_order():
 
 @pytest.mark.slow
 async def test_skip_rewind_and_a_durable_publication(tmp_path, monkeypatch):
-    monkeypatch.setattr("rmb_peer.bridges.subscriber.WAIT_S", 0.2)
+    monkeypatch.setattr("rmb_peer.bridges.messages.subscriber.WAIT_S", 0.2)
     async with two_clusters(tmp_path) as (relay, a, b):
 
         def settings(side, **entries):

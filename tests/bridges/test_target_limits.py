@@ -8,15 +8,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from rmb_peer.bridges import subscriber, target_sizes, toml_settings
+from rmb_peer.bridges.configuration import toml_settings
+from rmb_peer.bridges.configuration.fields import BadSetting
 from rmb_peer.bridges.core.headers import serialize
-from rmb_peer.bridges.fields import BadSetting
-from rmb_peer.bridges.message_server import Publication
+from rmb_peer.bridges.messages import subscriber, target_sizes
+from rmb_peer.bridges.messages.message_server import Publication
+from rmb_peer.bridges.messages.sources import LOOPS
+from rmb_peer.bridges.messages.streams import Streams
 from rmb_peer.bridges.nats.stamps import message_at
 from rmb_peer.bridges.nats.target import MustWait, NotStored, Target
 from rmb_peer.bridges.problems import state_problems
-from rmb_peer.bridges.sources import LOOPS
-from rmb_peer.bridges.streams import Streams
 from tests.bridges.nats.test_target import nats as nats
 from tests.bridges.nats.test_target import signed, store
 from tests.bridges.test_packed_streams import response

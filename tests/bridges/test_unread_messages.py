@@ -4,8 +4,8 @@ import pytest
 
 from rmb_peer.bridges.core.requests import MessagesRequest, share_digest
 from rmb_peer.bridges.core.start import ALL, NEW
+from rmb_peer.bridges.messages.stream_commands import rewind
 from rmb_peer.bridges.nats import durable as durable_module
-from rmb_peer.bridges.stream_commands import rewind
 from tests.bridges.nats.test_durable import until_left
 from tests.bridges.test_changed_filters import running
 from tests.bridges.test_changed_filters import sites as sites

@@ -10,7 +10,7 @@ from itertools import count
 import pytest
 
 from rmb_peer.bridges.core.start import ALL, NEW
-from rmb_peer.bridges.deliveries import Deliveries
+from rmb_peer.bridges.messages.deliveries import Deliveries
 from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.durable_names import DurableNames
 from rmb_peer.bridges.objects.key_change import file_under_twin

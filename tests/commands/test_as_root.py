@@ -22,7 +22,7 @@ from relay.settings.config import DATA_FOLDER
 from relay.settings.flags import parse_arguments
 from relay.settings.parser import WrongSetting
 from rmb_peer.bridges.objects import publisher_db, subscriber_db
-from rmb_peer.bridges.positions import STATUS, open_positions
+from rmb_peer.bridges.state.positions import STATUS, open_positions
 from rmb_peer.commands import COMMANDS
 from rmb_peer.commands.join import prepare
 from rmb_peer.gateway.configuration.config import load_site

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from relay.settings.flags import parse_arguments
-from rmb_peer.bridges import toml_settings
+from rmb_peer.bridges.configuration import toml_settings
 from rmb_peer.commands.shared.command_line import add_redis_flag, make_parser
 from rmb_peer.gateway.configuration.config import config_of
 from rmb_peer.protocol.errors import BadRequest

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 import pytest
 
-from rmb_peer.bridges import relay_transport
-from rmb_peer.bridges.transport import open_carrier
+from rmb_peer.bridges.transports import relay_transport
+from rmb_peer.bridges.transports.transport import open_carrier
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.gateway.identity import own_record
 from rmb_peer.protocol.errors import RmbError

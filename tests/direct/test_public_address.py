@@ -2,9 +2,9 @@
 
 import pytest
 
-from rmb_peer.bridges import toml_settings
-from rmb_peer.bridges.fields import BadSetting
-from rmb_peer.bridges.settings import DirectLinks
+from rmb_peer.bridges.configuration import toml_settings
+from rmb_peer.bridges.configuration.fields import BadSetting
+from rmb_peer.bridges.configuration.settings import DirectLinks
 
 
 @pytest.mark.parametrize("public", ["203.0.113.7:4711", "[2001:db8::1]:4711"])

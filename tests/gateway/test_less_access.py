@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from rmb_peer.bridges.admission import Admission
-from rmb_peer.bridges.positions import FilePositions
+from rmb_peer.bridges.state.positions import FilePositions
+from rmb_peer.bridges.transports.admission import Admission
 from rmb_peer.commands.diagnostics.access import examine_rules
 from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.endpoint.answers import ErrorAnswer

@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from relay.network.directory_routes import CHANNELS_MAX
-from rmb_peer.bridges.admission import Admission
-from rmb_peer.bridges.fields import BadSetting
+from rmb_peer.bridges.configuration.fields import BadSetting
+from rmb_peer.bridges.transports.admission import Admission
 from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.gate import Gate

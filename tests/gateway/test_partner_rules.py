@@ -4,8 +4,8 @@ from collections import Counter
 
 import pytest
 
-from rmb_peer.bridges.admission import Admission
-from rmb_peer.bridges.fields import BadSetting
+from rmb_peer.bridges.configuration.fields import BadSetting
+from rmb_peer.bridges.transports.admission import Admission
 from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.gate import Gate

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from rmb_peer.bridges.standby_check import BridgeRelayCheck
+from rmb_peer.bridges.failover.standby_check import BridgeRelayCheck
 from rmb_peer.commands import twin
 from rmb_peer.endpoint import relay_follower
 from rmb_peer.gateway.app import Gateway

@@ -104,7 +104,7 @@ async def test_a_bridge_checks_its_names_again(tmp_path, capsys, monkeypatch):
         assert bridge.settings.publish[0].readers == {ids[reader], 900}
 
         monkeypatch.setattr(runner, "LOOK_EVERY_S", 0.01)
-        monkeypatch.setattr("rmb_peer.bridges.named_settings.RECHECK_S", 0)
+        monkeypatch.setattr("rmb_peer.bridges.configuration.named_settings.RECHECK_S", 0)
         for one, name in ((reader, "faro"), (denied, "porto"), (taker, "mallory")):
             await one.take(name)
         watching = asyncio.create_task(running._watch_file(bridge))

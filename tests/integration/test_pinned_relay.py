@@ -9,8 +9,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from rmb_peer.bridges import toml_settings
-from rmb_peer.bridges.transport import open_carrier
+from rmb_peer.bridges.configuration import toml_settings
+from rmb_peer.bridges.transports.transport import open_carrier
 from rmb_peer.commands import doctor, status, twin
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.configuration.config import config_of

@@ -12,9 +12,9 @@ from contextlib import asynccontextmanager
 import pytest
 from redis.asyncio import Redis
 
+from rmb_peer.bridges.configuration.settings import BridgeSettings
 from rmb_peer.bridges.nats.login import NatsLogin
-from rmb_peer.bridges.settings import BridgeSettings
-from rmb_peer.bridges.transport import open_carrier
+from rmb_peer.bridges.transports.transport import open_carrier
 from rmb_peer.cli import main
 from rmb_peer.protocol.fingerprint import fingerprint
 from rmb_peer.protocol.twin import Twin

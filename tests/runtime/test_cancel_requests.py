@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 from rmb_peer.bridges.app import Bridge
-from rmb_peer.bridges.settings import BridgeSettings
+from rmb_peer.bridges.configuration.settings import BridgeSettings
 from rmb_peer.gateway import app
 from rmb_peer.runtime.concurrency.tasks import Stopped, TaskGroup, in_own_task, is_set_within, unless_stopped
 from tests.gateway.test_message_path import gateway_with_own_registry

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from rmb_peer.bridges.objects.database import Database
-from rmb_peer.bridges.positions import FilePositions
+from rmb_peer.bridges.state.positions import FilePositions
 from rmb_peer.commands.shared.secret import write_secret
 from rmb_peer.commands.shared.unit_file import Unit
 from rmb_peer.commands.systemd.manager import Manager

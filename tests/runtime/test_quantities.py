@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from rmb_peer.bridges.bucket_settings import byte_count
+from rmb_peer.bridges.configuration.bucket_settings import byte_count
 from rmb_peer.runtime.configuration.quantities import read_duration, read_integer, read_size, read_whole_duration
 
 READERS = (read_integer, read_size, read_duration, read_whole_duration)

@@ -9,16 +9,16 @@ from pathlib import Path
 
 from nacl.signing import SigningKey
 
+from rmb_peer.bridges.configuration.subscription import CopyOptions
 from rmb_peer.bridges.core.records import Record, from_stored
 from rmb_peer.bridges.core.requests import MessagesRequest
-from rmb_peer.bridges.message_server import MessageServer, Publication
+from rmb_peer.bridges.messages.message_server import MessageServer, Publication
+from rmb_peer.bridges.messages.subscriber import Follower, Subscription
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.nats.target import Target
-from rmb_peer.bridges.positions import FilePositions
-from rmb_peer.bridges.subscriber import Follower, Subscription
-from rmb_peer.bridges.subscription import CopyOptions
+from rmb_peer.bridges.state.positions import FilePositions
 from rmb_peer.embedded.nats import EmbeddedNats
 from rmb_peer.protocol.errors import NoAnswer, PeerError, RefusedByRelay
 from tests.support.nats import connected, nats_server

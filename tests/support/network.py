@@ -6,8 +6,8 @@ import os
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
-from rmb_peer.bridges.settings import BridgeSettings
-from rmb_peer.bridges.transport import open_carrier
+from rmb_peer.bridges.configuration.settings import BridgeSettings
+from rmb_peer.bridges.transports.transport import open_carrier
 from rmb_peer.commands.shared.registry_connection import site_registry
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.configuration.config import GatewayConfig

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from nacl.signing import SigningKey
 
-from rmb_peer.bridges.bucket_settings import BucketPublication as Publication
-from rmb_peer.bridges.bucket_settings import BucketSubscription
+from rmb_peer.bridges.configuration.bucket_settings import BucketPublication as Publication
+from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.object_requests import BYTES
 from rmb_peer.bridges.objects.publisher import Publisher
 from rmb_peer.bridges.objects.publisher_db import PublishedBucket, open_published

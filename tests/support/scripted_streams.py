@@ -8,8 +8,8 @@ from nacl.signing import SigningKey
 
 from rmb_peer.bridges.core.records import Record, encode
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
+from rmb_peer.bridges.messages.subscriber import Follower, Subscription
 from rmb_peer.bridges.nats.target import Target
-from rmb_peer.bridges.subscriber import Follower, Subscription
 from rmb_peer.protocol.errors import RefusedByRelay
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 

@@ -19,7 +19,7 @@ from nats.protocol.command import pub_cmd
 from rmb_peer.bridges.core.confirmations import Confirmation, Confirmations
 from rmb_peer.bridges.core.requests import NUMBER_MAX, MessagesRequest
 from rmb_peer.bridges.core.subjects import matches
-from rmb_peer.bridges.deliveries import Deliveries
+from rmb_peer.bridges.messages.deliveries import Deliveries
 from rmb_peer.bridges.nats.connection import (
     RETRY_S_FIRST,
     RETRY_S_MAX,

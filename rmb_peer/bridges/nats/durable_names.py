@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsDenied
-from rmb_peer.bridges.positions import Positions
+from rmb_peer.bridges.state.positions import Positions
 
 _PURPOSE = "Holds messages until the subscribers of an rmb-peer bridge have stored them"
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from weakref import WeakSet
 
-from rmb_peer.bridges.bucket_settings import BucketSubscription
+from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.sidecars import PREFIX
 from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.subscriber_db import ReplicatedObject, SubscribedBucket

@@ -9,11 +9,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
-from rmb_peer.bridges.authors import Authors
-from rmb_peer.bridges.bucket_settings import BucketPublication as Publication
-from rmb_peer.bridges.bucket_settings import BucketSettings, BucketSubscription
+from rmb_peer.bridges.configuration.bucket_settings import BucketPublication as Publication
+from rmb_peer.bridges.configuration.bucket_settings import BucketSettings, BucketSubscription
 from rmb_peer.bridges.core.object_requests import BUCKET_COMMANDS, OBJECTS
 from rmb_peer.bridges.core.s3_events import changed_objects
+from rmb_peer.bridges.identity.authors import Authors
 from rmb_peer.bridges.objects.adaptive_throttle import AdaptiveThrottle
 from rmb_peer.bridges.objects.dry_run import DryRun
 from rmb_peer.bridges.objects.key_change import file_under_twin

@@ -7,7 +7,7 @@ deletion.
 
 import sqlite3
 
-from rmb_peer.bridges.bucket_settings import BucketSubscription
+from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.subscriber_db import HELD, IS_KEPT, PENDING, WANTED

@@ -6,7 +6,7 @@ that has signed its stored changes. Releases before 0.6.0 find it by that name, 
 
 from collections.abc import Collection
 
-from rmb_peer.bridges.bucket_settings import BucketSubscription
+from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.subscriber_db import name_after_author
 

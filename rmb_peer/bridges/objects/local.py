@@ -4,7 +4,7 @@ import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-from rmb_peer.bridges.bucket_settings import BucketSubscription
+from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.parts import GROUP_BYTES, PUT_BYTES_MAX, SMALL_BYTES
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.objects.hashing import ObjectHasher

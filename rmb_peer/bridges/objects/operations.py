@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any, Protocol
 
-from rmb_peer.bridges.bucket_settings import BucketSettings, BucketSubscription
+from rmb_peer.bridges.configuration.bucket_settings import BucketSettings, BucketSubscription
 from rmb_peer.bridges.objects.audit import MISSING, REPLACED, Comparison
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.deletions import Deletions

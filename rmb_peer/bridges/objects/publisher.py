@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.bao.core import encode_outboard
-from rmb_peer.bridges.bucket_settings import BucketPublication as Publication
+from rmb_peer.bridges.configuration.bucket_settings import BucketPublication as Publication
 from rmb_peer.bridges.core.missing_keys import MissingKeys
 from rmb_peer.bridges.core.object_requests import PROBLEMS_MAX, Listing, Problem
 from rmb_peer.bridges.core.parts import PUT_BYTES_MAX

@@ -3,7 +3,7 @@
 import time
 from typing import Any
 
-from rmb_peer.bridges.bucket_settings import BucketPublication, BucketSubscription
+from rmb_peer.bridges.configuration.bucket_settings import BucketPublication, BucketSubscription
 from rmb_peer.bridges.core.object_requests import Listing
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.objects.audit import REPLACED

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from rmb_peer.bao.core import encode_outboard
 from rmb_peer.bridges.absence import error_text, summary_of
-from rmb_peer.bridges.bucket_settings import BucketSubscription, SingleRun
+from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription, SingleRun
 from rmb_peer.bridges.core.changes import GONE, Change
 from rmb_peer.bridges.core.fetch_window import FetchWindow
 from rmb_peer.bridges.core.object_requests import ARCHIVED, Piece

@@ -11,7 +11,7 @@ from collections.abc import Collection, Container, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from rmb_peer.bridges.bucket_settings import BucketSubscription
+from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.changes import GONE, Change, encode
 from rmb_peer.bridges.core.sidecars import Meta
 from rmb_peer.bridges.objects.database import Database

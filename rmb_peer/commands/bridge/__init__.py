@@ -150,8 +150,8 @@ def main(argv: list[str]) -> int:
         if getattr(arguments, name) and arguments.what not in commands:
             parser.error(f"--{name.replace('_', '-')} only applies to: {', '.join(commands)}")
 
-    from rmb_peer.bridges.fields import BadSetting
-    from rmb_peer.bridges.settings import DATA_FILES
+    from rmb_peer.bridges.configuration.fields import BadSetting
+    from rmb_peer.bridges.configuration.settings import DATA_FILES
     from rmb_peer.commands.shared.bridge_file import BridgeFile
     from rmb_peer.protocol.errors import BadRequest, LocalError
 

@@ -18,7 +18,7 @@ from rmb_peer.commands.bridge.sync import LOOK_EVERY_S, SyncProgress, bars, run_
 from rmb_peer.commands.shared.command_line import EXIT_OK
 
 if TYPE_CHECKING:
-    from rmb_peer.bridges.settings import BridgeSettings
+    from rmb_peer.bridges.configuration.settings import BridgeSettings
     from rmb_peer.protocol.identity import Identity
 
 _Execute = Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]

@@ -15,7 +15,7 @@ from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.problems import Severity, is_healthy
 
 if TYPE_CHECKING:
-    from rmb_peer.bridges.settings import BridgeSettings
+    from rmb_peer.bridges.configuration.settings import BridgeSettings
 
 PROG = "rmb-peer bridge status"
 STALE_S = 10
@@ -28,7 +28,7 @@ def running_status(settings: "BridgeSettings") -> str | None:
     Raises:
         OtherError: the bridge's stored state cannot be read.
     """
-    from rmb_peer.bridges.positions import FILE, STATUS, open_positions
+    from rmb_peer.bridges.state.positions import FILE, STATUS, open_positions
     from rmb_peer.protocol.errors import OtherError
     from rmb_peer.store.errors import reason_of
     from rmb_peer.store.exceptions import away

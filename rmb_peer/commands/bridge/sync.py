@@ -19,7 +19,7 @@ from rmb_peer.commands.shared.payload_text import printable
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from rmb_peer.bridges.settings import BridgeSettings
+    from rmb_peer.bridges.configuration.settings import BridgeSettings
     from rmb_peer.protocol.identity import Identity
 
 PROG = "rmb-peer bridge sync"
@@ -104,7 +104,7 @@ def run_once(
         LocalError: the bridge cannot start.
     """
     from rmb_peer.bridges.app import Bridge
-    from rmb_peer.bridges.bucket_settings import SingleRun
+    from rmb_peer.bridges.configuration.bucket_settings import SingleRun
     from rmb_peer.bridges.objects.operations import select
     from rmb_peer.bridges.runner import WatchedBridge
     from rmb_peer.runtime.processes.malloc_tuning import give_memory_back

@@ -9,7 +9,7 @@ from typing import Any
 from redis import Redis
 from redis.exceptions import NoPermissionError, RedisError
 
-from rmb_peer.bridges.positions import LEASE_KEY
+from rmb_peer.bridges.state.positions import LEASE_KEY
 from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wrong
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.embedded.valkey import checked_url_in

@@ -6,11 +6,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from rmb_peer.bridges import toml_settings
-from rmb_peer.bridges.fields import BadSetting, Fields, key_of
-from rmb_peer.bridges.named_settings import NamedSettings, with_ids
-from rmb_peer.bridges.rules import Rules
-from rmb_peer.bridges.settings import BridgeSettings
+from rmb_peer.bridges.configuration import toml_settings
+from rmb_peer.bridges.configuration.fields import BadSetting, Fields, key_of
+from rmb_peer.bridges.configuration.named_settings import NamedSettings, with_ids
+from rmb_peer.bridges.configuration.rules import Rules
+from rmb_peer.bridges.configuration.settings import BridgeSettings
 from rmb_peer.commands.run import from_environment
 from rmb_peer.commands.shared.secret import read_secret
 from rmb_peer.gateway.configuration.config import access_rules

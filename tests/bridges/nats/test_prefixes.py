@@ -5,10 +5,10 @@ from dataclasses import replace
 
 import pytest
 
-from rmb_peer.bridges.fields import Fields
+from rmb_peer.bridges.configuration.fields import Fields
+from rmb_peer.bridges.configuration.nats_settings import read_login
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.login import BadLogin, NatsLogin
-from rmb_peer.bridges.nats_settings import read_login
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.bridges.nats.test_cursor import read_all
 from tests.bridges.nats.test_limits import opened

@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 from nacl.signing import SigningKey
 
-from rmb_peer.bridges import toml_settings
-from rmb_peer.bridges.bucket_settings import BucketSubscription, DeleteLimit
+from rmb_peer.bridges.configuration import toml_settings
+from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription, DeleteLimit
+from rmb_peer.bridges.configuration.fields import BadSetting
 from rmb_peer.bridges.core.changes import GONE
-from rmb_peer.bridges.fields import BadSetting
 from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.operations import Operations, StoppedSubscription

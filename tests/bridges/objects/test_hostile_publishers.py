@@ -13,16 +13,16 @@ from blake3 import blake3
 from nacl.signing import SigningKey
 
 from rmb_peer.bao.core import encode_outboard
-from rmb_peer.bridges.authors import Authors
-from rmb_peer.bridges.bucket_settings import BucketPublication, BucketSettings, BucketSubscription
+from rmb_peer.bridges.configuration.bucket_settings import BucketPublication, BucketSettings, BucketSubscription
 from rmb_peer.bridges.core.changes import GONE, Change, encode
 from rmb_peer.bridges.core.object_requests import OBJECTS, BytesQuestion, ObjectsQuestion, ObjectsReply, bytes_answer
+from rmb_peer.bridges.identity.authors import Authors
 from rmb_peer.bridges.objects import publisher_db, subscriber_db
 from rmb_peer.bridges.objects.buckets import Buckets
 from rmb_peer.bridges.objects.engine import small_engine
-from rmb_peer.bridges.positions import FilePositions
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.store import CONNECTIONS
+from rmb_peer.bridges.state.positions import FilePositions
 from rmb_peer.commands.bridge.buckets import print_buckets
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.pb import bridge_pb2 as pb

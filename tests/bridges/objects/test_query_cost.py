@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from rmb_peer.bridges.bucket_settings import BucketSubscription
+from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.changes import GONE, Change
 from rmb_peer.bridges.objects.lane import Lane
 from rmb_peer.bridges.objects.publisher_db import HashedObject, PublishedBucket, open_published

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from rmb_peer.bridges import toml_settings
-from rmb_peer.bridges.bucket_settings import BucketSubscription
+from rmb_peer.bridges.configuration import toml_settings
+from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.changes import GONE, Change
 from rmb_peer.bridges.objects import publisher_db, subscriber_db
 from rmb_peer.bridges.objects.database import Database

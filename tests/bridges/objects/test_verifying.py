@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from rmb_peer.bridges.bucket_settings import DeleteLimit
+from rmb_peer.bridges.configuration.bucket_settings import DeleteLimit
 from rmb_peer.bridges.core import parts
 from rmb_peer.bridges.core.object_requests import ARCHIVED
 from rmb_peer.bridges.core.sidecars import META_BYTES_MAX, meta_key, outboard_key

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from rmb_peer.bridges.bucket_settings import DeleteLimit
+from rmb_peer.bridges.configuration.bucket_settings import DeleteLimit
 from rmb_peer.bridges.core.object_requests import ObjectsQuestion, ObjectsReply
 from rmb_peer.bridges.core.sidecars import meta_key
 from rmb_peer.bridges.objects import publisher as publisher_module

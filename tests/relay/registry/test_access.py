@@ -17,7 +17,7 @@ from relay.settings.config import RelayConfig
 from relay.signin import membership
 from relay.signin.admission import hash_of, not_admitted
 from relay.signin.invitations import InvitationRecord, Invitations
-from rmb_peer.bridges import toml_settings
+from rmb_peer.bridges.configuration import toml_settings
 from rmb_peer.cli import main
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.twin import Twin

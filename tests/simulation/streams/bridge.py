@@ -6,11 +6,11 @@ from functools import lru_cache
 from math import inf
 from typing import NamedTuple
 
+from rmb_peer.bridges.configuration.subscription import CopyOptions, Subscription
 from rmb_peer.bridges.core.positions import Step, VerifiedResponse, step
 from rmb_peer.bridges.core.start import ALL, Start
 from rmb_peer.bridges.core.subjects import intersection
-from rmb_peer.bridges.stream_copy import StreamCopy
-from rmb_peer.bridges.subscription import CopyOptions, Subscription
+from rmb_peer.bridges.messages.stream_copy import StreamCopy
 from tests.simulation.streams.servers import AUTHOR, CREATED_NS, Killed, Machine, Stream, proof
 
 

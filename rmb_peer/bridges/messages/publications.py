@@ -1,0 +1,93 @@
+"""Periodic health checks of publications, the NATS streams and subjects that this bridge offers to other sites.
+
+Each check verifies that the stream exists, is readable and captures the subject.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from itertools import groupby
+from operator import attrgetter
+from typing import Any
+
+from rmb_peer.bridges.core.subjects import overlap
+from rmb_peer.bridges.messages.message_server import Publication
+from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
+from rmb_peer.bridges.nats.cursor import StreamGone
+from rmb_peer.bridges.nats.history import History
+from rmb_peer.bridges.nats.peeker import reader
+from rmb_peer.bridges.nats.stream import stream_facts
+from rmb_peer.bridges.restarts import short, unexpected
+
+CHECK_EVERY_S = 15.0
+RETRY_S = 2.0
+"""Seconds between health checks of a NATS stream offered to other sites: after a success, and after a failure."""
+
+
+class PublicationChecks:
+    """Periodic health checks of the NATS streams offered to other sites, with the last result of each."""
+
+    def __init__(self, connection: NatsConnection) -> None:
+        self._connection = connection
+        self._errors: dict[Publication, str] = {}
+        self._max_bytes: dict[str, int] = {}
+
+    def is_unlimited(self, publication: Publication) -> bool:
+        """Return whether the publication's stream is known to have no limit on bytes."""
+        return self._max_bytes.get(publication.stream, 1) <= 0
+
+    def error_of(self, publication: Publication) -> str:
+        """Return why a NATS stream offered to other sites is unusable, or an empty string if its last check passed."""
+        if not self._connection.up.is_set():
+            return self._connection.last_error or "not connected to NATS"
+        return self._errors.get(publication, "not asked yet")
+
+    async def run(self, publications: Sequence[Publication]) -> None:
+        """Periodically check that each published NATS stream is readable and stores the published subject.
+
+        A problem is recorded as that publication's current error. This runs until cancelled.
+        """
+        self._errors = {one: error for one, error in self._errors.items() if one in publications}
+        by_stream = groupby(sorted(publications, key=attrgetter("stream")), attrgetter("stream"))
+        await asyncio.gather(*(self._watch(list(of_stream)) for _, of_stream in by_stream))
+
+    async def _watch(self, publications: Sequence[Publication]) -> None:
+        while True:
+            await self._connection.up.wait()
+            try:
+                errors = await self._check(publications)
+            except (NatsUnavailable, StreamGone, JetStreamRefused) as failure:
+                errors = dict.fromkeys(publications, short(str(failure)))
+            except Exception as failure:  # noqa: BLE001 - must not end the bridge
+                errors = dict.fromkeys(publications, unexpected(failure))
+            self._errors |= dict.fromkeys(publications, "") | errors
+            await asyncio.sleep(RETRY_S if errors else CHECK_EVERY_S)
+
+    async def _check(self, publications: Sequence[Publication]) -> dict[Publication, str]:
+        """Return the errors of one stream's publications. The stream is read once for all of them."""
+        name = publications[0].stream
+        facts = await stream_facts(self._connection, name)
+        config = (await self._connection.api(f"STREAM.INFO.{name}"))["config"]
+        self._max_bytes[name] = config.get("max_bytes", 0)
+        stored = _stored_subjects(config)
+        errors = {
+            one: f"stream {name} stores {' '.join(stored)}, not {one.subject}: correct the subject or the stream"
+            for one in publications
+            if not any(overlap(subject, one.subject) for subject in stored)
+        }
+        if not (subjects := [one.subject for one in publications if one not in errors]):
+            return errors
+        await History(self._connection, facts).first_from(facts.last)
+        cursor = reader(self._connection, facts, subjects[:1], facts.last)
+        try:
+            await cursor.open()
+            await cursor.read(1, 0)
+        finally:
+            await cursor.close()
+        return errors
+
+
+def _stored_subjects(config: dict[str, Any]) -> list[str]:
+    """Return filters that cover the subjects under which a stream stores messages."""
+    if config.get("mirror") or config.get("sources") or config.get("subject_transform"):
+        return [">"]
+    return list(config.get("subjects") or (config["name"],))

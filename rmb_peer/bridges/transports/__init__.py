@@ -1,0 +1,1 @@
+"""How requests travel between bridges, and which of them are admitted."""
