@@ -371,7 +371,7 @@ DIRECT_PARSERS = {
     "rmb_peer.durable.queue": ["Record"],
     "rmb_peer.durable.reports": ["Message"],
     "rmb_peer.endpoint.sealing.format_pins": ["FormatPin"],
-    "rmb_peer.queues.backlog": ["Backlog"],
+    "rmb_peer.queues.records.backlog": ["Backlog"],
     # The journal, and parts of a message that has been counted.
     "rmb_peer.px.codec": ["kind"],
     # Types without a repeated field, and an envelope that the program has built.

@@ -24,7 +24,7 @@ from rmb_peer.runtime.display.progress import progress
 if TYPE_CHECKING:
     from rmb_peer.inspection.search import Trace
     from rmb_peer.inspection.store_reader import StoreReader
-    from rmb_peer.queues.cancel_messages import CancelResult
+    from rmb_peer.queues.codec.cancel_messages import CancelResult
 
 PROG = "rmb-peer cancel"
 

@@ -227,7 +227,7 @@ def _purge(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 def _acknowledge(store: "StoreReader", arguments: argparse.Namespace) -> int:
     from rmb_peer.inspection.health import rollback_mark
-    from rmb_peer.queues.dead_totals import FAILED_FIELD, ROLLBACK_FIELD
+    from rmb_peer.queues.dead.dead_totals import FAILED_FIELD, ROLLBACK_FIELD
 
     totals = store.dead_totals()
     fields: dict[str, int | str] = {**totals.acknowledgement()}

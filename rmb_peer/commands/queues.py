@@ -64,9 +64,9 @@ def main(argv: list[str]) -> int:
 async def _requeue(arguments: argparse.Namespace) -> int:
     import asyncio
 
-    from rmb_peer.queues.lease_events import LeaseEvent
-    from rmb_peer.queues.lease_upkeep import GatewayJanitor
-    from rmb_peer.queues.stranded import StrandedRequests
+    from rmb_peer.queues.leasing.lease_events import LeaseEvent
+    from rmb_peer.queues.leasing.lease_upkeep import GatewayJanitor
+    from rmb_peer.queues.leasing.stranded import StrandedRequests
     from rmb_peer.store.connection import ANSWER_S_MAX
     from rmb_peer.store.library import open_redis
 

@@ -61,7 +61,7 @@ exit codes:
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer send`."""
-    from rmb_peer.queues.durable_fields import KEEP_S_MAX, STAGES
+    from rmb_peer.queues.codec.durable_fields import KEEP_S_MAX, STAGES
     from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX
     from rmb_peer.sdk.durable import KEEP_S_DEFAULT
 

@@ -25,7 +25,13 @@ from rmb_peer.commands.shared.command_line import (
 from rmb_peer.commands.shared.connection_flags import add_connections_flag, add_drain_flag
 from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, listen_address, serve_metrics
 from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
-from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT, LEASE_S_MAX, LEASE_S_MIN, RETRIES_DEFAULT, RETRIES_MAX
+from rmb_peer.queues.leasing.lease_settings import (
+    LEASE_S_DEFAULT,
+    LEASE_S_MAX,
+    LEASE_S_MIN,
+    RETRIES_DEFAULT,
+    RETRIES_MAX,
+)
 from rmb_peer.runtime.configuration.quantities import read_duration, read_integer, read_size
 from rmb_peer.runtime.configuration.settings import flag_type, list_type, path_type
 from rmb_peer.runtime.processes.executable import obstacle

@@ -17,7 +17,7 @@ from rmb_peer.connections.program import Program, shared_program
 from rmb_peer.connections.waiting_client import LOOK_EVERY_S
 from rmb_peer.monitoring import prometheus
 from rmb_peer.protocol.names import FAIL_FAST, NEED_WORKER
-from rmb_peer.queues.program_side import read_answer
+from rmb_peer.queues.codec.program_side import read_answer
 from rmb_peer.sdk.calls import Answer, Call, ResponseTracker, request_entry
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.errors import BAD_REQUEST, ServiceError

@@ -15,7 +15,7 @@ from rmb_peer.connections.core.frames import End, Key, Kind
 from rmb_peer.connections.core.limits import SILENCE_S
 from rmb_peer.connections.gateway_link import GatewayLink
 from rmb_peer.connections.spill_file import SpillFile
-from rmb_peer.queues.messages import local_error
+from rmb_peer.queues.codec.messages import local_error
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 
 _EARLY_BYTES_MAX = 2 * frames.FRAME_BYTES_MAX

@@ -8,7 +8,7 @@ from functools import partial
 from rmb_peer.connections.connections import Connections
 from rmb_peer.connections.core.frames import End, Kind, message_head, worker_id
 from rmb_peer.connections.drain import Drain
-from rmb_peer.queues.leases import LeaseList
+from rmb_peer.queues.leasing.leases import LeaseList
 from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.sdk.handling import Command
 from rmb_peer.sdk.leasing import LeaseHeartbeat, LeaseResult, Slot

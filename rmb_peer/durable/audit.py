@@ -13,7 +13,7 @@ from rmb_peer.durable.link import Link
 from rmb_peer.durable.transfer import new_run
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Batch
-from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.store.address import Command
 
 ASK_S_MAX = 10.0

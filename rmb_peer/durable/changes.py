@@ -13,8 +13,8 @@ from rmb_peer.durable.queue import lua_source, queue_script
 from rmb_peer.durable.quota import Allowance, Quota
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.store.connection import LARGE_BYTES
 
 CLIENT_LIST_PREFIX = "rmb-call."

@@ -9,7 +9,7 @@ import logging
 from contextlib import suppress
 from pathlib import Path
 
-from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.runtime.files.disk_sync import sync_file
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.info import info_of

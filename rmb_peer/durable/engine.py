@@ -26,8 +26,8 @@ from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.errors import BadRequest, UnknownBuiltin
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.service_lists import ServiceLists
+from rmb_peer.queues.lists.service_lists import ServiceLists
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within
 from rmb_peer.runtime.concurrency.ticks import next_tick, until_tick_s

@@ -5,8 +5,8 @@ import time
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.queue import lua_source
+from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.keys import PROBE
-from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.store.script import Script
 
 REREAD_S = 1.0

@@ -10,7 +10,7 @@ from rmb_peer.durable import keys
 from rmb_peer.durable.base import Outcome
 from rmb_peer.durable.changes import Change
 from rmb_peer.protocol.pb.durable_pb2 import Message
-from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.database.retrying_store import RetryingStore
 
 UNTOLD = "its sender may have a dead letter too, so retry only one"
 

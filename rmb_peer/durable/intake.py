@@ -21,7 +21,7 @@ from rmb_peer.protocol.errors import BadRequest, DestinationDeleted, MessageTooL
 from rmb_peer.protocol.names import check_command
 from rmb_peer.protocol.pb.durable_pb2 import Record
 from rmb_peer.queues.base import DeadLetter, TakenItem
-from rmb_peer.queues.messages import OutgoingRequest
+from rmb_peer.queues.codec.messages import OutgoingRequest
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.errors import UnknownName
 from rmb_peer.registry.name_queue import UnknownSite

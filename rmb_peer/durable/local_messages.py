@@ -12,11 +12,11 @@ from rmb_peer.protocol.forgery import safe_uid
 from rmb_peer.protocol.lifetime import cap
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.protocol.trace_context import traceparent_of
-from rmb_peer.queues import base64_text
-from rmb_peer.queues.destinations import with_destination
-from rmb_peer.queues.durable_fields import KEEP_S_MAX, STAGES, Stage
-from rmb_peer.queues.messages import API_VERSION, OutgoingRequest, OutgoingResponse, incoming_response
-from rmb_peer.queues.plain_json import PAYLOAD_BYTES_MAX, with_json
+from rmb_peer.queues.codec import base64_text
+from rmb_peer.queues.codec.destinations import with_destination
+from rmb_peer.queues.codec.durable_fields import KEEP_S_MAX, STAGES, Stage
+from rmb_peer.queues.codec.messages import API_VERSION, OutgoingRequest, OutgoingResponse, incoming_response
+from rmb_peer.queues.codec.plain_json import PAYLOAD_BYTES_MAX, with_json
 
 _VERSION_AT = 14
 

@@ -13,8 +13,8 @@ from rmb_peer.durable.quota import Quota
 from rmb_peer.durable.receipts import HeldReceipts
 from rmb_peer.durable.reports import Reports
 from rmb_peer.protocol.pb.durable_pb2 import Message
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.site_names import SiteNames
 

@@ -11,7 +11,7 @@ if fill < 1 then return {} end
 local failing, waiting = {}, {}
 for index = 0, count - 1, math.ceil(count / SAMPLES) do
   local member = redis.call("ZRANGE", KEYS[1], index, index)[1]
-  local length, first = member:match("^%d+:(%d+):()") -- `queues/retry.lua`
+  local length, first = member:match("^%d+:(%d+):()") -- `queues/lua/retry.lua`
   if length then failing[member:sub(first, first + length - 1)] = true end
 end
 for i = 3, #ARGV do

@@ -36,9 +36,9 @@ from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.errors import MessageTooLarge, NoAnswer, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.base import DeadLetter
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.codec.plain_json import with_large_json
 from rmb_peer.queues.keys import DEAD_TOTALS
-from rmb_peer.queues.plain_json import with_large_json
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.guests import no_response
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.tasks import is_set_within

@@ -16,8 +16,8 @@ from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.clock_steps import ClockSteps
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
+from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.keys import PROBE
-from rmb_peer.queues.retrying_store import RetryingStore
 from rmb_peer.store.script import Script
 
 STOP_MESSAGES_MAX = 256

@@ -9,7 +9,7 @@ from redis.exceptions import RedisError
 from rmb_peer.durable.backlog import Call
 from rmb_peer.durable.lanes import Lane, keyed_queue, report_queue
 from rmb_peer.durable.queue import queue_script
-from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.runtime.processes.memory import memory_bytes
 from rmb_peer.store.full import REREAD_S as REREAD_S
 from rmb_peer.store.full import read_memory

@@ -22,12 +22,12 @@ from rmb_peer.protocol.errors import BadRequest, CommandRefused, MessageTooLarge
 from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message
 from rmb_peer.queues.base import Delivery
-from rmb_peer.queues.durable_fields import KEY_BYTES_MAX
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX
+from rmb_peer.queues.codec.plain_json import PAYLOAD_BYTES_MAX, with_large_json
+from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.keys import LIST_ENTRIES_MAX, PROBE
-from rmb_peer.queues.plain_json import PAYLOAD_BYTES_MAX, with_large_json
-from rmb_peer.queues.retrying_store import RetryingStore
-from rmb_peer.queues.service_lists import DURABLE_FRACTION, ServiceLists
+from rmb_peer.queues.lists.service_lists import DURABLE_FRACTION, ServiceLists
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.connection import LARGE_BYTES
 from rmb_peer.store.script import Script

@@ -30,10 +30,10 @@ from rmb_peer.protocol.errors import MessageTooLarge, NoAnswer, NotShared, Reque
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.base import DeadLetter, TakenItem
-from rmb_peer.queues.durable_fields import KEEP_S_MAX
+from rmb_peer.queues.codec.durable_fields import KEEP_S_MAX
+from rmb_peer.queues.codec.messages import OutgoingResponse, incoming_request
 from rmb_peer.queues.keys import LATER, LEASES, LOCAL_REPLIES, OVERDUE, command_list
-from rmb_peer.queues.leases import ONE_WAY_SPARE_S, TRIES_SPARE_S, parse_lease, with_last_error
-from rmb_peer.queues.messages import OutgoingResponse, incoming_request
+from rmb_peer.queues.leasing.leases import ONE_WAY_SPARE_S, TRIES_SPARE_S, parse_lease, with_last_error
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.store.script import Script

@@ -17,7 +17,7 @@ for _, entry in ipairs(entries) do
       local was_taken = redis.call("EXISTS", "rmb:tries:" .. redis.sha1hex(entry)) == 1 -- `queues/keys.py`
       redis.call("HSET", ARGV[1] .. name, was_taken and "unfinished" or "untaken", 1)
       local head = was_taken and entry:sub(1, entry:find(',"now":', 1, true) or 0) or ""
-      local has_error, last_error = pcall(cjson.decode, head:match('"last_error":(".*"),$')) -- `queues/retry.lua`
+      local has_error, last_error = pcall(cjson.decode, head:match('"last_error":(".*"),$')) -- `queues/lua/retry.lua`
       if has_error then redis.call("HSET", ARGV[1] .. name, "last_error", last_error) end
       local copy_s = redis.call("HGET", ARGV[1] .. name, "copy_s")
       if copy_s then redis.call("SET", ARGV[2] .. name, entry, "EX", copy_s) end

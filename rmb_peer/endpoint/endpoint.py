@@ -49,7 +49,7 @@ from rmb_peer.protocol.errors import NoAnswer, OldFormat, PeerError, RmbError
 from rmb_peer.protocol.link.outcomes import Block
 from rmb_peer.protocol.names import BUILTIN_PREFIX
 from rmb_peer.protocol.token import make_token
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.sender_names import SenderLookup
 from rmb_peer.registry.site_names import SiteNames

@@ -40,7 +40,7 @@ from rmb_peer.protocol.names import STREAM_UID_PREFIX, TOPIC_COMMAND
 from rmb_peer.protocol.sealed.messages import open_box
 from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.lookup import TwinLookup

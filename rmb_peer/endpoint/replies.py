@@ -11,7 +11,7 @@ from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.sender import Draft
 from rmb_peer.protocol.envelope import Envelope, error_reply, source_of
 from rmb_peer.protocol.errors import PeerError, PeerSideFailure, RmbError
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.logs import event, get_logger
 
 TOO_MANY = 429

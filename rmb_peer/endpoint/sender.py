@@ -42,7 +42,7 @@ from rmb_peer.protocol.sealed.messages import BOXED_BYTES_MAX, Body, seal_body, 
 from rmb_peer.protocol.sealed.prekeys import KEY_BYTES
 from rmb_peer.protocol.sealed.proofs import payload_digest, proof_text
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.errors import AnotherAccount
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.registry.lookup_queue import LookupQueue, LookupResult

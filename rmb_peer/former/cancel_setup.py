@@ -7,8 +7,8 @@ from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gateway.builtin_commands.cancel_command import CancelCommand
 from rmb_peer.gateway.receiving.inbound import Inbound
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND
-from rmb_peer.queues.cancel_search import CancelSearch
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.lists.cancel_search import CancelSearch
+from rmb_peer.queues.records.journal import Journal
 
 
 def accept_cancellations(

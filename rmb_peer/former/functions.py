@@ -20,8 +20,8 @@ from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import UnknownBuiltin
 from rmb_peer.protocol.names import BUILTIN_PREFIX
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.queues.instance_guard import TIMEOUT_S, InstanceGuard
-from rmb_peer.queues.messages import OutgoingResponse
+from rmb_peer.queues.codec.messages import OutgoingResponse
+from rmb_peer.queues.database.instance_guard import TIMEOUT_S, InstanceGuard
 from rmb_peer.registry.persistent_cache import decode_twin
 from rmb_peer.runtime.processes import server, signals
 from rmb_peer.runtime.processes.hangups import Terminal

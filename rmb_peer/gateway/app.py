@@ -54,8 +54,8 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.link.outcomes import SUBPROTOCOL
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.base import JournalLimits
-from rmb_peer.queues.journal import Journal
 from rmb_peer.queues.keys import twin_key
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import CachedRegistry, stale_s_of
 from rmb_peer.registry.credentials import Credentials

@@ -27,9 +27,9 @@ from rmb_peer.gateway.sending.timeout_causes import TimeoutCauses
 from rmb_peer.gateway.site_store import SiteStore
 from rmb_peer.monitoring.prometheus import family
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, CANCELLED, CANCELLED_TEXT
-from rmb_peer.queues.cancel_search import CancelSearch
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.unread import UnreadResponses
+from rmb_peer.queues.lists.cancel_search import CancelSearch
+from rmb_peer.queues.lists.unread import UnreadResponses
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.group_members import GroupMembers
 from rmb_peer.registry.site_names import SiteNames

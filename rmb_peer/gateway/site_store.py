@@ -24,17 +24,23 @@ from rmb_peer.gateway.monitoring.status import StatusCollector
 from rmb_peer.gateway.monitoring.unserved_logins import UnservedLogins
 from rmb_peer.gateway.receiving.waiting_requests import WaitingRequests
 from rmb_peer.protocol.errors import OtherError
-from rmb_peer.queues.connection import connect
-from rmb_peer.queues.instance_guard import TIMEOUT_S, AnotherGateway, InstanceGuard, describe, gateway_client_name
-from rmb_peer.queues.instance_key import InstanceKey
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.database.connection import connect
+from rmb_peer.queues.database.instance_guard import (
+    TIMEOUT_S,
+    AnotherGateway,
+    InstanceGuard,
+    describe,
+    gateway_client_name,
+)
+from rmb_peer.queues.database.instance_key import InstanceKey
 from rmb_peer.queues.keys import FORMAT, LOCAL_REQUESTS, OWN_RECORD
-from rmb_peer.queues.lease_events import LeaseEvent, listen
-from rmb_peer.queues.lease_upkeep import GatewayJanitor, await_workers, let_workers_finish
-from rmb_peer.queues.overdue_search import OverdueSearch
-from rmb_peer.queues.quotas import WaitingLimits
+from rmb_peer.queues.leasing.lease_events import LeaseEvent, listen
+from rmb_peer.queues.leasing.lease_upkeep import GatewayJanitor, await_workers, let_workers_finish
+from rmb_peer.queues.leasing.stranded import StrandedRequests
+from rmb_peer.queues.lists.overdue_search import OverdueSearch
+from rmb_peer.queues.lists.quotas import WaitingLimits
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.queues.redis_queues import RedisQueues
-from rmb_peer.queues.stranded import StrandedRequests
 from rmb_peer.runtime.concurrency.tasks import TaskGroup, end_tasks, unless_stopped
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.problems import ProblemSource

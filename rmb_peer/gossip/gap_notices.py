@@ -17,7 +17,7 @@ from rmb_peer.gossip.gap_ledger import GapLedger, Loss, Mark
 from rmb_peer.gossip.membership import KEPT_S, JoinedTopic, JoinedTopics
 from rmb_peer.gossip.store import Push, TopicStore
 from rmb_peer.queues.base import Delivery, DeliveryResult, LocalQueues
-from rmb_peer.queues.topic_messages import SubscriptionInterrupted, complete, topic_message
+from rmb_peer.queues.codec.topic_messages import SubscriptionInterrupted, complete, topic_message
 from rmb_peer.runtime.logs import event, get_logger
 
 CONTACT_STEP_S = 60

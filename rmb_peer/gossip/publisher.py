@@ -23,8 +23,8 @@ from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, LocalQueues
-from rmb_peer.queues.large_json import read_in_steps
-from rmb_peer.queues.topic_messages import (
+from rmb_peer.queues.codec.large_json import read_in_steps
+from rmb_peer.queues.codec.topic_messages import (
     InvalidTopicRequest,
     NewPublication,
     TooLarge,

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues.base import DeadLetter, Delivery, LocalQueues
-from rmb_peer.queues.topic_messages import InvalidTopicRequest, complete, topic_message
+from rmb_peer.queues.codec.topic_messages import InvalidTopicRequest, complete, topic_message
 
 
 class Refusals:

@@ -8,7 +8,7 @@ from collections.abc import Container, Sequence
 from typing import NamedTuple
 
 from rmb_peer.protocol.errors import RmbError
-from rmb_peer.queues.topic_messages import InvalidTopicRequest, NewPublication, Subscription
+from rmb_peer.queues.codec.topic_messages import InvalidTopicRequest, NewPublication, Subscription
 from rmb_peer.registry.site_names import SiteNames
 
 WAIT_S_MAX = 3.0

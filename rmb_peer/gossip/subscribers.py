@@ -17,8 +17,8 @@ from rmb_peer.gossip.quota import Quota
 from rmb_peer.gossip.request_names import NamedAuthors
 from rmb_peer.gossip.store import FULL, NO_LIST, NO_ROOM, PUSHED, TOO_OLD, Push, TopicStore
 from rmb_peer.protocol.shares import ShareOf, share_of
-from rmb_peer.queues.plain_json import PAYLOAD_BYTES_MAX, may_be_json
-from rmb_peer.queues.topic_messages import Subscription, charged_size, topic_message, with_large_json
+from rmb_peer.queues.codec.plain_json import PAYLOAD_BYTES_MAX, may_be_json
+from rmb_peer.queues.codec.topic_messages import Subscription, charged_size, topic_message, with_large_json
 from rmb_peer.runtime.logs import event, get_logger
 
 BATCH_COUNT = 256

@@ -23,7 +23,7 @@ from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
 from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, LocalQueues
-from rmb_peer.queues.topic_messages import (
+from rmb_peer.queues.codec.topic_messages import (
     InvalidTopicRequest,
     Subscription,
     SubscriptionInterrupted,

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from redis.exceptions import ResponseError
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.dead_totals import INDEX_KEYS, indexed_source
+from rmb_peer.queues.dead.dead_totals import INDEX_KEYS, indexed_source
 
 NO_TARGET = (
     "it is from another gateway or has no content, so only the program that sent it can send it again, "

@@ -9,7 +9,7 @@ from typing import Any
 
 from rmb_peer.inspection.store_reader import Queue
 from rmb_peer.inspection.waiting_work import stuck_queues
-from rmb_peer.queues.dead_totals import CAUSES, LIMITS
+from rmb_peer.queues.dead.dead_totals import CAUSES, LIMITS
 from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.runtime.status_causes import (

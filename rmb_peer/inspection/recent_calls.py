@@ -9,7 +9,7 @@ from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND, PEERS_COMMAND
 from rmb_peer.queues import keys
-from rmb_peer.queues.journal_chunks import unpack
+from rmb_peer.queues.records.journal_chunks import unpack
 
 CHUNKS_MAX = 50
 """Maximum number of batches of events read from the gateway's event journal to find recent calls.

@@ -7,8 +7,8 @@ from rmb_peer.inspection.search import Trace, in_order
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.inspection.timeline import Verdict, timeline
 from rmb_peer.protocol.site_names import names_a_site
-from rmb_peer.queues.journal_chunks import Event
 from rmb_peer.queues.keys import COMMAND_PREFIX
+from rmb_peer.queues.records.journal_chunks import Event
 
 COUNT_DEFAULT = 20
 

@@ -11,8 +11,8 @@ from redis.exceptions import ResponseError
 
 from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.queues import keys
-from rmb_peer.queues.leases import parse_pause
-from rmb_peer.queues.program_side import UnreadableRequest, read_request
+from rmb_peer.queues.codec.program_side import UnreadableRequest, read_request
+from rmb_peer.queues.leasing.leases import parse_pause
 
 _PAGE = 16
 """Requests per Redis command. Each may be a large message."""

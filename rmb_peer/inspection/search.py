@@ -8,7 +8,7 @@ import orjson
 from rmb_peer.durable.backlog import WaitingMessage
 from rmb_peer.inspection.retries import WaitingRetry, waiting_retries
 from rmb_peer.inspection.store_reader import LeasedRequest, Letter, OutboxEntry, PendingState, StoreReader
-from rmb_peer.queues.journal_chunks import Event
+from rmb_peer.queues.records.journal_chunks import Event
 
 
 @dataclass(frozen=True, slots=True)

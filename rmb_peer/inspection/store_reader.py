@@ -21,8 +21,9 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.protocol.lifetime import LIFETIME_S_DEFAULT
 from rmb_peer.protocol.site_names import is_site_label
-from rmb_peer.queues import json_fields, keys, lenient_json
-from rmb_peer.queues.dead_totals import FAILED_FIELD, ROLLBACK_FIELD, DeadTotals, read_totals
+from rmb_peer.queues import keys
+from rmb_peer.queues.codec import json_fields, lenient_json
+from rmb_peer.queues.dead.dead_totals import FAILED_FIELD, ROLLBACK_FIELD, DeadTotals, read_totals
 from rmb_peer.runtime.display.durations import span_text as span_text
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.status_causes import (
@@ -37,7 +38,7 @@ from rmb_peer.store.replica_setting import REPLICAS_FIELD
 
 if TYPE_CHECKING:
     from rmb_peer.queues.base import PendingRequest
-    from rmb_peer.queues.journal_chunks import Event
+    from rmb_peer.queues.records.journal_chunks import Event
 
 keep_former_names(__name__)
 
@@ -171,14 +172,14 @@ class StoreReader:
 
         `names` holds uids, or the reference strings (`ref`) that callers chose. Corrupt parts of the log are skipped.
         """
-        from rmb_peer.queues.journal_chunks import events_about
+        from rmb_peer.queues.records.journal_chunks import events_about
 
         for _, fields in self._newest_first(keys.JOURNAL):
             yield from reversed(events_about(fields.get(b"c", b""), names))
 
     def newest_events(self, chunks_max: int) -> "Iterator[Event]":
         """Yield the events of the newest `chunks_max` batches of the journal, newest first."""
-        from rmb_peer.queues.journal_chunks import unpack
+        from rmb_peer.queues.records.journal_chunks import unpack
 
         for _, fields in self._redis.xrevrange(keys.JOURNAL, count=chunks_max):
             yield from reversed(unpack(fields.get(b"c", b"")) or [])
@@ -217,7 +218,7 @@ class StoreReader:
 
         The fields of the result are empty if no such request is waiting for responses.
         """
-        from rmb_peer.queues import backlog
+        from rmb_peer.queues.records import backlog
 
         record, deadline, asked = (
             self._redis.pipeline(transaction=False)
@@ -261,7 +262,7 @@ class StoreReader:
 
     def all_pending(self) -> "Iterator[PendingRequest]":
         """Yield all requests that are waiting for responses."""
-        from rmb_peer.queues import backlog
+        from rmb_peer.queues.records import backlog
 
         cursor = None
         while cursor != 0:

@@ -11,8 +11,8 @@ from typing import Any, Literal
 from rmb_peer.inspection.durable_messages import position_text
 from rmb_peer.inspection.search import Trace
 from rmb_peer.inspection.store_reader import Letter, PendingState, clock_text
-from rmb_peer.queues.journal import CODES
-from rmb_peer.queues.journal_chunks import Event
+from rmb_peer.queues.records.journal import CODES
+from rmb_peer.queues.records.journal_chunks import Event
 
 Verdict = Literal["answered", "delivered", "failed", "under way", "unknown"]
 

@@ -20,8 +20,8 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.px.api.socket_client import Agreed, Gap, MemberSocket, MemberUnavailable, connected
 from rmb_peer.px.core.validation import is_name
 from rmb_peer.queues import keys
-from rmb_peer.queues.ordered_messages import GONE, OrderedEntry, write_entry
-from rmb_peer.queues.plain_json import with_large_json
+from rmb_peer.queues.codec.ordered_messages import GONE, OrderedEntry, write_entry
+from rmb_peer.queues.codec.plain_json import with_large_json
 from rmb_peer.runtime.concurrency.tasks import TaskGroup, end_tasks
 from rmb_peer.runtime.logs import event, get_logger
 

@@ -12,7 +12,7 @@ from rmb_peer.order.member import MemberWatch
 from rmb_peer.order.store import OrderStore
 from rmb_peer.order.submitter import Submitter
 from rmb_peer.queues.base import LocalQueues
-from rmb_peer.queues.ordered_messages import DEFAULT_GROUP
+from rmb_peer.queues.codec.ordered_messages import DEFAULT_GROUP
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.store.address import StoreAddress
 

@@ -11,8 +11,8 @@ from typing import NamedTuple
 import orjson
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.list_room import ListRoom
-from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.lists.list_room import ListRoom
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.address import StoreAddress

@@ -18,8 +18,14 @@ from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, NoAnswer
 from rmb_peer.px.api.socket_client import Agreed, Forgotten, MemberSocket, MemberUnavailable, connected
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, LocalQueues
-from rmb_peer.queues.large_json import read_in_steps
-from rmb_peer.queues.ordered_messages import OrderedEntry, OrderedRequest, read_request, salvage_request, write_entry
+from rmb_peer.queues.codec.large_json import read_in_steps
+from rmb_peer.queues.codec.ordered_messages import (
+    OrderedEntry,
+    OrderedRequest,
+    read_request,
+    salvage_request,
+    write_entry,
+)
 from rmb_peer.runtime.logs import event, get_logger
 
 NO_CLUSTER = (BadRequest.code, "this gateway orders nothing: start it with --order CONFIG.json")

@@ -8,7 +8,7 @@ import orjson
 from rmb_peer.protocol.causes import cause_of
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, Delivery, DeliveryResult
-from rmb_peer.queues.marks import digests_and_names
+from rmb_peer.queues.records.marks import digests_and_names
 from rmb_peer.queues.scripts import with_constants
 from rmb_peer.store.full import DESPITE_FULL
 from rmb_peer.store.script import Script

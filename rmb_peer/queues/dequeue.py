@@ -33,7 +33,7 @@ from redis.exceptions import OutOfMemoryError
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, MessageKind, TakenItem
-from rmb_peer.queues.large_values import LARGE_BYTES, LargeValues
+from rmb_peer.queues.database.large_values import LARGE_BYTES, LargeValues
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.logs import event, get_logger

@@ -15,8 +15,7 @@ import orjson
 from redis import exceptions
 from redis.asyncio import Redis
 
-from rmb_peer.queues import backlog, keys, large_values
-from rmb_peer.queues.answered import AnsweredRecords
+from rmb_peer.queues import keys
 from rmb_peer.queues.base import (
     DamagedRecord,
     DeadLetter,
@@ -29,17 +28,20 @@ from rmb_peer.queues.base import (
     PendingRequest,
     TakenItem,
 )
-from rmb_peer.queues.dead_letters import DeadLetterLimits, DeadLetterTrimmer
+from rmb_peer.queues.codec.messages import DESTINATIONS_MAX
+from rmb_peer.queues.database import large_values
+from rmb_peer.queues.database.large_values import LargeValues
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.database.rollbacks import Rollbacks
+from rmb_peer.queues.dead.dead_letters import DeadLetterLimits, DeadLetterTrimmer
 from rmb_peer.queues.deliver_script import DELIVER, DELIVER_DESPITE_FULL, REJECTIONS, deliver_arguments
 from rmb_peer.queues.deliver_script import MARKS_SPARE_S as MARKS_SPARE_S
 from rmb_peer.queues.dequeue import Dequeuer
-from rmb_peer.queues.large_values import LargeValues
-from rmb_peer.queues.messages import DESTINATIONS_MAX
-from rmb_peer.queues.quotas import WaitingLimits
-from rmb_peer.queues.retrying_store import RetryingStore
-from rmb_peer.queues.rollbacks import Rollbacks
+from rmb_peer.queues.lists.quotas import WaitingLimits
+from rmb_peer.queues.lists.service_lists import ServiceLists
+from rmb_peer.queues.records import backlog
+from rmb_peer.queues.records.answered import AnsweredRecords
 from rmb_peer.queues.scripts import with_constants
-from rmb_peer.queues.service_lists import ServiceLists
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient

@@ -1,4 +1,4 @@
-"""Access to the Lua scripts of this package."""
+"""Access to the Lua scripts in `lua/`. They share one folder, because many scripts are joined from several files."""
 
 import re
 
@@ -9,7 +9,7 @@ def script_source(name: str) -> str:
     """Return the source of the Lua script with this file name."""
     from importlib.resources import files  # slow to import, and `status` runs no script
 
-    return files("rmb_peer.queues").joinpath(name).read_text("utf-8")
+    return files("rmb_peer.queues").joinpath("lua", name).read_text("utf-8")
 
 
 def with_constants(*names: str) -> str:

@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues import keys
-from rmb_peer.queues.cancel_messages import CancelResult as CancelResult
-from rmb_peer.queues.cancel_messages import cancel_json, parse_cancellation, read_confirmation
-from rmb_peer.queues.messages import MalformedMessage
+from rmb_peer.queues.codec.cancel_messages import CancelResult as CancelResult
+from rmb_peer.queues.codec.cancel_messages import cancel_json, parse_cancellation, read_confirmation
+from rmb_peer.queues.codec.messages import MalformedMessage
 from rmb_peer.sdk.calls import check_timeout
 from rmb_peer.sdk.errors import StoreUnavailable
 from rmb_peer.sdk.reply_lists import REPLY_LIST_PREFIX

@@ -27,9 +27,9 @@ from rmb_peer.protocol.discovery import (
     PeersQuery,
 )
 from rmb_peer.queues import keys
-from rmb_peer.queues.cancel_messages import cancel_json
-from rmb_peer.queues.program_side import Answer as Entry
-from rmb_peer.queues.program_side import UnreadableAnswer, read_answer
+from rmb_peer.queues.codec.cancel_messages import cancel_json
+from rmb_peer.queues.codec.program_side import Answer as Entry
+from rmb_peer.queues.codec.program_side import UnreadableAnswer, read_answer
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk import forks
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome, check_timeout, request_entry

@@ -40,7 +40,7 @@ from rmb_peer.protocol.names import RELAYS_MAX
 from rmb_peer.protocol.signatures import KeyType
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.queues.messages import incoming_request
+from rmb_peer.queues.codec.messages import incoming_request
 from rmb_peer.registry.base import Registry, RegistryRefused
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.credentials import Credentials

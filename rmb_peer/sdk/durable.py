@@ -7,8 +7,8 @@ import uuid
 from dataclasses import dataclass, field
 
 from rmb_peer.protocol.causes import Cause
-from rmb_peer.queues import program_side
-from rmb_peer.queues.durable_fields import KEEP_S_MAX, KEY_BYTES_MAX, STAGES, Stage, is_key
+from rmb_peer.queues.codec import program_side
+from rmb_peer.queues.codec.durable_fields import KEEP_S_MAX, KEY_BYTES_MAX, STAGES, Stage, is_key
 from rmb_peer.sdk.calls import Call
 from rmb_peer.sdk.errors import CallError, GatewayError, NoAnswer, NotTaken, call_error
 

@@ -14,7 +14,7 @@ from typing import Any
 from rmb_peer.protocol.discovery import CommandList
 from rmb_peer.protocol.site_names import is_site_label
 from rmb_peer.queues import keys
-from rmb_peer.queues.journal_chunks import NAMED_MAX, Event, events_about
+from rmb_peer.queues.records.journal_chunks import NAMED_MAX, Event, events_about
 from rmb_peer.sdk.errors import NoAnswer
 from rmb_peer.store import exceptions
 from rmb_peer.store.address import Command

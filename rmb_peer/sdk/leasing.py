@@ -24,10 +24,10 @@ from redis.asyncio import Redis
 from redis.exceptions import ResponseError
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.cancel_search import mark_of
-from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT
-from rmb_peer.queues.leases import CAN_RETRY, LeaseList
-from rmb_peer.queues.program_side import UnreadableRequest, read_request
+from rmb_peer.queues.codec.program_side import UnreadableRequest, read_request
+from rmb_peer.queues.leasing.lease_settings import LEASE_S_DEFAULT
+from rmb_peer.queues.leasing.leases import CAN_RETRY, LeaseList
+from rmb_peer.queues.lists.cancel_search import mark_of
 from rmb_peer.queues.scripts import script_source, with_constants
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger

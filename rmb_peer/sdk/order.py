@@ -19,8 +19,8 @@ from redis.exceptions import RedisError
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
-from rmb_peer.queues.ordered_messages import OrderedEntry, OrderedRequest, check_group, read_entry, write_request
-from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.codec.ordered_messages import OrderedEntry, OrderedRequest, check_group, read_entry, write_request
+from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.sdk.errors import NOT_FOUND, BadAnswer, GatewayError, NoAnswer, NotTaken, OrderGap, StoreUnavailable
 from rmb_peer.sdk.gateway_wait import store_client, time_left_s, wait_for_start

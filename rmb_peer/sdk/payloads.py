@@ -11,8 +11,8 @@ from typing import Any
 
 import orjson
 
-from rmb_peer.queues import lenient_json
-from rmb_peer.queues.program_side import JSON_SCHEMA, guess_schema
+from rmb_peer.queues.codec import lenient_json
+from rmb_peer.queues.codec.program_side import JSON_SCHEMA, guess_schema
 
 PAYLOAD_BYTES_MAX = 16 * 2**20
 """Upper bound on the size of a payload, equal to the maximum size of a message to a relay (spec rmb 2.2).

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Self
 
 from rmb_peer.protocol.groups import is_marked_group
-from rmb_peer.queues.durable_fields import Stage
+from rmb_peer.queues.codec.durable_fields import Stage
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome, ResponseTracker, check_timeout
 from rmb_peer.sdk.durable import KEEP_S_DEFAULT, DurableMessage, Receipt
 from rmb_peer.sdk.errors import CallError, NoAnswer, StoreUnavailable

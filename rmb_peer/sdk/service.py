@@ -26,13 +26,13 @@ from typing import Self
 
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.discovery import check_description
-from rmb_peer.queues.janitor import PERIOD_S, Janitor
+from rmb_peer.queues.codec.program_side import Request as Entry
+from rmb_peer.queues.codec.program_side import ReturnTo, UnreadableRequest, answer_json, read_request
 from rmb_peer.queues.keys import command_list
-from rmb_peer.queues.lease_events import LeaseEvent, LeaseStep, report
-from rmb_peer.queues.lease_settings import LEASE_S_DEFAULT, RETRIES_DEFAULT, check_settings
-from rmb_peer.queues.leases import LeaseList
-from rmb_peer.queues.program_side import Request as Entry
-from rmb_peer.queues.program_side import ReturnTo, UnreadableRequest, answer_json, read_request
+from rmb_peer.queues.leasing.janitor import PERIOD_S, Janitor
+from rmb_peer.queues.leasing.lease_events import LeaseEvent, LeaseStep, report
+from rmb_peer.queues.leasing.lease_settings import LEASE_S_DEFAULT, RETRIES_DEFAULT, check_settings
+from rmb_peer.queues.leasing.leases import LeaseList
 from rmb_peer.queues.scripts import with_constants
 from rmb_peer.runtime.concurrency.tasks import Stopped, end_tasks, unless_stopped
 from rmb_peer.runtime.logs import event, get_logger

@@ -7,7 +7,7 @@ from typing import Any, Self
 from urllib.parse import unquote
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.queues.redis_url import REDIS_VARIABLE, default_redis
+from rmb_peer.queues.database.redis_url import REDIS_VARIABLE, default_redis
 from rmb_peer.runtime.configuration.setting_values import file_path, plain, variable
 from rmb_peer.runtime.configuration.site_files import named_config, nearby_config, read_config_file, with_service_data
 from rmb_peer.runtime.display.error_text import without_wire_prefix

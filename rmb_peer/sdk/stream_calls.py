@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.cancel_messages import cancel_json
+from rmb_peer.queues.codec.cancel_messages import cancel_json
 from rmb_peer.sdk.calls import Answer, Call, ResponseTracker, request_entry
 from rmb_peer.sdk.durable import NOT_SUPPORTED
 from rmb_peer.sdk.errors import CallError, GatewayError, NoAnswer, StoreUnavailable

@@ -8,7 +8,7 @@ from concurrent.futures import Executor, Future
 from contextvars import copy_context
 from typing import Protocol
 
-from rmb_peer.queues.program_side import BYTES_SCHEMA
+from rmb_peer.queues.codec.program_side import BYTES_SCHEMA
 from rmb_peer.runtime.logs import get_logger
 from rmb_peer.sdk.django_connections import close_connections
 from rmb_peer.sdk.errors import BAD_REQUEST, ServiceError

@@ -10,7 +10,7 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from typing import Self
 
-from rmb_peer.queues.program_side import UnreadableAnswer, read_answer
+from rmb_peer.queues.codec.program_side import UnreadableAnswer, read_answer
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.sdk.calls import Answer, Call, ResponseTracker
 from rmb_peer.sdk.errors import BadAnswer, CallError

@@ -7,7 +7,7 @@ expire or lose its state.
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from rmb_peer.queues.topic_messages import SubscriptionInterrupted, TopicEntry
+from rmb_peer.queues.codec.topic_messages import SubscriptionInterrupted, TopicEntry
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.sdk.payloads import decode_json
 

@@ -22,7 +22,7 @@ from typing import Any, Self
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.site_names import split_sites
 from rmb_peer.queues import keys
-from rmb_peer.queues.topic_messages import (
+from rmb_peer.queues.codec.topic_messages import (
     NewPublication,
     Subscription,
     TopicEntry,

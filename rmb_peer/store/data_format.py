@@ -24,7 +24,7 @@ NEW_KEY_FORMAT = 3
 """The version of a relay's data once its network's signing key was replaced. 0.4.0 would accept the former key."""
 
 COMPACT_FORMAT = 2
-"""The version of a gateway's data once it has sets of deduplication marks. `queues/marks.lua` writes it with them."""
+"""The version of a gateway's data once it has sets of deduplication marks. `queues/lua/marks.lua` writes both."""
 
 VERSION = "version"
 RELEASE = "release"

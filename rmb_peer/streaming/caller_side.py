@@ -10,10 +10,10 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.pb.stream_pb2 import StreamFrame, StreamPart
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.base import DamagedRecord, PendingRequest
-from rmb_peer.queues.destinations import addressed
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.messages import incoming_response, local_error
-from rmb_peer.queues.plain_json import with_json, with_large_json
+from rmb_peer.queues.codec.destinations import addressed
+from rmb_peer.queues.codec.messages import incoming_response, local_error
+from rmb_peer.queues.codec.plain_json import with_json, with_large_json
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.lru import Lru

@@ -13,8 +13,8 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.delimited import delimited
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest
-from rmb_peer.queues.retrying_store import RetryingStore
-from rmb_peer.queues.stream_credit import Credit, credit_json
+from rmb_peer.queues.codec.stream_credit import Credit, credit_json
+from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient

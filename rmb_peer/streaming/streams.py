@@ -7,7 +7,7 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.monitoring import prometheus
 from rmb_peer.protocol.names import STREAM_UID_PREFIX
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.streaming.caller_side import CallerSide, Recall
 from rmb_peer.streaming.service_side import Outbox, ServiceSide
 from rmb_peer.streaming.store import StreamStore

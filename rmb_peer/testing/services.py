@@ -7,8 +7,8 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack
 from typing import Self
 
+from rmb_peer.queues.database.redis_url import REDIS_VARIABLE
 from rmb_peer.queues.keys import COMMAND_PREFIX, LOCAL_REPLIES, LOCAL_REQUESTS
-from rmb_peer.queues.redis_url import REDIS_VARIABLE
 from rmb_peer.sdk import Answer, Service, SyncClient
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.library import open_synchronous_redis

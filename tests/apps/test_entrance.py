@@ -21,7 +21,7 @@ from rmb_peer.apps.logins import LOGINS
 from rmb_peer.cli import main
 from rmb_peer.commands import app
 from rmb_peer.queues import keys
-from rmb_peer.queues.janitor import Janitor
+from rmb_peer.queues.leasing.janitor import Janitor
 from rmb_peer.registry.known_twins import KNOWN_TWINS
 from rmb_peer.runtime.network.ports import free_port, is_free
 from tests.support.processes import run_here

@@ -22,7 +22,7 @@ from typing import Literal
 from rmb_peer.endpoint.checks import CLOCK_SKEW_S_MAX, examine
 from rmb_peer.protocol.challenge import challenge
 from rmb_peer.protocol.envelope import Envelope
-from rmb_peer.queues.messages import incoming_request, parse_request
+from rmb_peer.queues.codec.messages import incoming_request, parse_request
 from tests.support.gateways import request_json
 
 RING = 6

@@ -20,7 +20,7 @@ from redis.asyncio import Redis
 
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.queues.base import Delivery, PendingRequest
-from rmb_peer.queues.connection import connect
+from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.redis_queues import ANSWER_S_MAX, RedisQueues
 from rmb_peer.store.address import Command
 from rmb_peer.store.script import Script

@@ -14,7 +14,7 @@ from statistics import median
 import orjson
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.topic_messages import NewPublication, write_publication
+from rmb_peer.queues.codec.topic_messages import NewPublication, write_publication
 from tests.benchmarks.end_to_end import programs_at_the_ends
 from tests.benchmarks.machine import children, cpu_s
 from tests.support import own_network

@@ -13,7 +13,7 @@ import pytest
 from rmb_peer.cli import main
 from rmb_peer.commands.completion import candidates
 from rmb_peer.queues import keys
-from rmb_peer.queues.journal_chunks import pack
+from rmb_peer.queues.records.journal_chunks import pack
 from tests.support.processes import environment, run_here
 from tests.support.services import emptied
 

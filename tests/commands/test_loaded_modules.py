@@ -54,7 +54,10 @@ async def test_status(redis_url):
     ("code", "unused"),
     [
         ("import rmb_peer.commands.shared.bridge_file, rmb_peer.registry.known_twins", "redis nats aiohttp"),
-        ("import rmb_peer.connections.forwarder", "cryptography.hazmat rmb_peer.sdk.service rmb_peer.queues.janitor"),
+        (
+            "import rmb_peer.connections.forwarder",
+            "cryptography.hazmat rmb_peer.sdk.service rmb_peer.queues.leasing.janitor",
+        ),
         ("import rmb_peer.px.cli, rmb_peer.px.commands.control", "google.protobuf"),
         ("from rmb_peer.embedded.valkey import _binary; _binary()", "valkey"),
     ],

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.queues.messages import incoming_request, incoming_response, parse_request, parse_response
-from rmb_peer.queues.program_side import (
+from rmb_peer.queues.codec.messages import incoming_request, incoming_response, parse_request, parse_response
+from rmb_peer.queues.codec.program_side import (
     ENTRY_BYTES_MAX,
     REFERENCE_CHARS_MAX,
     ReturnTo,

@@ -11,7 +11,7 @@ from redis.asyncio import Redis
 
 from rmb_peer.cli import main
 from rmb_peer.queues import keys
-from rmb_peer.queues.durable_fields import STAGES
+from rmb_peer.queues.codec.durable_fields import STAGES
 from rmb_peer.sdk import Client, DirectClient, NoAnswer, Receipt, SyncClient
 from rmb_peer.sdk.client import _LoopClient
 from rmb_peer.sdk.pushing import push

@@ -19,7 +19,7 @@ from redis.asyncio import Redis
 from rmb_peer.cli import main
 from rmb_peer.commands.serving.handler import ProgramHandler
 from rmb_peer.embedded.valkey import EmbeddedValkey
-from rmb_peer.queues import killed_children
+from rmb_peer.queues.leasing import killed_children
 from rmb_peer.sdk import Payload, Request
 from tests.support.ports import CLOSED
 from tests.support.processes import background, exit_code, run_peer, start_peer, with_constants

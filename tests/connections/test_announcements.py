@@ -8,7 +8,7 @@ from rmb_peer.gateway.configuration import tunnels
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.gateway.receiving import incoming_openings
-from rmb_peer.queues.leases import LeaseList
+from rmb_peer.queues.leasing.leases import LeaseList
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.runtime.configuration.reloads import Reloads
 from rmb_peer.runtime.tunnel_reports import Report

@@ -29,7 +29,7 @@ from redis.asyncio import Redis
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.gateway.sending.deadlines import Deadlines
 from rmb_peer.queues.base import Delivery, DeliveryResult, LocalQueues, PendingRequest, RequestEnding
-from rmb_peer.queues.connection import connect
+from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.redis_queues import RedisQueues
 from tests.support.memory_queues import MemoryQueues
 

@@ -23,7 +23,7 @@ from rmb_peer.queues.base import (
     PendingRequest,
     RequestEnding,
 )
-from rmb_peer.queues.connection import connect
+from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.redis_queues import MARKS_SPARE_S, RedisQueues
 from rmb_peer.store.full import UNMEASURED_STEPS
 from tests.support.memory_queues import MemoryQueues

@@ -14,7 +14,7 @@ from rmb_peer.durable.lanes import report_queue
 from rmb_peer.durable.transfer import Shared, Timing
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
 from rmb_peer.queues.keys import EXPIRY_CLOCK, lease_list
-from rmb_peer.queues.lease_upkeep import _SOURCE as WORKER_SCRIPT
+from rmb_peer.queues.leasing.lease_upkeep import _SOURCE as WORKER_SCRIPT
 from tests.durable.test_local_programs import DAY_S, Site
 from tests.durable.test_local_programs import site as site
 

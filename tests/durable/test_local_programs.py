@@ -29,20 +29,20 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.queues import leases
 from rmb_peer.queues.base import TakenItem
-from rmb_peer.queues.cancel_search import CancelSearch, mark_of
-from rmb_peer.queues.dead_totals import read_totals
-from rmb_peer.queues.departed import DepartedRequests
-from rmb_peer.queues.janitor import Janitor
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.codec.messages import OutgoingResponse, parse_request
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.dead.dead_totals import read_totals
+from rmb_peer.queues.dead.departed import DepartedRequests
 from rmb_peer.queues.keys import CALLER_GONE, DEAD, EXPIRY_CLOCK, LEASES, OUTBOX, TRIES_PREFIX, lease_list
-from rmb_peer.queues.lease_upkeep import publish_script
-from rmb_peer.queues.messages import OutgoingResponse, parse_request
-from rmb_peer.queues.quotas import WaitingLimits
-from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.leasing import leases
+from rmb_peer.queues.leasing.janitor import Janitor
+from rmb_peer.queues.leasing.lease_upkeep import publish_script
+from rmb_peer.queues.lists.cancel_search import CancelSearch, mark_of
+from rmb_peer.queues.lists.quotas import WaitingLimits
+from rmb_peer.queues.lists.service_lists import ServiceLists
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.queues.scripts import with_constants
-from rmb_peer.queues.service_lists import ServiceLists
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.live_groups import MustWait
 from rmb_peer.registry.site_names import SiteNames

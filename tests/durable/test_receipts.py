@@ -9,7 +9,7 @@ import pytest
 
 from rmb_peer.durable import disk, keys
 from rmb_peer.durable.disk import Disk, has_written
-from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.database.retrying_store import RetryingStore
 from tests.durable.test_local_programs import Site
 from tests.durable.test_local_programs import site as site
 from tests.support.waiting import until

@@ -17,8 +17,8 @@ from rmb_peer.former.functions import (
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.protocol.errors import BadRequest, UnknownBuiltin
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.queues.connection import connect
-from rmb_peer.queues.instance_guard import AnotherGateway, gateway_client_name
+from rmb_peer.queues.database.connection import connect
+from rmb_peer.queues.database.instance_guard import AnotherGateway, gateway_client_name
 from rmb_peer.registry.persistent_cache import encode_twin
 from tests.support.relay import request
 

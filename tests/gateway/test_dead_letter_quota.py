@@ -1,7 +1,7 @@
 """Dead letters that other twins cause: a quarter of the room for each, every day anew."""
 
 from rmb_peer.gateway.receiving.dead_letter_quota import DAY_S, DeadLetterQuota
-from rmb_peer.queues.dead_letters import DeadLetterLimits
+from rmb_peer.queues.dead.dead_letters import DeadLetterLimits
 from rmb_peer.queues.keys import DEAD_ENTRIES_MAX
 
 

@@ -16,8 +16,8 @@ from rmb_peer.protocol.envelope import Envelope, relay_error
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DamagedRecord, Delivery, OverdueRequest, PendingRequest, RequestEnding, TakenItem
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.messages import local_error
+from rmb_peer.queues.codec.messages import local_error
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.transport.outgoing_envelope import DeliveryState
 from tests.support.gateways import Node, request_json, running_node, two_nodes

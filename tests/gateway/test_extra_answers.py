@@ -6,8 +6,8 @@ import orjson
 import pytest
 
 from rmb_peer.gateway.receiving.extra_answers import RELAYS, ExtraAnswers
-from rmb_peer.queues import service_lists
 from rmb_peer.queues.keys import LOCAL_REQUESTS
+from rmb_peer.queues.lists import service_lists
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.direct_peer import direct_peer
 from tests.support.gateways import request_json, running_node

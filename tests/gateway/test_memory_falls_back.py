@@ -14,8 +14,8 @@ from rmb_peer.endpoint import dedup
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.gateway.receiving.extra_answers import ExtraAnswers
 from rmb_peer.gateway.sending.pending import PendingRequests
-from rmb_peer.queues.answered import AnsweredRecords
 from rmb_peer.queues.base import PendingRequest
+from rmb_peer.queues.records.answered import AnsweredRecords
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.runtime.concurrency import sweeper
 from rmb_peer.store.library import open_redis

@@ -8,7 +8,7 @@ import pytest
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.protocol.address import Address
-from rmb_peer.queues.cancel_search import mark_of
+from rmb_peer.queues.lists.cancel_search import mark_of
 from tests.support.gateways import new_identity
 from tests.support.ports import CLOSED
 from tests.support.services import valkey

@@ -8,7 +8,7 @@ import orjson
 from rmb_peer.gateway.monitoring import status
 from rmb_peer.gateway.monitoring.status import StatusCollector
 from rmb_peer.queues.base import JournalLimits, LocalQueues
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from tests.support.waiting import PATIENCE_S
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from rmb_peer.gateway.monitoring.status_source import LISTED_MAX, GatewaySource
 from rmb_peer.queues import keys
-from rmb_peer.queues.leases import LeaseList
+from rmb_peer.queues.leasing.leases import LeaseList
 from tests.support.services import emptied
 
 

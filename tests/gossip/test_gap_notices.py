@@ -15,7 +15,7 @@ from rmb_peer.gossip.gap_notices import GapNotices
 from rmb_peer.gossip.membership import JoinedTopic
 from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
 from rmb_peer.queues.base import DeliveryResult
-from rmb_peer.queues.topic_messages import Subscription
+from rmb_peer.queues.codec.topic_messages import Subscription
 from tests.gossip.test_store import redis as redis
 from tests.gossip.test_store import redis_url as redis_url
 from tests.gossip.test_store import store as store

@@ -22,7 +22,7 @@ from rmb_peer.gossip.signatures import Signatures
 from rmb_peer.gossip.subscribers import Subscriber, Subscribers
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.pb.gossip_pb2 import Bundle
-from rmb_peer.queues.topic_messages import Subscription
+from rmb_peer.queues.codec.topic_messages import Subscription
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.memory import MemoryRegistry
 

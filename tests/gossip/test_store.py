@@ -13,7 +13,7 @@ from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.store import FULL, NO_LIST, PUSHED, REPEATED, TOO_OLD, Push, TopicStore
 from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
 from rmb_peer.queues import keys
-from rmb_peer.queues.topic_messages import Subscription
+from rmb_peer.queues.codec.topic_messages import Subscription
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.store.address import StoreAddress
 from tests.commands.conftest import redis as redis

@@ -11,7 +11,7 @@ from rmb_peer.gossip.store import PUSHED, Push, TopicStore
 from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
 from rmb_peer.order.store import OrderStore, Position
 from rmb_peer.queues import keys
-from rmb_peer.queues.topic_messages import Subscription
+from rmb_peer.queues.codec.topic_messages import Subscription
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.store.address import StoreAddress
 from tests.support.services import valkey

@@ -18,7 +18,7 @@ from rmb_peer.inspection.search import Trace
 from rmb_peer.inspection.store_reader import PendingState, StoreReader
 from rmb_peer.inspection.timeline import timeline
 from rmb_peer.queues import keys
-from rmb_peer.queues.journal_chunks import Event, pack
+from rmb_peer.queues.records.journal_chunks import Event, pack
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
 from tests.support.processes import run_here

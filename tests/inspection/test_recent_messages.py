@@ -8,7 +8,7 @@ from redis import Redis
 from rmb_peer.cli import main
 from rmb_peer.inspection.recent_calls import read_asked
 from rmb_peer.queues import keys
-from rmb_peer.queues.journal_chunks import pack
+from rmb_peer.queues.records.journal_chunks import pack
 from tests.support.processes import run_here
 from tests.support.services import emptied
 

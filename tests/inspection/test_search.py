@@ -6,7 +6,7 @@ from typing import Any
 from rmb_peer.inspection.search import in_order, traces_of, uids_of
 from rmb_peer.inspection.store_reader import Letter, OutboxEntry, PendingState
 from rmb_peer.queues.base import PendingRequest
-from rmb_peer.queues.journal_chunks import Event
+from rmb_peer.queues.records.journal_chunks import Event
 
 
 class Store:

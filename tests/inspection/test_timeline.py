@@ -8,7 +8,7 @@ from rmb_peer.inspection.search import Trace
 from rmb_peer.inspection.store_reader import LeasedRequest, Letter, OutboxEntry, PendingState
 from rmb_peer.inspection.timeline import Timeline, timeline
 from rmb_peer.queues.base import PendingRequest
-from rmb_peer.queues.journal_chunks import Event
+from rmb_peer.queues.records.journal_chunks import Event
 
 NOBODY = PendingState(None, None, ())
 TAKEN = Event(1000, "u", "taken", {"ref": "r", "dst": [7]})

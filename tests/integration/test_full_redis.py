@@ -17,8 +17,8 @@ from relay.store.keys import presence_key
 from rmb_peer.commands import status
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.queues import keys
-from rmb_peer.queues.ordered_messages import OrderedRequest, write_request
-from rmb_peer.queues.topic_messages import NewPublication, write_publication
+from rmb_peer.queues.codec.ordered_messages import OrderedRequest, write_request
+from rmb_peer.queues.codec.topic_messages import NewPublication, write_publication
 from rmb_peer.sdk import Client, Service
 from rmb_peer.store.full import RESERVE_BYTES
 from tests.px.campaigns.cluster import cluster, start

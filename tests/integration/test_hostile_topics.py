@@ -14,7 +14,7 @@ from rmb_peer.gossip.core.messages import Join, Message
 from rmb_peer.gossip.core.publication import Publication, Reference, encode_batch, topic_id
 from rmb_peer.protocol.pb import gossip_pb2 as pb
 from rmb_peer.queues import keys
-from rmb_peer.queues.topic_messages import Subscription, read_message, write_subscription
+from rmb_peer.queues.codec.topic_messages import Subscription, read_message, write_subscription
 from tests.support import hostile
 from tests.support.hostile_gossip import hostile_body
 from tests.support.programs import network

@@ -11,8 +11,8 @@ from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.durable import keys
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.protocol.directory.facts import Site
+from rmb_peer.queues.codec.topic_messages import NewPublication, Subscription, write_publication, write_subscription
 from rmb_peer.queues.keys import LOCAL_REQUESTS, PUBLICATIONS, SUBSCRIPTIONS
-from rmb_peer.queues.topic_messages import NewPublication, Subscription, write_publication, write_subscription
 from rmb_peer.registry.errors import TwinChanged
 from rmb_peer.registry.known_twins import open_known_twins
 from rmb_peer.registry.network import feed

@@ -8,7 +8,7 @@ import pytest
 from rmb_peer.commands import dead, topic
 from rmb_peer.gossip.core.publication import decode, encode
 from rmb_peer.queues import keys
-from rmb_peer.queues.topic_messages import NewPublication, write_publication
+from rmb_peer.queues.codec.topic_messages import NewPublication, write_publication
 from tests.support.processes import run_here
 from tests.support.programs import network, payload
 from tests.support.topics import LIST, heard, publish, subscribe

@@ -13,7 +13,7 @@ import pytest
 
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.queues import keys
-from rmb_peer.queues.program_side import read_request
+from rmb_peer.queues.codec.program_side import read_request
 from rmb_peer.sdk import Call, Client, DirectClient
 from tests.support.first_release import ROOT, first_release
 from tests.support.programs import RelayProgram, network, new_secret, payload, running, site

@@ -10,7 +10,7 @@ import pytest
 from redis.exceptions import ResponseError
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.lease_upkeep import await_workers, let_workers_finish
+from rmb_peer.queues.leasing.lease_upkeep import await_workers, let_workers_finish
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.sdk import Service, leasing
 from rmb_peer.store.library import open_redis

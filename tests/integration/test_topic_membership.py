@@ -15,7 +15,7 @@ from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gossip.membership import TOPICS_MAX
 from rmb_peer.gossip.publisher import Publisher
 from rmb_peer.queues import keys
-from rmb_peer.queues.topic_messages import Subscription, read_publication, write_subscription
+from rmb_peer.queues.codec.topic_messages import Subscription, read_publication, write_subscription
 from rmb_peer.sdk import Client
 from tests.support.gateways import new_identity
 from tests.support.processes import run_here

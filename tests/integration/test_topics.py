@@ -13,7 +13,7 @@ from aiohttp import ClientSession
 from rmb_peer.commands import status as status_command
 from rmb_peer.commands import topic
 from rmb_peer.queues import keys
-from rmb_peer.queues.topic_messages import NewPublication, write_publication
+from rmb_peer.queues.codec.topic_messages import NewPublication, write_publication
 from rmb_peer.sdk import Client, GatewayError
 from tests.support.processes import background, run_here
 from tests.support.programs import Network, payload

@@ -10,11 +10,12 @@ from rmb_peer.embedded import valkey as embedded
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import parse_envelope
-from rmb_peer.queues import dead_letters, keys
+from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter
-from rmb_peer.queues.connection import connect
-from rmb_peer.queues.janitor import Janitor
-from rmb_peer.queues.quotas import WaitingLimits
+from rmb_peer.queues.database.connection import connect
+from rmb_peer.queues.dead import dead_letters
+from rmb_peer.queues.leasing.janitor import Janitor
+from rmb_peer.queues.lists.quotas import WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url

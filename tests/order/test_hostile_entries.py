@@ -7,7 +7,7 @@ import pytest
 
 from rmb_peer.order.core import entries
 from rmb_peer.protocol.address import TWIN_ID_MAX
-from rmb_peer.queues.ordered_messages import GONE
+from rmb_peer.queues.codec.ordered_messages import GONE
 from tests.order.test_lists import LIST, place  # noqa: F401 - a fixture
 from tests.support import hostile
 from tests.support.px_members import member

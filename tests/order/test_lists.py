@@ -22,8 +22,8 @@ from rmb_peer.px.core import clients
 from rmb_peer.px.settings import read_settings
 from rmb_peer.px.storage import history, sync
 from rmb_peer.queues import keys
-from rmb_peer.queues.connection import connect
-from rmb_peer.queues.ordered_messages import OrderedEntry, write_entry
+from rmb_peer.queues.codec.ordered_messages import OrderedEntry, write_entry
+from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.sdk import Client, GatewayError, NoAnswer, NotTaken, OrderGap

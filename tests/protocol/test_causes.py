@@ -10,7 +10,7 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.gateway.receiving.incoming_openings import _STOPPED
 from rmb_peer.protocol import errors
 from rmb_peer.protocol.causes import OFFLINE, Cause, cause_of
-from rmb_peer.queues.no_worker import NO_WORKER, NO_WORKER_TEXT
+from rmb_peer.queues.lists.no_worker import NO_WORKER, NO_WORKER_TEXT
 from rmb_peer.sdk.errors import call_error
 
 

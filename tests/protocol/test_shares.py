@@ -14,8 +14,8 @@ from rmb_peer.endpoint.policy import ALL_OWN_SITES
 from rmb_peer.gateway.builtin_commands import cancel_marks
 from rmb_peer.gateway.receiving.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gossip.quota import Quota
-from rmb_peer.queues.cancel_search import mark_of
-from rmb_peer.queues.dead_letters import DeadLetterLimits
+from rmb_peer.queues.dead.dead_letters import DeadLetterLimits
+from rmb_peer.queues.lists.cancel_search import mark_of
 from rmb_peer.registry.cached import NOT_CACHED
 from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.lookup_queue import LookupQueue

@@ -3,8 +3,8 @@
 import pytest
 
 from rmb_peer.protocol.pb.backlog_pb2 import Backlog
-from rmb_peer.queues import backlog
 from rmb_peer.queues.base import PendingRequest
+from rmb_peer.queues.records import backlog
 
 A7 = (  # spec rmb appendix A.7
     "0a2462336230663061362d386133652d346331652d396436322d32643161356336653766383012066d792d7265661a066d792d72657428ac02"

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.queues import base64_text
+from rmb_peer.queues.codec import base64_text
 
 
 @given(st.binary())

@@ -19,13 +19,14 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import CancelRequest
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import NoRoom
-from rmb_peer.queues import cancel_input, cancel_search, keys
-from rmb_peer.queues.cancel_search import CancelSearch
-from rmb_peer.queues.janitor import Janitor
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.messages import incoming_request
-from rmb_peer.queues.quotas import ENTRY_BYTES, SenderQuotas, WaitingLimits
-from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues import keys
+from rmb_peer.queues.codec.messages import incoming_request
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.leasing.janitor import Janitor
+from rmb_peer.queues.lists import cancel_input, cancel_search
+from rmb_peer.queues.lists.cancel_search import CancelSearch
+from rmb_peer.queues.lists.quotas import ENTRY_BYTES, SenderQuotas, WaitingLimits
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.library import open_redis

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from rmb_peer.protocol.errors import OtherError
-from rmb_peer.queues import connection
-from rmb_peer.queues.connection import connect
+from rmb_peer.queues.database import connection
+from rmb_peer.queues.database.connection import connect
 from tests.store.test_client import commands, scripted
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S

@@ -10,9 +10,9 @@ from rmb_peer.gateway.monitoring.dead_letter_metrics import dead_letter_metrics
 from rmb_peer.gateway.receiving.dead_letter_quota import DeadLetterQuota
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter
-from rmb_peer.queues.connection import connect
-from rmb_peer.queues.dead_letters import DeadLetterLimits, DurableQuota
-from rmb_peer.queues.dead_totals import read_totals
+from rmb_peer.queues.database.connection import connect
+from rmb_peer.queues.dead.dead_letters import DeadLetterLimits, DurableQuota
+from rmb_peer.queues.dead.dead_totals import read_totals
 from rmb_peer.queues.redis_queues import RedisQueues
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url

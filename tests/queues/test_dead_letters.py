@@ -8,8 +8,8 @@ from typing import Any
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter
-from rmb_peer.queues.connection import connect
-from rmb_peer.queues.dead_letters import DeadLetterLimits
+from rmb_peer.queues.database.connection import connect
+from rmb_peer.queues.dead.dead_letters import DeadLetterLimits
 from rmb_peer.queues.redis_queues import RedisQueues
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S

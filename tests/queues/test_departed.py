@@ -5,9 +5,9 @@ import json
 import pytest
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.departed import DepartedRequests
-from rmb_peer.queues.leases import LeaseList
-from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.dead.departed import DepartedRequests
+from rmb_peer.queues.leasing.leases import LeaseList
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.library import open_redis

@@ -12,7 +12,7 @@ import pytest
 
 from rmb_peer.queues import dequeue, keys
 from rmb_peer.queues.base import TakenItem
-from rmb_peer.queues.connection import connect
+from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.redis_queues import RedisQueues
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S, until

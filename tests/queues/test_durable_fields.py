@@ -5,8 +5,8 @@ from typing import Any
 import orjson
 import pytest
 
-from rmb_peer.queues.durable_fields import KEEP_S_MAX, Durability
-from rmb_peer.queues.messages import MalformedMessage, parse_request
+from rmb_peer.queues.codec.durable_fields import KEEP_S_MAX, Durability
+from rmb_peer.queues.codec.messages import MalformedMessage, parse_request
 
 SHORT = {"cmd": "order.new", "dst": "lisbon", "json": {}}
 LONG = {"ver": 1, "cmd": "order.new", "dst": [7], "dat": "", "exp": 300, "now": 0}

@@ -10,11 +10,11 @@ from redis.exceptions import ResponseError
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.failover.standby import standing_by
 from rmb_peer.queues import keys
-from rmb_peer.queues.answered import PACK_RECORDS, AnsweredRecords
 from rmb_peer.queues.base import DamagedRecord, Delivery, DeliveryResult, PendingRequest, RequestEnding
-from rmb_peer.queues.connection import connect
+from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.deliver_script import DELIVER, deliver_arguments
-from rmb_peer.queues.marks import were_delivered
+from rmb_peer.queues.records.answered import PACK_RECORDS, AnsweredRecords
+from rmb_peer.queues.records.marks import were_delivered
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.store.data_format import COMPACT_FORMAT, DataUnfit, check_format
 from tests.support.services import valkey

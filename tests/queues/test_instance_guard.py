@@ -9,9 +9,9 @@ import pytest
 from redis import exceptions
 from redis.asyncio import Redis
 
-from rmb_peer.queues import instance_guard
-from rmb_peer.queues.connection import connect
-from rmb_peer.queues.instance_guard import AnotherGateway, InstanceGuard, gateway_client_name
+from rmb_peer.queues.database import instance_guard
+from rmb_peer.queues.database.connection import connect
+from rmb_peer.queues.database.instance_guard import AnotherGateway, InstanceGuard, gateway_client_name
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S, until
 

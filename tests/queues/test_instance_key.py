@@ -6,9 +6,10 @@ import sys
 
 import pytest
 
-from rmb_peer.queues import instance_key, keys
-from rmb_peer.queues.instance_guard import AnotherGateway
-from rmb_peer.queues.instance_key import InstanceKey
+from rmb_peer.queues import keys
+from rmb_peer.queues.database import instance_key
+from rmb_peer.queues.database.instance_guard import AnotherGateway
+from rmb_peer.queues.database.instance_key import InstanceKey
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
 from tests.support.waiting import NEVER_S, PATIENCE_S

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 from redis.asyncio import Redis
 
-from rmb_peer.queues import janitor as module
 from rmb_peer.queues import keys
-from rmb_peer.queues.janitor import Janitor
-from rmb_peer.queues.lease_events import LeaseEvent, LeaseStep
+from rmb_peer.queues.leasing import janitor as module
+from rmb_peer.queues.leasing.janitor import Janitor
+from rmb_peer.queues.leasing.lease_events import LeaseEvent, LeaseStep
 from tests.support.requests import answered, entry
 from tests.support.services import valkey
 from tests.support.waiting import until

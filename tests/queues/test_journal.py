@@ -6,10 +6,10 @@ import time
 
 import pytest
 
-from rmb_peer.queues import journal as journal_module
 from rmb_peer.queues.base import JournalFailed, JournalLimits
-from rmb_peer.queues.journal import CODES, Journal, named
-from rmb_peer.queues.journal_chunks import unpack
+from rmb_peer.queues.records import journal as journal_module
+from rmb_peer.queues.records.journal import CODES, Journal, named
+from rmb_peer.queues.records.journal_chunks import unpack
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.memory_queues import MemoryQueues
 from tests.support.waiting import until

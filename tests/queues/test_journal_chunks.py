@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.queues import journal_chunks
-from rmb_peer.queues.journal_chunks import Event, events_about, pack, unpack
+from rmb_peer.queues.records import journal_chunks
+from rmb_peer.queues.records.journal_chunks import Event, events_about, pack, unpack
 
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
 

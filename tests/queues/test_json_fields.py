@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.queues import json_fields
+from rmb_peer.queues.codec import json_fields
 
 Reader = Callable[[dict[str, Any]], object]
 

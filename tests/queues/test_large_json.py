@@ -9,9 +9,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rmb_peer.protocol.address import Address
-from rmb_peer.queues import base64_text, large_json, plain_json
-from rmb_peer.queues.large_json import OTHER_FIELDS_BYTES_MAX, PIECE_BYTES, PIECE_TEXT_BYTES, cut_dat, encoded, with_dat
-from rmb_peer.queues.messages import incoming_request, incoming_response, parse_request
+from rmb_peer.queues.codec import base64_text, large_json, plain_json
+from rmb_peer.queues.codec.large_json import (
+    OTHER_FIELDS_BYTES_MAX,
+    PIECE_BYTES,
+    PIECE_TEXT_BYTES,
+    cut_dat,
+    encoded,
+    with_dat,
+)
+from rmb_peer.queues.codec.messages import incoming_request, incoming_response, parse_request
 from tests.support.gateways import request_json
 
 

@@ -14,10 +14,11 @@ from redis import Redis, exceptions
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.inspection.search import uids_of
 from rmb_peer.inspection.store_reader import StoreReader
-from rmb_peer.queues import dequeue, keys, large_values
+from rmb_peer.queues import dequeue, keys
 from rmb_peer.queues.base import DeadLetter, Delivery, DeliveryResult, PendingRequest, RequestEnding, TakenItem
-from rmb_peer.queues.connection import connect
-from rmb_peer.queues.large_values import LARGE_BYTES, PIECE_BYTES, LargeValues
+from rmb_peer.queues.database import large_values
+from rmb_peer.queues.database.connection import connect
+from rmb_peer.queues.database.large_values import LARGE_BYTES, PIECE_BYTES, LargeValues
 from rmb_peer.queues.redis_queues import ANSWER_S_MAX, RedisQueues
 from rmb_peer.store.address import StoreAddress
 from tests.support.services import valkey

@@ -9,10 +9,11 @@ from redis.exceptions import ResponseError
 
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.site_store import open_store
-from rmb_peer.queues import janitor, keys, lease_upkeep
-from rmb_peer.queues.janitor import Janitor
-from rmb_peer.queues.lease_upkeep import GatewayJanitor
-from rmb_peer.queues.stranded import StrandedRequests
+from rmb_peer.queues import keys
+from rmb_peer.queues.leasing import janitor, lease_upkeep
+from rmb_peer.queues.leasing.janitor import Janitor
+from rmb_peer.queues.leasing.lease_upkeep import GatewayJanitor
+from rmb_peer.queues.leasing.stranded import StrandedRequests
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.store.library import open_redis
 from tests.support.requests import entry

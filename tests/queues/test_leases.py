@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.durable_fields import KEEP_S_MAX
-from rmb_peer.queues.lease_settings import RETRIES_MAX, check_settings
-from rmb_peer.queues.leases import (
+from rmb_peer.queues.codec.durable_fields import KEEP_S_MAX
+from rmb_peer.queues.leasing.lease_settings import RETRIES_MAX, check_settings
+from rmb_peer.queues.leasing.leases import (
     EXPIRED,
     GIVEN_UP,
     PAUSE_S_MAX,

@@ -10,7 +10,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from rmb_peer.protocol.address import Address
-from rmb_peer.queues.messages import MalformedMessage, OutgoingRequest, parse_request, parse_response
+from rmb_peer.queues.codec.messages import MalformedMessage, OutgoingRequest, parse_request, parse_response
 from tests.support.gateways import request_json, response_json
 
 USUAL = request_json(7, now=1_700_000_000)
@@ -178,6 +178,6 @@ def test_bytes_that_were_damaged_never_crash(noise: bytes, at: int, cut: int) ->
 
 def test_the_usual_form_needs_no_second_look(monkeypatch: pytest.MonkeyPatch) -> None:
     """The fast path stays as fast."""
-    monkeypatch.setattr("rmb_peer.queues.messages.lenient_json", None)
+    monkeypatch.setattr("rmb_peer.queues.codec.messages.lenient_json", None)
     assert isinstance(parse_request(USUAL), OutgoingRequest)
     assert parse_response(ANSWER).payload == b"hello"

@@ -9,9 +9,9 @@ from redis.exceptions import ResponseError
 from rmb_peer.apps.rights import acl_rules
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery
+from rmb_peer.queues.codec.messages import local_error
 from rmb_peer.queues.deliver_script import deliver_arguments
-from rmb_peer.queues.lease_upkeep import publish_script
-from rmb_peer.queues.messages import local_error
+from rmb_peer.queues.leasing.lease_upkeep import publish_script
 from rmb_peer.queues.scripts import with_constants
 from tests.support.requests import entry
 from tests.support.services import valkey

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rmb_peer.protocol.address import Address
-from rmb_peer.queues import base64_text, messages
-from rmb_peer.queues.messages import MalformedMessage, OutgoingRequest, OutgoingResponse
+from rmb_peer.queues.codec import base64_text, messages
+from rmb_peer.queues.codec.messages import MalformedMessage, OutgoingRequest, OutgoingResponse
 from tests.support.gateways import request_json, response_json
 from tests.support.schemas import validator
 

@@ -15,14 +15,14 @@ from rmb_peer.gateway.receiving.waiting_requests import OVERRUN_S, WaitingReques
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery
-from rmb_peer.queues.cancel_search import STEP_ENTRIES
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.lease_upkeep import publish_script
-from rmb_peer.queues.messages import OutgoingResponse, incoming_request, incoming_response, parse_response
-from rmb_peer.queues.quotas import WaitingLimits
-from rmb_peer.queues.retrying_store import RetryingStore
-from rmb_peer.queues.service_lists import ServiceLists
-from rmb_peer.queues.unread import UnreadResponses
+from rmb_peer.queues.codec.messages import OutgoingResponse, incoming_request, incoming_response, parse_response
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.leasing.lease_upkeep import publish_script
+from rmb_peer.queues.lists.cancel_search import STEP_ENTRIES
+from rmb_peer.queues.lists.quotas import WaitingLimits
+from rmb_peer.queues.lists.service_lists import ServiceLists
+from rmb_peer.queues.lists.unread import UnreadResponses
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.library import open_redis

@@ -9,11 +9,12 @@ import pytest
 
 from rmb_peer.gateway.sending.envelopes import large_dat
 from rmb_peer.protocol.address import Address
-from rmb_peer.queues import backlog, json_scan, ordered_messages, plain_json, program_side, topic_messages
 from rmb_peer.queues.base import PendingRequest
-from rmb_peer.queues.large_json import read_in_steps
-from rmb_peer.queues.messages import MalformedMessage, incoming_request, parse_request, parse_response
-from rmb_peer.queues.plain_json import DEPTH_MAX, PAYLOAD_BYTES_MAX
+from rmb_peer.queues.codec import json_scan, ordered_messages, plain_json, program_side, topic_messages
+from rmb_peer.queues.codec.large_json import read_in_steps
+from rmb_peer.queues.codec.messages import MalformedMessage, incoming_request, parse_request, parse_response
+from rmb_peer.queues.codec.plain_json import DEPTH_MAX, PAYLOAD_BYTES_MAX
+from rmb_peer.queues.records import backlog
 
 VALUES = [
     b"null",

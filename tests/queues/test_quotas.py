@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rmb_peer.queues.base import DeliveryResult
-from rmb_peer.queues.quotas import ENTRY_BYTES, MARKS_BYTES, SenderQuotas, WaitingLimits
+from rmb_peer.queues.lists.quotas import ENTRY_BYTES, MARKS_BYTES, SenderQuotas, WaitingLimits
 
 LISTS, TWINS = st.sampled_from("abc"), st.integers(1, 3)
 STEPS = st.lists(

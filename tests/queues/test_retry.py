@@ -10,9 +10,9 @@ from redis.exceptions import ResponseError
 from rmb_peer.apps.rights import acl_rules
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys
-from rmb_peer.queues.janitor import Janitor
-from rmb_peer.queues.lease_upkeep import publish_script
-from rmb_peer.queues.messages import incoming_request
+from rmb_peer.queues.codec.messages import incoming_request
+from rmb_peer.queues.leasing.janitor import Janitor
+from rmb_peer.queues.leasing.lease_upkeep import publish_script
 from rmb_peer.sdk import RetryLater, Service
 from tests.queues.test_worker_script import outlast, step
 from tests.sdk.test_service import serving

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from redis import exceptions
 
-from rmb_peer.queues import retrying_store
-from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.database import retrying_store
+from rmb_peer.queues.database.retrying_store import RetryingStore
 from tests.support.waiting import PATIENCE_S
 
 

@@ -19,11 +19,11 @@ from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, Delivery, JournalLimits, PendingRequest, RequestEnding
-from rmb_peer.queues.connection import connect
-from rmb_peer.queues.instance_guard import InstanceGuard, gateway_client_name
-from rmb_peer.queues.janitor import Janitor
-from rmb_peer.queues.journal_chunks import pack
-from rmb_peer.queues.large_values import LARGE_BYTES
+from rmb_peer.queues.database.connection import connect
+from rmb_peer.queues.database.instance_guard import InstanceGuard, gateway_client_name
+from rmb_peer.queues.database.large_values import LARGE_BYTES
+from rmb_peer.queues.leasing.janitor import Janitor
+from rmb_peer.queues.records.journal_chunks import pack
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.sdk import Client, Service
 from rmb_peer.sdk.errors import NotTaken

@@ -9,7 +9,7 @@ import pytest
 from rmb_peer.gateway.sending.deadlines import Deadlines
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest
-from rmb_peer.queues.connection import connect
+from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.dequeue import entry_order
 from rmb_peer.queues.redis_queues import RedisQueues
 from tests.support.services import emptied, put_back, snapshot

@@ -11,11 +11,12 @@ from typing import Any
 
 import pytest
 
-from rmb_peer.queues import keys, service_lists
+from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, Delivery, DeliveryResult
-from rmb_peer.queues.connection import connect
-from rmb_peer.queues.janitor import Janitor
-from rmb_peer.queues.quotas import ENTRY_BYTES, WaitingLimits
+from rmb_peer.queues.database.connection import connect
+from rmb_peer.queues.leasing.janitor import Janitor
+from rmb_peer.queues.lists import service_lists
+from rmb_peer.queues.lists.quotas import ENTRY_BYTES, WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
 from tests.support.requests import entry
 from tests.support.services import valkey

@@ -6,9 +6,9 @@ from collections import Counter
 
 import pytest
 
-from rmb_peer.queues import lenient_json, plain_json
-from rmb_peer.queues.messages import MalformedMessage, parse_request, parse_response
-from rmb_peer.queues.plain_json import DEPTH_MAX
+from rmb_peer.queues.codec import lenient_json, plain_json
+from rmb_peer.queues.codec.messages import MalformedMessage, parse_request, parse_response
+from rmb_peer.queues.codec.plain_json import DEPTH_MAX
 
 NAMES = ['"json"', r'"\u006ason"', r'"a\"json"', '"ret"', r'"r\u0065t"', '"dst"', '"dat"', '"é"', '""', '","']
 TEXTS = [*NAMES, r'"\\"', r'"\\\"]"', '"[[{"', '"}]"', r'",\"json\":1}"', r'"\ud83c\udf89"']

@@ -8,9 +8,10 @@ import pytest
 
 from rmb_peer.commands import queues
 from rmb_peer.inspection.health import gateway_problems
-from rmb_peer.queues import keys, lease_upkeep
-from rmb_peer.queues.lease_upkeep import GatewayJanitor
-from rmb_peer.queues.stranded import StrandedRequests
+from rmb_peer.queues import keys
+from rmb_peer.queues.leasing import lease_upkeep
+from rmb_peer.queues.leasing.lease_upkeep import GatewayJanitor
+from rmb_peer.queues.leasing.stranded import StrandedRequests
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.requests import entry
 from tests.support.services import valkey

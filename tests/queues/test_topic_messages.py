@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from rmb_peer.queues.topic_messages import (
+from rmb_peer.queues.codec.topic_messages import (
     InvalidTopicRequest,
     NewPublication,
     Subscription,

@@ -8,10 +8,10 @@ from redis.exceptions import ResponseError
 from rmb_peer.apps.rights import acl_rules
 from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
 from rmb_peer.queues import keys
-from rmb_peer.queues.janitor import Janitor
-from rmb_peer.queues.lease_settings import RETRIES_DEFAULT
-from rmb_peer.queues.lease_upkeep import publish_script
-from rmb_peer.queues.messages import parse_response
+from rmb_peer.queues.codec.messages import parse_response
+from rmb_peer.queues.leasing.janitor import Janitor
+from rmb_peer.queues.leasing.lease_settings import RETRIES_DEFAULT
+from rmb_peer.queues.leasing.lease_upkeep import publish_script
 from tests.support.requests import entry
 from tests.support.services import valkey
 

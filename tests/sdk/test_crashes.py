@@ -14,7 +14,7 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.janitor import Janitor
+from rmb_peer.queues.leasing.janitor import Janitor
 from rmb_peer.sdk import Request, Service
 from tests.support.processes import background, environment, start_peer
 from tests.support.requests import answered, entry, value

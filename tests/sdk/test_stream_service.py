@@ -14,7 +14,7 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.stream_credit import PART_BYTES_MAX, Credit, credit_json
+from rmb_peer.queues.codec.stream_credit import PART_BYTES_MAX, Credit, credit_json
 from rmb_peer.sdk import Payload, Request, Service, ServiceError, leasing, part_writer
 from rmb_peer.sdk.part_sizes import BulkOutput
 from tests.sdk.test_service import serving

@@ -6,7 +6,7 @@ import pytest
 from redis import Redis
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.topic_messages import TopicEntry
+from rmb_peer.queues.codec.topic_messages import TopicEntry
 from rmb_peer.sdk import Client, NoAnswer, NotTaken, TopicGap, topics
 from rmb_peer.sdk.topic_reading import TopicReader
 from tests.commands.conftest import redis as redis

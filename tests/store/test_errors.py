@@ -3,7 +3,7 @@
 import pytest
 from redis import exceptions
 
-from rmb_peer.queues.large_values import GONE
+from rmb_peer.queues.database.large_values import GONE
 from rmb_peer.store.errors import StoreCause, error_of, reason_of, store_cause, unwrapped
 
 IN_SCRIPT = "ERR Error running script (call to f_f89c47): @user_script:38: "

@@ -15,11 +15,11 @@ from relay.store.keys import lease_key
 from relay.store.lease import Lease
 from rmb_peer.gateway.site_store import SiteStore
 from rmb_peer.queues import keys
-from rmb_peer.queues.connection import connect
-from rmb_peer.queues.janitor import Janitor
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.lease_upkeep import await_workers, publish_script
-from rmb_peer.queues.leases import LeaseList
+from rmb_peer.queues.database.connection import connect
+from rmb_peer.queues.leasing.janitor import Janitor
+from rmb_peer.queues.leasing.lease_upkeep import await_workers, publish_script
+from rmb_peer.queues.leasing.leases import LeaseList
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.sdk.leasing import LeaseHeartbeat, Slot
 from rmb_peer.store.heartbeats import FILE_END, RESTORED_S, Renewal

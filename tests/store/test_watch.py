@@ -18,7 +18,7 @@ from relay.start_failed import StartFailed
 from rmb_peer.commands.diagnostics.store import examine_store
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.protocol.errors import OtherError
-from rmb_peer.queues.connection import connect
+from rmb_peer.queues.database.connection import connect
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import open_redis, open_synchronous_redis
 from rmb_peer.store.server import server_when_ready

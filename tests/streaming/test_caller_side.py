@@ -9,7 +9,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.pb.stream_pb2 import StreamFrame, StreamPart, StreamParts
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.streaming.caller_side import CallerSide
 from rmb_peer.streaming.core import receiving

@@ -6,9 +6,9 @@ import pytest
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest
-from rmb_peer.queues.messages import incoming_response, local_error
-from rmb_peer.queues.retrying_store import RetryingStore
-from rmb_peer.queues.unread import UNREAD_S, UnreadResponses
+from rmb_peer.queues.codec.messages import incoming_response, local_error
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.lists.unread import UNREAD_S, UnreadResponses
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.streaming.store import StreamStore

@@ -10,8 +10,8 @@ from rmb_peer.gateway.access_control.access import Access
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamFrame
 from rmb_peer.queues import keys
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.messages import OutgoingResponse
+from rmb_peer.queues.codec.messages import OutgoingResponse
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.streaming.core import limits
 from rmb_peer.streaming.service_side import ServiceSide

@@ -12,7 +12,7 @@ from rmb_peer.protocol.names import STREAM_UID_PREFIX
 from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamFrame, StreamPart, StreamParts
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.streaming.core.sending import Saved
 from rmb_peer.streaming.store import StreamStore, stream_id

@@ -20,10 +20,10 @@ from rmb_peer.durable.transfer import Shared, Timing
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.quotas import WaitingLimits
-from rmb_peer.queues.retrying_store import RetryingStore
-from rmb_peer.queues.service_lists import ServiceLists
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.lists.quotas import WaitingLimits
+from rmb_peer.queues.lists.service_lists import ServiceLists
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from tests.support.services import emptied

@@ -15,7 +15,7 @@ from typing import Any
 from redis import Redis as SyncRedis
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.janitor import Janitor
+from rmb_peer.queues.leasing.janitor import Janitor
 from rmb_peer.sdk import Request, Service
 from rmb_peer.store.library import open_redis
 from tests.support.requests import entry

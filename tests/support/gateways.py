@@ -31,9 +31,9 @@ from rmb_peer.protocol.signatures import KeyType
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import JournalLimits, TakenItem
-from rmb_peer.queues.instance_guard import InstanceGuard
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.quotas import WaitingLimits
+from rmb_peer.queues.database.instance_guard import InstanceGuard
+from rmb_peer.queues.lists.quotas import WaitingLimits
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import CachedRegistry

@@ -18,7 +18,7 @@ from rmb_peer.queues.base import (
     RequestEnding,
     TakenItem,
 )
-from rmb_peer.queues.quotas import SenderQuotas, WaitingLimits
+from rmb_peer.queues.lists.quotas import SenderQuotas, WaitingLimits
 
 
 class MemoryQueues(LocalQueues):

@@ -11,7 +11,7 @@ from typing import Any
 from aiohttp import ClientSession
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.topic_messages import NewPublication, Subscription, write_publication, write_subscription
+from rmb_peer.queues.codec.topic_messages import NewPublication, Subscription, write_publication, write_subscription
 from tests.support.programs import Site
 from tests.support.waiting import PATIENCE_S
 

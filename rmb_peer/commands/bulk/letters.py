@@ -5,7 +5,7 @@ from typing import Any
 from rmb_peer.commands.bulk.selection import Selection
 from rmb_peer.inspection.store_reader import Letter
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.queues import json_fields, lenient_json
+from rmb_peer.queues.codec import json_fields, lenient_json
 
 
 def fields_of(letter: Letter) -> dict[str, Any]:

@@ -16,7 +16,7 @@ from rmb_peer.inspection.dead_stream import NO_TARGET
 from rmb_peer.inspection.store_reader import PAGE, Letter, StoreReader
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
-from rmb_peer.queues.durable_fields import durability_of
+from rmb_peer.queues.codec.durable_fields import durability_of
 
 POLL_S = 0.05
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 
 from rmb_peer.commands.shared.payload_text import one_line, printable
-from rmb_peer.queues.program_side import JSON_SCHEMA
+from rmb_peer.queues.codec.program_side import JSON_SCHEMA
 from rmb_peer.sdk.calls import Answer
 from rmb_peer.sdk.streams import Stream
 

@@ -10,8 +10,8 @@ from typing import Any
 from redis.exceptions import RedisError
 
 from rmb_peer.commands.demo.journey import JourneyStep, Recorder
+from rmb_peer.queues.codec.program_side import read_answer, request_json
 from rmb_peer.queues.keys import LOCAL_REQUESTS
-from rmb_peer.queues.program_side import read_answer, request_json
 from rmb_peer.store.library import open_redis
 
 WAIT_S_MAX = 15

@@ -60,7 +60,7 @@ async def _verify(arguments: argparse.Namespace) -> int:
 
 def _json_is_payload(raw: bytes, payload: bytes) -> bool:
     """Return whether the field `json` of a request is absent, or has the same value as the signed payload."""
-    from rmb_peer.queues import lenient_json
+    from rmb_peer.queues.codec import lenient_json
 
     fields = lenient_json.object_of(raw) or {}
     try:
@@ -77,8 +77,8 @@ def _read(raw: bytes) -> "tuple[Envelope, bytes, bytes]":
     from rmb_peer.protocol.address import Address
     from rmb_peer.protocol.envelope import Envelope
     from rmb_peer.protocol.errors import BadRequest
-    from rmb_peer.queues import lenient_json
-    from rmb_peer.queues.json_fields import U64_MAX, integer, optional_text, payload, text
+    from rmb_peer.queues.codec import lenient_json
+    from rmb_peer.queues.codec.json_fields import U64_MAX, integer, optional_text, payload, text
 
     fields = lenient_json.object_of(raw) or {}
     proof = fields.get("proof")

@@ -11,7 +11,7 @@ from rmb_peer.commands.serving.conversions import environment_for, error_of
 from rmb_peer.commands.serving.program import ProgramEnding, run_program
 from rmb_peer.commands.serving.streamed_output import StreamedOutput
 from rmb_peer.monitoring.request_counts import RequestCounts
-from rmb_peer.queues.program_side import BYTES_SCHEMA
+from rmb_peer.queues.codec.program_side import BYTES_SCHEMA
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.errors import TOOK_TOO_LONG, RetryLater, ServiceError

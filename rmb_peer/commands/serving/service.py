@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from rmb_peer.commands.serving.handler import ProgramHandler
-from rmb_peer.queues import killed_children
+from rmb_peer.queues.leasing import killed_children
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.sdk.errors import ServiceError
 from rmb_peer.sdk.handling import Command, HandlerResult, Request

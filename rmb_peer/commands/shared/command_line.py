@@ -11,7 +11,7 @@ from types import FrameType
 from typing import Never
 
 from rmb_peer.commands.shared.payload_text import printable
-from rmb_peer.queues.redis_url import REDIS_DEFAULT, REDIS_VARIABLE
+from rmb_peer.queues.database.redis_url import REDIS_DEFAULT, REDIS_VARIABLE
 from rmb_peer.runtime.configuration.arguments import DiscreetParser, SuggestingParser
 from rmb_peer.runtime.configuration.setting_values import variable
 from rmb_peer.runtime.configuration.settings import flag_type

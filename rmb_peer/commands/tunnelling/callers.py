@@ -8,7 +8,7 @@ from rmb_peer.connections.connection import Reset
 from rmb_peer.connections.log_line import LogLine
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import NotAllowed
-from rmb_peer.queues.program_side import Request
+from rmb_peer.queues.codec.program_side import Request
 from rmb_peer.runtime.logs import get_logger
 from rmb_peer.runtime.tunnel_reports import OWN_SITE
 from rmb_peer.sdk.errors import EXPIRED

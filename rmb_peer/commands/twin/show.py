@@ -19,7 +19,7 @@ from rmb_peer.commands.twin.common import (
     told_failures,
     twin_or_name,
 )
-from rmb_peer.queues.redis_url import REDIS_VARIABLE
+from rmb_peer.queues.database.redis_url import REDIS_VARIABLE
 from rmb_peer.runtime.configuration.relay_values import relay_url
 from rmb_peer.runtime.configuration.setting_values import several, variable
 from rmb_peer.runtime.configuration.settings import flag_type

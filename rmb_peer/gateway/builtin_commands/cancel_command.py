@@ -22,8 +22,8 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, RemoteOutcome, encode_outcome, read_cancel_request
 from rmb_peer.protocol.errors import BadRequest, NotAllowed, UnknownBuiltin
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
-from rmb_peer.queues.cancel_search import CancelSearch, mark_of, twin_of
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.lists.cancel_search import CancelSearch, mark_of, twin_of
+from rmb_peer.queues.records.journal import Journal
 
 WAITING_PER_TWIN_MAX = 2500
 WAITING_MAX = 20_000

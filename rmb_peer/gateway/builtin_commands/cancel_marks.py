@@ -2,7 +2,7 @@
 
 from rmb_peer.protocol.errors import NoRoom
 from rmb_peer.protocol.shares import ShareOf, share_of
-from rmb_peer.queues.cancel_search import mark_of, twin_of
+from rmb_peer.queues.lists.cancel_search import mark_of, twin_of
 
 MARKS_PER_TWIN_MAX = 10_000
 """Maximum number of cancellations remembered for one twin or partner; a further one replaces its oldest."""

@@ -20,7 +20,7 @@ from rmb_peer.protocol.discovery import (
 )
 from rmb_peer.protocol.errors import UnknownBuiltin
 from rmb_peer.queues import keys
-from rmb_peer.queues.leases import LeaseList, parse_lease
+from rmb_peer.queues.leasing.leases import LeaseList, parse_lease
 from rmb_peer.registry.persistent_cache import Call
 from rmb_peer.store.library import AWAY
 

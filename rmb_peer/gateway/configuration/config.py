@@ -20,10 +20,10 @@ from rmb_peer.protocol.live_sets import LiveSet, LiveSetOf
 from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
 from rmb_peer.protocol.site_names import IdOf
-from rmb_peer.queues.dead_letters import DeadLetterLimits
-from rmb_peer.queues.journal import AGE_S_DEFAULT, BYTES_DEFAULT
-from rmb_peer.queues.ordered_messages import GROUPS_MAX, check_group
-from rmb_peer.queues.quotas import WaitingLimits
+from rmb_peer.queues.codec.ordered_messages import GROUPS_MAX, check_group
+from rmb_peer.queues.dead.dead_letters import DeadLetterLimits
+from rmb_peer.queues.lists.quotas import WaitingLimits
+from rmb_peer.queues.records.journal import AGE_S_DEFAULT, BYTES_DEFAULT
 from rmb_peer.registry.tfchain.urls import check_node_urls
 from rmb_peer.runtime.configuration.setting_values import listen_address, plain
 from rmb_peer.runtime.configuration.settings import merge_layers

@@ -19,7 +19,7 @@ from rmb_peer.gateway.site_store import OwnerCheck, RedisUnavailable, SiteStore,
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.queues import keys
-from rmb_peer.queues.instance_guard import DEAD_IDLE_S, AnotherGateway, describe
+from rmb_peer.queues.database.instance_guard import DEAD_IDLE_S, AnotherGateway, describe
 from rmb_peer.registry.pin_copy import PinCopy
 from rmb_peer.runtime.concurrency.tasks import end_tasks, unless_stopped
 from rmb_peer.runtime.display.printable import printable

@@ -8,7 +8,7 @@ from typing import Any
 from rmb_peer.gateway.failover.standby import Standby
 from rmb_peer.gateway.monitoring.status import GatewayComponents, Readiness, StatusCollector
 from rmb_peer.monitoring import prometheus
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.store.fenced_lease import members_text
 from rmb_peer.store.handover import differing_rules, member_problems

@@ -18,11 +18,11 @@ from rmb_peer.gateway.access_control.known_commands import KnownCommands
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.sending.durable_items import DurableItems
 from rmb_peer.gateway.sending.outbox_writer import OutboxWriter
-from rmb_peer.queues.dead_letters import DeadLetterTrimmer, DurableQuota
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.retrying_store import RetryingStore
-from rmb_peer.queues.rollbacks import Rollbacks
-from rmb_peer.queues.service_lists import ServiceLists
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.database.rollbacks import Rollbacks
+from rmb_peer.queues.dead.dead_letters import DeadLetterTrimmer, DurableQuota
+from rmb_peer.queues.lists.service_lists import ServiceLists
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.tasks import TaskGroup

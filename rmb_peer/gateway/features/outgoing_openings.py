@@ -16,8 +16,8 @@ from rmb_peer.gateway.sending.envelopes import request_envelope
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import OtherError, RefusedByRelay, RmbError
 from rmb_peer.protocol.names import check_command
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.messages import incoming_response, parse_request
+from rmb_peer.queues.codec.messages import incoming_response, parse_request
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.name_queue import NameQueue
 from rmb_peer.registry.site_names import SiteNames
 

@@ -19,9 +19,9 @@ from rmb_peer.gateway.builtin_commands.cancel_marks import CancelMarks
 from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.directory.partner_facts import VOID
 from rmb_peer.protocol.errors import RmbError
-from rmb_peer.queues.cancel_search import mark_of, twin_of
-from rmb_peer.queues.retrying_store import RetryingStore
-from rmb_peer.queues.withheld import Letter, WithheldLetters
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.dead.withheld import Letter, WithheldLetters
+from rmb_peer.queues.lists.cancel_search import mark_of, twin_of
 from rmb_peer.registry.base import Registry, RegistryUnavailable
 from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within

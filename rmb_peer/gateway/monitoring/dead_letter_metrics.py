@@ -1,7 +1,7 @@
 """The metrics of the limits on dead letters. No I/O."""
 
 from rmb_peer.monitoring.prometheus import Sample, family
-from rmb_peer.queues.dead_totals import DeadTotals
+from rmb_peer.queues.dead.dead_totals import DeadTotals
 
 
 def dead_letter_metrics(totals: DeadTotals) -> list[str]:

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from rmb_peer.queues import killed_children
+from rmb_peer.queues.leasing import killed_children
 from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.store.full import Call
 

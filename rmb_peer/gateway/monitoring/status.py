@@ -35,9 +35,9 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.base import LocalQueues
-from rmb_peer.queues.dead_totals import DeadTotals, read_totals
-from rmb_peer.queues.journal import CODES, Journal
+from rmb_peer.queues.dead.dead_totals import DeadTotals, read_totals
 from rmb_peer.queues.keys import KEEP_OVERDUE_FIELD
+from rmb_peer.queues.records.journal import CODES, Journal
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.concurrency.ticks import until_tick_s

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 
 from rmb_peer.protocol.shares import ShareOf, share_of
-from rmb_peer.queues.dead_letters import DeadLetterLimits, DeadLetterTrimmer
+from rmb_peer.queues.dead.dead_letters import DeadLetterLimits, DeadLetterTrimmer
 from rmb_peer.queues.keys import DEAD_ENTRIES_MAX
 
 SHARE = 0.25

@@ -45,14 +45,14 @@ from rmb_peer.queues.base import (
     PendingRequest,
     RequestEnding,
 )
-from rmb_peer.queues.dead_letters import DeadLetterLimits
-from rmb_peer.queues.destinations import addressed
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.codec.destinations import addressed
+from rmb_peer.queues.codec.large_json import encoded, with_dat
+from rmb_peer.queues.codec.messages import incoming_request, incoming_response
+from rmb_peer.queues.codec.plain_json import PAYLOAD_BYTES_MAX, with_json, with_large_json
+from rmb_peer.queues.dead.dead_letters import DeadLetterLimits
 from rmb_peer.queues.keys import CREDIT_PREFIX, LIST_ENTRIES_MAX, command_list
-from rmb_peer.queues.large_json import encoded, with_dat
-from rmb_peer.queues.messages import incoming_request, incoming_response
-from rmb_peer.queues.overdue_search import LIST_SPARE_S
-from rmb_peer.queues.plain_json import PAYLOAD_BYTES_MAX, with_json, with_large_json
+from rmb_peer.queues.lists.overdue_search import LIST_SPARE_S
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.concurrency.tasks import TaskSet

@@ -17,10 +17,10 @@ from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
 from rmb_peer.protocol.envelope import NEED_WORKER, Envelope
 from rmb_peer.protocol.errors import NoRoom
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.leases import LeaseList
-from rmb_peer.queues.messages import MalformedMessage, parse_response
-from rmb_peer.queues.no_worker import NO_WORKER, NO_WORKER_TEXT
+from rmb_peer.queues.codec.messages import MalformedMessage, parse_response
+from rmb_peer.queues.leasing.leases import LeaseList
+from rmb_peer.queues.lists.no_worker import NO_WORKER, NO_WORKER_TEXT
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.persistent_cache import Call
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.lru import Lru

@@ -10,14 +10,14 @@ from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
 from rmb_peer.protocol.envelope import NEED_WORKER, Envelope
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery
-from rmb_peer.queues.cancel_search import mark_of, twin_of
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.leases import ONE_WAY_SPARE_S, LeaseList
-from rmb_peer.queues.messages import OutgoingResponse
-from rmb_peer.queues.overdue_search import OverdueSearch
-from rmb_peer.queues.retrying_store import RetryingStore
-from rmb_peer.queues.service_lists import ServiceLists
-from rmb_peer.queues.unanswered import RETURN_S, Unanswered
+from rmb_peer.queues.codec.messages import OutgoingResponse
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.leasing.leases import ONE_WAY_SPARE_S, LeaseList
+from rmb_peer.queues.lists.cancel_search import mark_of, twin_of
+from rmb_peer.queues.lists.overdue_search import OverdueSearch
+from rmb_peer.queues.lists.service_lists import ServiceLists
+from rmb_peer.queues.lists.unanswered import RETURN_S, Unanswered
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.lru import Lru

@@ -25,9 +25,9 @@ from rmb_peer.queues.base import (
     PendingRequest,
     RequestEnding,
 )
-from rmb_peer.queues.destinations import addressed, is_extended
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.messages import local_error
+from rmb_peer.queues.codec.destinations import addressed, is_extended
+from rmb_peer.queues.codec.messages import local_error
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.guests import KnownGuests, no_response
 from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.runtime.logs import event, get_logger

@@ -16,8 +16,8 @@ from rmb_peer.gateway.sending.outbox_writer import OutboxWriter
 from rmb_peer.gateway.sending.outgoing import note_taken
 from rmb_peer.protocol.errors import BadRequest, OtherError, RmbError
 from rmb_peer.queues.base import TakenItem
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.messages import OutgoingRequest, OutgoingResponse
+from rmb_peer.queues.codec.messages import OutgoingRequest, OutgoingResponse
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.group_members import GroupMembers
 from rmb_peer.registry.live_groups import MustWait

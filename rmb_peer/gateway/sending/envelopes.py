@@ -13,8 +13,8 @@ from rmb_peer.protocol.large_envelope import LARGE_BYTES
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX, RESPONSE_LIFETIME_S, cap, stamp, ttl_s
 from rmb_peer.protocol.plain_message import PlainMessage
 from rmb_peer.queues.base import TakenItem
-from rmb_peer.queues.large_json import LightMessage, cut_dat, cut_json
-from rmb_peer.queues.messages import MalformedMessage, OutgoingRequest, OutgoingResponse
+from rmb_peer.queues.codec.large_json import LightMessage, cut_dat, cut_json
+from rmb_peer.queues.codec.messages import MalformedMessage, OutgoingRequest, OutgoingResponse
 
 Parsed = TypeVar("Parsed", OutgoingRequest, OutgoingResponse)
 

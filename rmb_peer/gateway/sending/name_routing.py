@@ -20,8 +20,8 @@ from rmb_peer.protocol.errors import OtherError, RmbError
 from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.queues.base import UNRESOLVED, LocalQueues, PendingRequest
-from rmb_peer.queues.destinations import BESIDE_NAMES
-from rmb_peer.queues.journal import Journal
+from rmb_peer.queues.codec.destinations import BESIDE_NAMES
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.group_members import MEMBERS_MAX, GroupMembers
 from rmb_peer.registry.live_groups import LiveGroups
 from rmb_peer.registry.name_queue import NameQueue

@@ -38,14 +38,14 @@ from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, OtherError, Re
 from rmb_peer.protocol.ids import once_id, request_uid
 from rmb_peer.protocol.names import check_command
 from rmb_peer.queues.base import UNRESOLVED, LocalQueues, PendingRequest, TakenItem
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.messages import (
+from rmb_peer.queues.codec.messages import (
     MalformedMessage,
     OutgoingRequest,
     OutgoingResponse,
     parse_request,
     parse_response,
 )
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.group_members import GroupMembers
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.tasks import TaskGroup

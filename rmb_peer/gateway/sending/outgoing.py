@@ -8,8 +8,8 @@ from rmb_peer.gateway.sending.envelopes import LargeDat
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.plain_message import PlainMessage
 from rmb_peer.queues.base import PendingRequest, TakenItem
-from rmb_peer.queues.journal import Journal, named
-from rmb_peer.queues.messages import OutgoingRequest
+from rmb_peer.queues.codec.messages import OutgoingRequest
+from rmb_peer.queues.records.journal import Journal, named
 
 
 @dataclass(slots=True, eq=False)

@@ -16,14 +16,14 @@ from rmb_peer.protocol.ids import once_id, request_uid
 from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
 from rmb_peer.protocol.plain_message import PlainMessage
 from rmb_peer.queues.base import DeadLetter, Delivery, PendingRequest, RequestEnding, TakenItem
-from rmb_peer.queues.destinations import addressed, with_destination
-from rmb_peer.queues.journal import Journal
-from rmb_peer.queues.messages import (
+from rmb_peer.queues.codec.destinations import addressed, with_destination
+from rmb_peer.queues.codec.messages import (
     MalformedMessage,
     local_error,
     parse_response,
     relay_error,
 )
+from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.outgoing_envelope import DeliveryState
 

@@ -14,8 +14,8 @@ from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest
-from rmb_peer.queues.journal_chunks import Event, events_about
-from rmb_peer.queues.retrying_store import RetryingStore
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.records.journal_chunks import Event, events_about
 from rmb_peer.sdk.errors import NoAnswer
 from rmb_peer.sdk.last_seen import AT_GATEWAY, AT_PEER, SITES_MAX, add_finding, explain, has_left, journal_pages
 from rmb_peer.store.library import AWAY

@@ -3,7 +3,7 @@
 import re
 
 from rmb_peer.protocol.causes import Cause, site_cause
-from rmb_peer.queues.no_worker import NO_WORKER
+from rmb_peer.queues.lists.no_worker import NO_WORKER
 from rmb_peer.runtime.display.error_text import clock_hint, with_run_warning, without_wire_prefix
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.sdk.errors import CallError, NoAnswer, NotTaken, RelayError, RemoteError, StoreUnavailable

@@ -21,7 +21,7 @@ from rmb_peer.monitoring.status_page.access import is_loopback_host
 from rmb_peer.protocol.errors import CommandRefused
 from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
 from rmb_peer.protocol.site_names import names_a_site
-from rmb_peer.queues.json_fields import U32_MAX
+from rmb_peer.queues.codec.json_fields import U32_MAX
 
 _USAGE = "Use /SITE/COMMAND/PATH, such as /lisbon/stock/articles/17, or the host name COMMAND.SITE.localhost."
 

@@ -13,7 +13,7 @@ from rmb_peer.order.store import TAKE_COUNT
 from rmb_peer.px.api.socket_client import connected
 from rmb_peer.px.settings import read_settings
 from rmb_peer.queues import keys
-from rmb_peer.queues.ordered_messages import OrderedRequest, write_request
+from rmb_peer.queues.codec.ordered_messages import OrderedRequest, write_request
 from tests.benchmarks.parts.part import NETWORK_S, Part
 from tests.benchmarks.rounds import Case, Figures
 from tests.benchmarks.settings import Settings

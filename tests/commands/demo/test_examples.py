@@ -13,7 +13,7 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.commands.demo.examples import WAIT_S, examples
-from rmb_peer.queues.messages import parse_request
+from rmb_peer.queues.codec.messages import parse_request
 from tests.support.gateway_script import response, scripted_gateway
 from tests.support.processes import ROOT, environment
 from tests.support.services import valkey

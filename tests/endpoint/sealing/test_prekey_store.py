@@ -12,7 +12,7 @@ from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.pb.sealed_pb2 import FormatPin
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.queues.connection import connect
+from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.keys import FORMAT_PINS, PREKEYS
 from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.runtime.concurrency.tasks import end_tasks

@@ -10,7 +10,8 @@ from redis.asyncio import Redis
 
 from rmb_peer.commands import app, dead, queues
 from rmb_peer.inspection.waiting_work import LISTED_MAX
-from rmb_peer.queues import keys, killed_children
+from rmb_peer.queues import keys
+from rmb_peer.queues.leasing import killed_children
 from tests.gateway.stories.steps import (
     WEEK_S,
     comes,

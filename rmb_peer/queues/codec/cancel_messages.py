@@ -1,0 +1,129 @@
+"""The JSON of `msgbus.system.cancel` and of its confirmations, for both sides (docs/reference/redis-api.md)."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Literal, NamedTuple
+
+import orjson
+
+from rmb_peer.protocol.cancellation import RemoteOutcome, check_optional_command, check_uid
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.site_names import names_a_site
+from rmb_peer.queues import keys
+from rmb_peer.queues.codec import json_fields
+from rmb_peer.queues.codec.messages import MalformedMessage
+
+ENTRY_BYTES_MAX = 16 * 1024
+"""Maximum size of one entry in `msgbus.system.cancel`."""
+
+SITES_MAX = 100
+"""Maximum number of sites in the `dst` of one entry."""
+
+CancelOutcome = RemoteOutcome | Literal["finished", "unknown", "sent", "unconfirmed", "invalid"]
+
+
+@dataclass(frozen=True, slots=True)
+class CancelResult:
+    """What a cancellation did to a request at one destination.
+
+    Attributes:
+        uid: the request's id; `None` if it had none yet, or was not found by its `ref`.
+        site: the destination's twin id or name; `None` if it is not known.
+        outcome: "removed": it was waiting, and no service will get it.
+            "stopped": a worker had it and is being stopped; it will not be retried.
+            "not-found": the site has it neither in a list nor at a worker with a lease.
+            "finished": it already had its response.
+            "unknown": the local gateway waits for no such request.
+            "sent": the site has been told, and has not responded yet.
+            "unconfirmed": the site could not be told, or does not support cancellation.
+            "invalid": the entry in `msgbus.system.cancel` was malformed.
+        detail: the reason for "unconfirmed" or "invalid".
+    """
+
+    uid: str | None
+    site: int | str | None
+    outcome: CancelOutcome
+    detail: str | None = None
+
+
+class Cancellation(NamedTuple):
+    """A parsed entry of `msgbus.system.cancel`. It names a request by `uid` or by `reply_address`.
+
+    Attributes:
+        uid: the request's id.
+        reply_address: the request's `ret` and `ref`.
+        confirm: the list that gets the results.
+        sites, command: where to cancel the request if the gateway no longer waits for its response.
+    """
+
+    uid: str | None
+    reply_address: tuple[str, str] | None
+    confirm: str | None
+    sites: tuple[int | str, ...] = ()
+    command: str | None = None
+
+
+def cancel_json(
+    *,
+    uid: str | None = None,
+    reference: str | None = None,
+    reply_list: str | None = None,
+    confirm: str | None = None,
+    sites: Sequence[int | str] = (),
+    command: str | None = None,
+) -> bytes:
+    """Serialise an entry for `msgbus.system.cancel`. Give `uid`, or `reference` and `reply_list`."""
+    fields = {"uid": uid, "ref": reference, "ret": reply_list, "confirm": confirm, "dst": sites or None, "cmd": command}
+    return orjson.dumps({name: value for name, value in fields.items() if value is not None})
+
+
+def parse_cancellation(raw: bytes) -> Cancellation:
+    """Parse an entry of `msgbus.system.cancel`.
+
+    Raises:
+        MalformedMessage: the entry is invalid; `reply_to` is its `confirm` list, if that is usable.
+    """
+    confirm = None
+    try:
+        if len(raw) > ENTRY_BYTES_MAX:
+            raise BadRequest(f"longer than {ENTRY_BYTES_MAX} bytes")
+        fields = json_fields.object_of(raw)
+        confirm = _confirm_list(fields)
+        if fields.get("uid") is not None:
+            uid = check_uid(fields["uid"])
+            command = check_optional_command(fields.get("cmd"))
+            return Cancellation(uid, None, confirm, _sites(fields), command)
+        if fields.get("ref") is None:
+            raise BadRequest("give the request's `uid`, or its `ref` and `ret`")
+        return Cancellation(None, (json_fields.text(fields, "ret"), json_fields.text(fields, "ref")), confirm)
+    except BadRequest as error:
+        raise MalformedMessage(f"malformed cancellation: {error}", reply_to=confirm) from None
+
+
+def confirmation_json(results: Sequence[CancelResult]) -> bytes:
+    """Serialise an entry for a `confirm` list."""
+    return orjson.dumps({"results": results})
+
+
+def read_confirmation(raw: bytes) -> list[CancelResult]:
+    """Parse an entry that the gateway pushed to a `confirm` list."""
+    results = orjson.loads(raw)["results"]
+    return [CancelResult(result["uid"], result["site"], result["outcome"], result["detail"]) for result in results]
+
+
+def _confirm_list(fields: dict[str, Any]) -> str | None:
+    name = json_fields.optional_text(fields, "confirm")
+    if name is not None and name.startswith((keys.OWN_PREFIX, keys.SYSTEM_PREFIX)):
+        raise BadRequest("`confirm` must not name a queue of the gateway itself")
+    return name
+
+
+def _sites(fields: dict[str, Any]) -> tuple[int | str, ...]:
+    sites = fields.get("dst") or []
+    if not isinstance(sites, list) or len(sites) > SITES_MAX or not all(map(_is_site, sites)):
+        raise BadRequest(f"`dst` must be a list of at most {SITES_MAX} twin ids or site names")
+    return tuple(dict.fromkeys(sites))
+
+
+def _is_site(site: object) -> bool:
+    return 1 <= site <= json_fields.U32_MAX if type(site) is int else names_a_site(site)

@@ -1,0 +1,92 @@
+"""The request fields that make a message durable: `keep`, `key`, `ordering_key`, `one_way` and `receipt`. No I/O."""
+
+from typing import Any, Literal, NamedTuple, get_args
+
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.lifetime import cap
+from rmb_peer.queues.codec import json_fields
+
+Stage = Literal["accepted", "delivered", "finished"]
+STAGES: tuple[Stage, ...] = get_args(Stage)
+"""The stages of a durable message for which its sender can get a receipt, in order."""
+
+KEEP_S_MAX = 30 * 24 * 3600
+KEY_BYTES_MAX = 256
+
+_FIELDS = ("keep", "key", "ordering_key", "one_way", "receipt")
+
+_INCOMPATIBLE = {
+    "stream": "a stream needs both sites online",
+    "sign": "a signature expires with its envelope, so sign the payload itself",
+    "unordered": "durable messages are always delivered in order; `ordering_key` narrows that order",
+}
+
+
+class Durability(NamedTuple):
+    """The options of a durable message.
+
+    Attributes:
+        keep_s: seconds for which it may wait for the receiver.
+        key: its idempotency key.
+        one_way: whether the sender expects no response.
+        receipt: the last stage for which the sender gets a receipt; `None` for no receipts.
+        ordering_key: if set, the message keeps its order only with those that have the same one.
+    """
+
+    keep_s: int
+    key: str | None = None
+    one_way: bool = False
+    receipt: Stage | None = None
+    ordering_key: str | None = None
+
+    def wants(self, stage: Stage) -> bool:
+        """Return whether the sender gets a receipt for `stage`."""
+        return self.receipt is not None and STAGES.index(stage) <= STAGES.index(self.receipt)
+
+
+def is_key(value: object) -> bool:
+    """Return whether a value is a valid idempotency key or ordering key."""
+    try:
+        return isinstance(value, str) and 1 <= len(value.encode()) <= KEY_BYTES_MAX
+    except UnicodeEncodeError:
+        return False
+
+
+def has_durable_fields(fields: dict[str, Any]) -> bool:
+    """Return whether a request sets an option of durable messages, even to an invalid value."""
+    return any(value is not None and value is not False for value in map(fields.get, _FIELDS))
+
+
+def durability_of(fields: dict[str, Any]) -> Durability | None:
+    """Return the durability options of a request; `None` if it is not a durable message.
+
+    Raises:
+        BadRequest: a value or a combination of fields is invalid.
+    """
+    if fields.keys().isdisjoint(_FIELDS):
+        return None
+    keep_s, key, ordering_key, one_way, receipt = map(fields.get, _FIELDS)
+    if one_way is not None and not isinstance(one_way, bool):
+        raise BadRequest("`one_way` must be true or false")
+    if keep_s is None and key is None and ordering_key is None and receipt is None and not one_way:
+        return None
+    if keep_s is not None and (type(keep_s) is not int or not 1 <= keep_s <= KEEP_S_MAX):
+        raise BadRequest(f"`keep` must be a number of seconds from 1 to {KEEP_S_MAX} (30 days)")
+    for name, value in (("key", key), ("ordering_key", ordering_key)):
+        if value is not None and not is_key(value):
+            raise BadRequest(f"`{name}` must be a string of 1 to {KEY_BYTES_MAX} bytes")
+    if receipt is not None and receipt not in STAGES:
+        raise BadRequest('`receipt` must be "accepted", "delivered" or "finished"')
+    has_list = bool(fields.get("ret"))
+    if receipt is not None and not has_list:
+        raise BadRequest("`receipt` needs `ret`, the list that gets the receipts")
+    if one_way is False and not has_list:
+        raise BadRequest("`one_way` is false, so `ret` must name the list that gets the response")
+    for name, reason in _INCOMPATIBLE.items():
+        if json_fields.is_true(fields.get(name)):
+            raise BadRequest(f"`{name}` cannot be combined with `keep`, `key`, `one_way` or `receipt`: {reason}")
+    expiration_s = json_fields.integer(fields, "exp", json_fields.U64_MAX)
+    one_way = bool(one_way) or not has_list
+    if expiration_s == 0 and not (one_way and keep_s):  # an older gateway rejects `exp` 0, which programs rely on
+        raise BadRequest("`exp` must be at least 1: give the seconds that the service has for the message")
+    return Durability(keep_s or cap(expiration_s), key, one_way, receipt, ordering_key)

@@ -1,0 +1,1 @@
+"""Dead letters: their limits and totals, and the requests of departed sites."""

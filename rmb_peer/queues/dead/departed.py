@@ -1,0 +1,78 @@
+"""Turns the received requests of departed sites into dead letters, wherever they wait or are leased.
+
+A site has departed if it was removed, or is a partner's site that may no longer reach this one. Leased requests are
+moved too, because any program may requeue those. The search is paced like that for cancelled requests.
+"""
+
+import time
+from collections.abc import AsyncIterator, Callable, Mapping
+
+from rmb_peer.queues import keys
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.leasing.leases import parse_lease
+from rmb_peer.queues.lists.cancel_search import STEP_BYTES, STEP_ENTRIES, pause_after
+from rmb_peer.queues.lists.service_lists import SCAN_COUNT
+from rmb_peer.queues.scripts import script_source
+from rmb_peer.store.address import Command
+from rmb_peer.store.full import DESPITE_FULL
+from rmb_peer.store.script import Script
+
+
+class DepartedRequests:
+    """The writer of `keys.DEPARTED`."""
+
+    def __init__(self, store: RetryingStore, on_moved: Callable[[str, int, int], None]) -> None:
+        """`on_moved` gets the former Redis key, the sender and the size of each new dead letter."""
+        self._store = store
+        self._on_moved = on_moved
+        self._script = Script(
+            DESPITE_FULL + script_source("departed.lua"),
+            (keys.DEPARTED, keys.LATER, keys.DEAD),
+            (STEP_ENTRIES, STEP_BYTES, keys.COMMAND_PREFIX),
+        )
+
+    async def twins(self) -> set[int]:
+        """Return the sites that are stored as departed."""
+        return {int(field) for field in await self._store.call(("HKEYS", keys.DEPARTED)) if field.isdigit()}
+
+    async def store(self, reasons: Mapping[int, str], senders: Mapping[int, str] | None = None) -> None:
+        """Replace the departed sites by these, each with the reason for its dead letters.
+
+        `senders` has a note for the letters of those that may return; see `withheld.py`.
+        """
+        flat = await self._store.call(("HGETALL", keys.DEPARTED))
+        stored = dict(zip(flat[::2], flat[1::2], strict=True))
+        wanted = {b"%d" % twin: reason.encode() for twin, reason in reasons.items()}
+        wanted |= {b"%d sender" % twin: note.encode() for twin, note in (senders or {}).items()}
+        commands: list[Command] = [("HDEL", keys.DEPARTED, twin) for twin in stored.keys() - wanted.keys()]
+        commands += (("HSET", keys.DEPARTED, *pair) for pair in wanted.items() - stored.items())
+        if commands:
+            await self._store.call_many(commands)
+
+    async def move(self) -> int:
+        """Search every place once, and return the number of new dead letters. A request that moves may be missed."""
+        count = 0
+        now_s = int(time.time())
+        async for place, queue in self._places():
+            at = 0
+            while at >= 0:
+                began_s = time.monotonic()
+                at, *moved = await self._store.run(self._script, (at, place, queue, now_s, count))
+                for twin, size_bytes in zip(moved[::2], moved[1::2], strict=True):
+                    self._on_moved(place, int(twin), size_bytes)
+                    count += 1
+                await pause_after(began_s)
+        return count
+
+    async def _places(self) -> AsyncIterator[tuple[str, str]]:
+        yield keys.LATER, ""
+        cursor: bytes | int = 0
+        while True:
+            cursor, names = await self._store.call(("SCAN", cursor, "COUNT", SCAN_COUNT, "TYPE", "list"))
+            for name in (raw.decode(errors="replace") for raw in names):
+                if (lease := parse_lease(name)) is not None:
+                    yield name, keys.command_list(lease.command)
+                elif name.startswith(keys.COMMAND_PREFIX) and not name.startswith(keys.SYSTEM_PREFIX):
+                    yield name, name
+            if int(cursor) == 0:
+                return

@@ -1,0 +1,1 @@
+"""Request leases: recovery of the requests that a worker has taken and not finished."""

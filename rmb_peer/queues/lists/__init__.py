@@ -1,0 +1,1 @@
+"""What waits in the lists of local programs: quotas, expiry and cancellation."""

@@ -1,0 +1,154 @@
+"""The Redis side of received cancellations: marks requests as cancelled, and removes them wherever they are.
+
+Redis lists have no index, so a search reads every entry. It does so in short steps with pauses, one step at a time for
+all cancellations. Requests that are not cancelled therefore need no bookkeeping.
+"""
+
+import asyncio
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from typing import Generic, TypeVar
+
+from rmb_peer.protocol.cancellation import RemoteOutcome
+from rmb_peer.queues import keys
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.leasing.janitor import LEASES_MAX
+from rmb_peer.queues.leasing.leases import parse_lease
+from rmb_peer.queues.lists.service_lists import SCAN_COUNT
+from rmb_peer.queues.records.marks import were_delivered
+from rmb_peer.queues.scripts import script_source
+from rmb_peer.store.address import Command
+from rmb_peer.store.full import DESPITE_FULL
+from rmb_peer.store.script import Script
+
+STEP_ENTRIES = 250
+STEP_BYTES = 1024 * 1024
+"""Limits of one search step. A step ends with the entry that exceeds the byte limit."""
+
+PAUSE_FACTOR = 3
+"""The pause after a search step, as a multiple of its duration. Searches thus use a quarter of Redis's time."""
+
+PAUSE_S_MAX = 0.5
+"""Maximum pause; a step also takes long while Redis is unavailable."""
+
+Found = Callable[[str, RemoteOutcome], None]
+"""A callback that gets the mark of each removed request, and whether it was waiting or running."""
+
+
+F = TypeVar("F")
+
+
+def search_script(name: str, key: str, prelude: str = "") -> Script:
+    """Return the search for the requests that the Lua file `name` selects with the help of `key`."""
+    source = DESPITE_FULL + prelude + script_source(name) + script_source("list_search.lua")
+    return Script(source, (key, keys.LATER), (STEP_ENTRIES, STEP_BYTES))
+
+
+class ListSearch(ABC, Generic[F]):
+    """A paced search of the places where requests wait or run. `found` is passed on to each step."""
+
+    def __init__(self, store: RetryingStore) -> None:
+        self._store = store
+        self._turn = asyncio.Lock()
+
+    @abstractmethod
+    async def _step(self, at: int, place: tuple[str, ...], found: F) -> int:
+        """Run the script once from the index `at`, and return the next index."""
+
+    async def remove(self, command: str | None, found: F, wanted: Callable[[], bool]) -> None:
+        """Remove the selected requests of a command, for as long as `wanted` returns true.
+
+        The places are searched in the order in which a request moves through them, so one that moves is still found.
+        Without a command, no service's list is searched.
+        """
+        await self._search_leases(command, found, wanted)
+        await self._search(("later",) if command is None else ("later", command), found, wanted)
+        if command is not None:
+            await self._search(("list", keys.command_list(command)), found, wanted)
+            await self._search_leases(command, found, wanted)
+
+    async def remove_everywhere(self, found: F) -> None:
+        """Remove the selected requests of all commands."""
+        await self.remove(None, found, lambda: True)
+        cursor: bytes | int = 0
+        while True:
+            cursor, names = await self._store.call(
+                ("SCAN", cursor, "MATCH", keys.COMMAND_PREFIX + "*", "COUNT", SCAN_COUNT, "TYPE", "list")
+            )
+            for name in (raw.decode(errors="replace") for raw in names):
+                if not name.startswith(keys.SYSTEM_PREFIX):
+                    await self._search(("list", name), found, lambda: True)
+            if int(cursor) == 0:
+                break
+        await self._search_leases(None, found, lambda: True)
+
+    async def _search_leases(self, command: str | None, found: F, wanted: Callable[[], bool]) -> None:
+        if not wanted():
+            return
+        async with self._turn:
+            began_s = time.monotonic()
+            members = await self._store.call(("SRANDMEMBER", keys.LEASES, LEASES_MAX))
+            leases = (parse_lease(member.decode(errors="replace")) for member in members)
+            names = [lease.list_name for lease in leases if lease is not None and command in (None, lease.command)]
+            await pause_after(began_s)
+        for first in range(0, len(names), STEP_ENTRIES):
+            await self._search(("leases", *names[first : first + STEP_ENTRIES]), found, wanted)
+
+    async def _search(self, place: tuple[str, ...], found: F, wanted: Callable[[], bool]) -> None:
+        at = 0
+        while at >= 0 and wanted():
+            async with self._turn:
+                began_s = time.monotonic()
+                at = await self._step(at, place, found)
+                await pause_after(began_s)
+
+
+class CancelSearch(ListSearch[Found]):
+    """The reader and writer of `keys.CANCELLED`, whose members are called marks."""
+
+    def __init__(self, store: RetryingStore, refund: Callable[[str, int, int], None]) -> None:
+        """Create the search. `refund` gets the list, sender and size of each entry removed from a service's list."""
+        super().__init__(store)
+        self._refund = refund
+        self._script = search_script("cancel_search.lua", keys.CANCELLED)
+
+    async def marks(self) -> list[tuple[str, float]]:
+        """Return the stored marks with their expiry in Unix seconds, earliest first."""
+        flat = await self._store.call(("ZRANGE", keys.CANCELLED, 0, -1, "WITHSCORES"))
+        return [(mark.decode(errors="replace"), float(at)) for mark, at in zip(flat[::2], flat[1::2], strict=True)]
+
+    async def mark(self, mark: str, until_s: float, evicted: Sequence[str], life_s_max: int) -> None:
+        """Store a mark and delete the `evicted` ones. The whole set expires `life_s_max` after its last change."""
+        commands: list[Command] = [("ZREM", keys.CANCELLED, *evicted)] if evicted else []
+        commands += (("ZADD", keys.CANCELLED, until_s, mark), ("EXPIRE", keys.CANCELLED, life_s_max))
+        await self._store.call_many(commands)
+
+    async def was_delivered(self, deduplication_keys: Sequence[str]) -> bool:
+        """Return whether a message with these deduplication keys was pushed to a list."""
+        return (await were_delivered(self._store, [deduplication_keys]))[0]
+
+    async def _step(self, at: int, place: tuple[str, ...], found: Found) -> int:
+        at, *removed = await self._store.run(self._script, (at, *place))
+        for raw_mark, size_bytes in zip(removed[::2], removed[1::2], strict=True):
+            mark = raw_mark.decode(errors="replace")
+            if place[0] == "list":
+                self._refund(place[1], twin_of(mark), size_bytes)
+            found(mark, "stopped" if place[0] == "leases" else "removed")
+        return at
+
+
+def mark_of(source: str, uid: str) -> str:
+    """Return the member of `keys.CANCELLED` for a request."""
+    return f"{source} {uid}"
+
+
+def twin_of(mark: str) -> int:
+    """Return the twin that cancelled the request with this mark; 0 if the mark is damaged."""
+    twin = mark.partition(" ")[0].partition(":")[0]
+    return int(twin) if twin.isascii() and twin.isdigit() and len(twin) <= 10 else 0
+
+
+async def pause_after(began_s: float) -> None:
+    """Sleep in proportion to the work that began at the monotonic time `began_s`."""
+    await asyncio.sleep(min(PAUSE_S_MAX, PAUSE_FACTOR * (time.monotonic() - began_s)))

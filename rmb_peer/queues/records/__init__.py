@@ -1,0 +1,1 @@
+"""What a gateway remembers about messages: pending and answered requests, deduplication marks and the journal."""
