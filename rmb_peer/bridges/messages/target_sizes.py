@@ -47,7 +47,7 @@ class TargetSizes:
         async def count_of(follower: Follower) -> int:
             count, last, due_s = self._counted.get(follower, (0, 0, 0.0))
             if time.monotonic() >= due_s and (has_trouble or last != info["state"]["last_seq"]):
-                with suppress(RmbError, TimeoutError):  # the last count holds for a publisher that is away
+                with suppress(RmbError, TimeoutError):  # the last count holds for an offline publisher
                     count = await follower.count_at_source()
                 self._counted[follower] = count, info["state"]["last_seq"], time.monotonic() + COUNT_EVERY_S
             return count
