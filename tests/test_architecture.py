@@ -34,7 +34,7 @@ SHARED = (
 )
 VERSION = "rmb_peer.__version__"  # what both programs call themselves towards others
 RELAY_MAY_USE = (PROTOCOL, *SHARED, VERSION)
-APPS = ("rmb_peer.gateway.app", "rmb_peer.gateway.site_store", "relay.app")
+APPS = ("rmb_peer.gateway.site_store", "relay.app")
 BRIDGES = "rmb_peer.bridges"
 WAYS = (f"{BRIDGES}.nats", f"{BRIDGES}.s3")  # each knows its own kind of server, and nothing of the other
 
@@ -529,7 +529,7 @@ ALLOWED = {
         "from rmb_peer.embedded.valkey import V\nfrom rmb_peer import __version__\nimport relay.http.server",
     ),
     "app-concrete": ("relay.app", "from relay.redis_mailboxes import M"),
-    "peer-app-concrete": ("rmb_peer.gateway.app", "def f():\n    from tests.support.memory_queues import Q"),
+    "peer-app-concrete": ("rmb_peer.gateway.site_store", "def f():\n    from tests.support.memory_queues import Q"),
     "contract": ("relay.delivery.x", "from relay.mailboxes import Mailboxes\nfrom relay.store.keys import redis_url"),
     "other-concrete": ("rmb_peer.commands.twin", "from rmb_peer.registry.memory import MemoryRegistry"),
     "bridge-base": ("rmb_peer.bridges.s3", "from rmb_peer.bridges.core import records\nfrom . import parts"),

@@ -158,6 +158,7 @@ class Bridge:
         try:
             await in_own_task(self._run())
         except ExceptionGroup as group:
+            # Commands show a `LocalError` as one line, but task groups have wrapped it.
             local_error: BaseException | None = group.subgroup(LocalError)
             while isinstance(local_error, ExceptionGroup):
                 local_error = local_error.exceptions[0]
@@ -169,6 +170,7 @@ class Bridge:
                 stack.push_async_callback(end_tasks, [asyncio.create_task(_check_replicas(self.settings.redis))])
             if self._standby is None:
                 positions = await stack.enter_async_context(open_positions(self.settings.redis, self.settings.data))
+                # The bridge has run without Redis before. Without those positions, it would copy everything again.
                 if self.settings.redis is not None and (former := left_in(self.settings.data)):
                     await leave(former, self.author)
                     positions = TakingOver(positions, former)
@@ -271,6 +273,7 @@ class Bridge:
         if command == AUTHOR:
             return announcement(self._key, None if self.twin is None else self.twin.id, payload)
         if command == TAKEOVER:
+            # The peer's former process will never respond to the requests that it was holding.
             self._requests.abandon(peer)
             return b""
         with self._admission.unless_regrouped(peer):
@@ -322,6 +325,7 @@ class Bridge:
             if self.settings.needs_nats and not has_nats:
                 has_nats = True
                 tasks.create_task(self._nats.run())
+            # Without the lease, a bridge may only let its readers empty the full NATS account.
             if self._term is not None and self._term.is_draining:
                 await self._streams.apply(replace(self.settings, subscribe=()), tasks)
             else:
@@ -333,6 +337,7 @@ class Bridge:
         settings = self.settings.buckets
         if settings is None:
             return
+        # A bridge without buckets does not load the S3 client.
         from rmb_peer.bridges.objects.buckets import Buckets
 
         assert self._streams is not None

@@ -89,6 +89,7 @@ class Receiver:
         self._live_count = 0
         self._live_bytes = 0
         self._reply_tasks: TaskSet[asyncio.Task[None]] = TaskSet()
+        # Without a name, `once` waits for a signal, which every later run must see too.
         self._claims = what.retention_ns is not None and (bool(what.name) or not what.once)
         self._named_scope = named_scope(what.settings.destination, what.name) if what.name else None
         self._started_ns = time.time_ns()
@@ -178,6 +179,7 @@ class Receiver:
                 gives_back = self.stop.is_set() or (signals and not self._command)
                 if not gives_back and await self._handle(message, encoded):
                     return
+                # The command has not run, so the message must be free for the next attempt.
                 for scope in [named] if named else reversed(scopes):
                     await self._record(DurableMessages.release, scope, encoded, mark)
             await is_set_within(self.stop, AGAIN_S)
@@ -185,11 +187,13 @@ class Receiver:
     async def _claim(self, resolved: bytes, typed: bytes, encoded: bytes, mark: bytes) -> bool:
         """Claim a message under both scopes, and return whether this receiver has yet to handle it."""
         rival = await self._record(DurableMessages.rival_claim, resolved, encoded, mark)
+        # The skip was recorded for a command with a relative path, and does not hold for this spelling.
         if rival == SKIPPED and not self._claimant.has_relative_path():
             await self._record(DurableMessages.release, resolved, encoded, SKIPPED)
             rival = await self._record(DurableMessages.rival_claim, resolved, encoded, mark)
         if rival is None and typed != resolved:
             rival = await self._record(DurableMessages.rival_claim, typed, encoded, mark)
+            # The same words in another directory may be another program. `SKIPPED` records that this one has not run.
             if rival and self._claimant.is_from_elsewhere(rival) and self._claimant.has_relative_path():
                 await self._record(DurableMessages.release, resolved, encoded, mark)
                 await self._record(DurableMessages.rival_claim, resolved, encoded, SKIPPED)

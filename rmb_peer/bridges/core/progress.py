@@ -317,6 +317,7 @@ class Progress:
         position without a gap count too.
         """
         position = self.position
+        # A mirror has supplied messages of a recreated stream, in which the old position means nothing.
         if self.ahead.bounds and self.ahead_incarnation_ns > position.incarnation_ns:
             position = Position(self.ahead_incarnation_ns)
         end = self.ahead.end_of_run(position.sequence)
@@ -361,8 +362,10 @@ class Progress:
         the source stream are left out, and are fetched from the publisher instead.
         """
         oldest_ns = max(self.position.time_ns + bool(self.generation), self.start.time_ns)
+        # Sequences of two incarnations cannot be compared, so only a later timestamp proves that a record is new.
         if records and self.ahead.bounds and records[0].incarnation_ns != self.ahead_incarnation_ns:
             oldest_ns = max(oldest_ns, self.ahead_ns + 1)
+        # The sequences from before the oldest remembered restore are forgotten.
         if len(self.replaced) == REPLACED_MAX:
             oldest_ns = max(oldest_ns, self.replaced[0][1] + 1)
         return [
@@ -409,9 +412,11 @@ class Progress:
 
     def _is_passed(self, record: Record) -> bool:
         position = self.position
+        # A low sequence with a newer timestamp than any seen was reused after a restore of the source.
         is_newer = position.time_ns and record.timestamp_ns > max(position.time_ns, self.latest.time_ns)
         if record.sequence > position.sequence or is_newer:
             return False
+        # NATS can change the creation time of an existing stream, so the timestamp decides where there is one.
         if position.time_ns and record.incarnation_ns != position.incarnation_ns:
             return record.timestamp_ns <= position.time_ns
         return record.incarnation_ns <= position.incarnation_ns
@@ -423,6 +428,7 @@ class Progress:
         recreated.
         """
         if incarnation_ns > self.position.incarnation_ns:
+            # Keep what a mirror has already supplied from the new stream.
             if self.position.incarnation_ns and self.ahead_incarnation_ns != incarnation_ns:
                 self.ahead = Sequences()
             self.position = Position(incarnation_ns, 0)
@@ -438,6 +444,7 @@ class Progress:
             self.keep_copies()
         if self.start != ALL:
             self.start = ALL
+            # With marks, this start is only that of added subjects, and the subscription itself began earlier.
             if not self.coverage.marks:
                 self.floor_ns = min(self.floor_ns, position.time_ns) if self.keeps_floor else position.time_ns
         self.position = position
@@ -495,6 +502,7 @@ class Progress:
         """Forget what followed the `newest` copy in a restored target; return false if it may lack earlier ones too."""
         marked_ns = (mark.newest_ns for mark in self.coverage.marks)
         is_undated = self.position.sequence and not self.position.time_ns
+        # Reused sequences, late copies and changed filters all break the order that makes `newest` a boundary.
         if self.replaced or is_undated or not max([self.late_ns, *marked_ns]) < newest.timestamp_ns <= self.stored_ns:
             return False
         if self.position.time_ns >= newest.timestamp_ns:
@@ -510,6 +518,7 @@ class Progress:
     def replace_target(self, deleted: str, successor: str) -> None:
         """Record that a new target stream has taken the place of a deleted one, so that it counts as recreated."""
         self.written[successor] = self.written.pop(deleted)
+        # Every stream ends before this sequence, so the next check finds that the target went back.
         self.local[successor] = NUMBER_MAX
         for by_target in (self.local, self.created, self.written_ns):
             by_target.pop(deleted, None)

@@ -273,6 +273,7 @@ class MessageServer:
         else:
             self._flows[key] = self._flows.pop(key)
             flow.used_s = time.monotonic()
+            # The subscriber continues from a response of this flow, so it has not dropped the new share's messages.
             if flow.unproven is not None and question.after in flow.proofs:
                 await self.deliveries(question.stream).add(twin, flow.unproven, is_certain=True)
                 flow.unproven = None
@@ -376,6 +377,7 @@ class MessageServer:
         if (pause_s := min(batching.read_at_s(question), until_s) - clock()) > 0:
             await asyncio.sleep(pause_s)
         log = source if isinstance(cursor, Cursor) and isinstance(source, OwnStream) else None
+        # While nobody was reading, messages may have arrived and expired without the cursor seeing them.
         if log and time.monotonic() - flow.read_s > UNWATCHED_S_MAX and not cursor.pending:
             await self._note_first(log, NUMBER_MAX)
         was_behind = log and cursor.pending
@@ -396,6 +398,7 @@ class MessageServer:
                 return records, packed
         if was_behind:
             await self._note_first(source, NUMBER_MAX)
+        # An idle position follows the log's end, or the expiry of other subjects would look like a loss.
         if log and question.wait_s:
             await log.pass_others(self._connection, flow.filters)
         return source.records(()), None  # which tells a mirror that it has sent everything
@@ -467,6 +470,7 @@ class MessageServer:
             flow.cursor = cursor
             if isinstance(cursor, Peeker) and question.author == self.author:
                 cursor.keepers = self._keepers(twin, question.stream, flow.filters)
+                # In a queue, the messages before the first may have been finished, or meant for other readers.
                 if not cursor.may_have_missed(flow.source.first):
                     flow.source.first = 0
         return flow.cursor, flow.source
@@ -501,6 +505,7 @@ class MessageServer:
         position = await history.resume(asked)
         if position != asked and question.after_time_ns is not None:
             raise _Moved(position)
+        # A subscriber that sends no timestamp is of a release that cannot be moved back.
         if position != asked and position.incarnation_ns == asked.incarnation_ns:
             raise OriginAway(f"stream {facts.name} went back to sequence {facts.last}: upgrade the subscriber's bridge")
         flow.through = position.sequence
@@ -543,12 +548,15 @@ class MessageServer:
         if len(locals_) != 1:
             raise StreamGone(f"the subjects {' '.join(filters)} are in {len(locals_)} streams here, not in one")
         facts = await stream_facts(self._connection, locals_[0])
+        # A subject transform stores the copies under other subjects, which the filters would miss.
         read_after = partial(reader, self._connection, facts, () if await self._transforms(facts.name) else filters)
+        # Subscribers of earlier releases send no bookmark, and name a position in the source stream instead.
         if question.bookmark is None:
             same = question.incarnation_ns in (0, position().incarnation_ns)
             flow.through = question.after if same else 0
             time_ns = (question.after_time_ns or 0) if same else 0
             return MirroredStream(question.author, stream, flow.through, position, flow.filters, time_ns), read_after(0)
+        # The end of a chain takes `new` from here. A mirror that is behind would make old messages count as new.
         if question.start_sequence == NEW.sequence:
             if any(follower.last_error for follower in followers):
                 raise OriginAway("the mirror is not up to date: see its status")

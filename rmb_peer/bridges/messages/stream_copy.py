@@ -108,10 +108,12 @@ class StreamCopy:
                 self._note_repeats("an earlier release used an unknown filter: the bridge may skip or copy messages")
             self._saved = self.progress.to_text() if self._record.is_entered else ""
             self.confirmed = self.progress.position.sequence
+            # Without a position, earlier copies may be repeated. With `start = "new"`, nothing old is copied.
             self._lacks_record = not self.progress.is_used and self.progress.start != NEW
         progress = self.progress
         targets = await self._targets()
         known = {*progress.created, *progress.local}
+        # The operator may have recreated a target under another name.
         if progress.written and (new := [facts.name for facts in targets if facts.name not in known]):
             for deleted in progress.written.keys() - await streams_with(self._target.connection, (">",)):
                 progress.replace_target(deleted, new[0])
@@ -130,12 +132,14 @@ class StreamCopy:
                         went_back.clear()
                         progress.pass_expired(record)
                     elif not progress.is_used and len(targets) == 1:
+                        # The position is lost or new, but the target has copies.
                         self._begin_at_oldest(record, facts)
                     progress.found(record)
                     progress.written.setdefault(facts.name, facts.last)
             progress.wrote([(facts.name, facts.last)])
             progress.created[facts.name] = facts.incarnation_ns
         for facts, last_write in targets.items():
+            # The target ends before our last copies, so it was restored.
             if facts.name == progress.run.target and facts.last < progress.run.last:
                 await self._pass_removed_end(facts, nanoseconds(last_write))
         self._unsearched = ""
@@ -217,9 +221,11 @@ class StreamCopy:
         """Yield the copies that a target has received since the last save."""
         target = facts.name
         since = self.progress.local.get(target, 0)
+        # Copies by a predecessor, or from before a restore, may be on subjects outside today's filter.
         if self._record.unsearched or since < self.progress.written.get(target, 0):
             since = min([since, *(local.get(target, since) for local in self._record.unsearched)])
             return self._copies_in(StreamPosition(target, since))
+        # After a complete write or a clean stop, what follows in the target is from other writers.
         is_current = not self._unsearched and target in self.progress.local and target not in self._absent
         since = facts.last if is_current else max(since, self.progress.stopped_at.get(target, 0))
         return self._copies_in(StreamPosition(target, since), self._unsearched or self._subscription.target_filter)
@@ -264,6 +270,7 @@ class StreamCopy:
         If so, the saved record of which messages are copied must be loaded again.
         """
         targets = await self._targets()
+        # A new stream on our subjects may have replaced the one that had the copies.
         if self.progress.written and any(facts.name not in self.progress.created for facts in targets):
             return True
         if any(facts.name in self._absent for facts in targets):
@@ -292,6 +299,7 @@ class StreamCopy:
         self._unsearched = ">"  # `target-subject` may have changed
         progress.chunks_checked = 0
         progress.written_ns.pop(facts.name, None)
+        # A target that never got a copy has lost none.
         if progress.written.pop(facts.name, None) is None:
             return False
         # Copying again would repeat finished jobs, or messages that have expired in another target stream.
@@ -304,6 +312,7 @@ class StreamCopy:
             self._rhio = None
             if facts.last:  # the next restore must be noticed, even if nothing is copied until then
                 progress.written[facts.name] = facts.last
+            # If the copies were stored in order, only those after the newest one are missing.
             if newest is not None and progress.return_to(newest):
                 progress.local[facts.name] = searched
                 return False
@@ -335,6 +344,7 @@ class StreamCopy:
         if facts.last < progress.local.get(name, 0):
             return True
         written = progress.written.get(name)
+        # Workers or limits have removed our last copy. Another subscription may have noticed the restore.
         if not written or (stamp := await stamp_at(self._target.connection, name, written)) is None:
             return bool(written) and await self._writers.was_told(name, progress)
         return progress.written_ns.setdefault(name, stamp.published_ns) != stamp.published_ns
@@ -368,6 +378,7 @@ class StreamCopy:
         if share == before:
             return False
         change_share(self.progress, self._subscription.scope, share)
+        # The first share only says what the position holds for, so reading goes on.
         if before:
             self.confirmed = min(self.confirmed, self.progress.position.sequence)  # also if it cannot be saved
             await self.save()
@@ -413,6 +424,7 @@ class StreamCopy:
             sequences = (record.sequence for record in made.records)
             progress.gap = max(progress.gap, last_gap(made.start.sequence, made.end.sequence, sequences))
         first = made.start.sequence + made.missed + 1
+        # Messages that were copied before the stream was read again are not missed.
         after = max(progress.position.sequence, progress.coverage.reread_through)
         if not made.missed or not after + 1 < first <= NUMBER_MAX:
             return
@@ -454,6 +466,7 @@ class StreamCopy:
                 await self.save()
             while wanted := await self._without_outdated(wanted):
                 try:
+                    # If publishing is interrupted, the next `load` must search for copies that were not confirmed.
                     self._unsearched = self._subscription.target_filter
                     await self._publish(wanted, stop, made.share, from_author=from_author)
                     self._unsearched = ""
@@ -467,6 +480,7 @@ class StreamCopy:
                     self.skip(error.record, str(error))
                     progress.note_rejected(error.record)
                     wanted = [one for one in wanted if one[0].sequence > error.record.sequence]
+                    # Messages that were in flight behind the rejected one may be stored already.
                     wanted = [one for one in wanted if not progress.has(one[0])]
             self.blocked = None
             if room < len(new):
@@ -484,6 +498,7 @@ class StreamCopy:
         """
         progress = self.progress
         progress.generation += any(map(progress.set_aside_for, records))
+        # The end of a chain cannot wait for the publisher to confirm that the gaps are empty.
         if self._is_queue and progress.is_chained and progress.ahead.bounds and progress.room < len(records):
             progress.close_gaps()
         return progress.room if self._is_queue else len(records)
@@ -559,6 +574,7 @@ class StreamCopy:
                 in_order = wanted[done - 1][0] is last
                 if in_order and self._was_restored and progress.ahead.bounds:
                     self._report_late([record for record, _ in confirmed])
+                # A mirror may omit messages, and a rejected one leaves a gap. The position must not pass either.
                 if in_order and from_author:
                     progress.advance(replace(progress.position, sequence=last.sequence, time_ns=last.timestamp_ns))
                 else:

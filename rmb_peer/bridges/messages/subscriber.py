@@ -320,6 +320,7 @@ class Follower:
         rows = zip_longest(*(listing.streams for listing in await self._list_mirrors()))
         names = [name for row in rows for name in row if name is not None]  # one mirror cannot use up the limit
         try:
+            # At the end of a chain, the publisher's refusal is normal, and no error while a mirror has the streams.
             if names and _is_refusal(outage):
                 await note_beginning(self._positions, self.subscription, names, self._wall_clock())
                 lacking = str(outage) if isinstance(outage, _NotMirrored) else ""
@@ -410,6 +411,7 @@ class Follower:
         listing = await self._list_streams(own.twins[0])
         if not self._is_part(listing):
             return listing
+        # If a chain went back to a publisher that shares less, the other subjects would stop without an error.
         loaded = {name: copy.progress for name, copy in self.copies.items() if copy.progress.is_chained}
         chained = [one for one in (await saved_streams(self._positions, own) | loaded).values() if one.is_chained]
         mirrored = await self._mirrored() if chained else []
@@ -497,6 +499,7 @@ class Follower:
         except MustWait as wait:
             copy.blocked = None
             self.waiting[stream] = str(wait)
+            # A full queue is no error. While mirrors only stand in, the publisher's outage must stay in the status.
             if from_author or copy.progress.is_chained:
                 self._report(stream, "")
             done = made.records.index(wait.record) if wait.record else 0
@@ -564,6 +567,7 @@ class Follower:
         progress = copy.progress
         connection = self._target.connection
         await connection.client()
+        # This raises if the publisher still shares less than the mirrors, so that the chain goes on.
         if progress.is_chained:
             await self._list_author()
         await self._await_start(stream)
@@ -585,6 +589,7 @@ class Follower:
                     await self._store_or_hold(stream, made, signatures, from_author=True)
                 except NotStored as error:
                     self.pending[stream] = pending + sum(one.sequence > copy.confirmed for one in made.records)
+                    # A full object store may still hold chunks that the source has replaced.
                     if keys and error.lacks_room:
                         await keys.make_room(progress)
                     raise
@@ -609,6 +614,7 @@ class Follower:
         client = await self._target.connection.client()
         now_s = asyncio.get_running_loop().time()
         checked_client, checked_s = self._checked.get(stream, (None, 0.0))
+        # A new connection is checked at once, because the server may have been restored in between.
         if client is checked_client and now_s - checked_s < CHECK_TARGET_EVERY_S:
             return False
         self._checked[stream] = client, now_s
@@ -617,6 +623,7 @@ class Follower:
     async def _read_during_outage(self, stream: str, outage: Exception) -> None:
         """Read a stream from mirrors (other bridges with a copy of it) until the publishing bridge serves it again."""
         progress = self.copies[stream].progress
+        # Only the publisher knows where `new` is. A chain never reaches it, and takes the mirror's end.
         if len(self.subscription.twins) == 1 or (progress.start == NEW and not _is_refusal(outage)):
             raise outage
 
@@ -674,6 +681,7 @@ class Follower:
                     async for made, signatures, reply in steps:
                         if await self._is_target_changed(stream) or await copy.widen_for(made.share):
                             return
+                        # The progress no longer lists every copy, so another flow could bring the same messages.
                         if copy.progress.overflowed and made.records and last_flow is not steps:
                             if await copy.is_target_changed():
                                 return

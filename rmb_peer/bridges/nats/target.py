@@ -166,6 +166,7 @@ class _Batch:
 
         `sent` messages have been published so far, and `done` of them acknowledged.
         """
+        # Waiting for half a window gives few, large socket writes.
         if sent - done > window // 2 or (sent > done and self.messages[sent - 1].may_fail):
             return range(sent, sent)
         limit = min(done + window, len(self.messages))
@@ -214,6 +215,7 @@ class Target(TargetReader):
             failure = await self._prepare(batch, records, placement)
             failure = await self._fit_into_queues(batch, reservations) or failure
             while done < len(batch.messages):
+                # The messages were checked against limits and subjects that may no longer hold.
                 if batch.changed_stream and sent < len(batch.messages):
                     del batch.messages[sent:]
                     failure = NotStored(f"the target stream {batch.changed_stream} was changed")
@@ -253,6 +255,7 @@ class Target(TargetReader):
             if stop is not None and stop.is_set() and batch.sent > done:
                 text = "messages may be repeated, because the target did not confirm them before a stop"
                 event(_LOG, logging.WARNING, text, target=batch.messages[done].stream, at_most=batch.sent - done)
+            # The cause may be a changed stream or permission, so the retry checks both again.
             self._routes = {}
             self._proven = set()
             raise
@@ -274,6 +277,7 @@ class Target(TargetReader):
             if name in rooms and (limit := await rooms[name].add(message.subject, size_bytes)):
                 del batch.messages[index:]
                 needed = stored_bytes(configs[name], message.subject, size_bytes)
+                # This message would not fit even into the empty queue, so waiting cannot help.
                 if 0 < configs[name]["max_bytes"] < needed:
                     return _rejected(message, f"it needs {needed} bytes: raise the max_bytes of stream {name}")
                 if limit not in evicting_limits(configs[name]):
@@ -325,6 +329,7 @@ class Target(TargetReader):
                 streams[subject] = stream
                 if is_new := subject not in self._proven and len(self._proven) < PROVEN_MAX:
                     self._proven.add(subject)
+            # A copy that is stored under another subject must carry the original one, which the signature covers.
             is_mapped = subject != record.subject or "subject_transform" in stream.config
             control = self._control(subject, record.headers, stream) if record.headers else ()
             if self._has_short_headers:
@@ -505,12 +510,14 @@ def _result(reply: Raw, message: _Message) -> StreamPosition | NotStored | None:
     stream = message.stream
     error = ack.get("error")
     sequence = ack.get("seq")
+    # An application that subscribes to the subject may also reply with JSON that has an `error`.
     if isinstance(error, dict) and ack.get("stream", stream) == stream and ("stream" in ack or "err_code" in error):
         return _rejected(
             message, error.get("description", "rejected"), is_oversized=error.get("err_code") in _OVERSIZED
         )
     if error is None and ack.get("stream") == stream and isinstance(sequence, int) and sequence > 0:
         return StreamPosition(stream, sequence)
+    # Some NATS versions remember the id of a rejected message, and then report a duplicate without a sequence.
     if ack.get("stream") == stream and ack.get("duplicate"):
         advice = "wait for its duplicate_window to pass, or upgrade NATS"
         return _rejected(message, f"stream {stream} still has the id of an attempt that it did not store: {advice}")

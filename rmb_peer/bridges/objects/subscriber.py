@@ -191,6 +191,7 @@ class BucketFollower:
         if self.audit.is_bucket_missing:
             return True
         listing = self.feed.listing
+        # A publisher that cannot list its bucket announces nothing more, so waiting would not help.
         is_known = self.has_caught_up or (listing is not None and bool(listing.trouble) and self.feed.has_all_so_far)
         is_idle = is_known and not self._has_backlog() and not self._busy
         return is_idle and self.sidecars.is_idle and self.audit.verified_s is not None
@@ -240,6 +241,7 @@ class BucketFollower:
         done = self.counts.total() - self.counts["failed"], self.local.hashed_bytes, self.sources.received_bytes
         progress = (*done, sum(fetch.done_bytes for fetch in self._fetches.values())) if self._has_backlog() else None
         limit = self.subscription.bytes_per_s
+        # Under a rate limit, the batches in flight can take this long before the first one completes.
         allowed_s = STALL_S + (BATCHES_UNDER_WAY * BATCH_BYTES / limit if limit else 0)
         if self.failures.stalled_s(progress) > allowed_s:
             return f"no progress for more than {allowed_s:.0f} s: the publisher or the S3 server does not respond"
@@ -305,6 +307,7 @@ class BucketFollower:
 
     async def _adopt_changes(self, changes: Sequence[tuple[Change, bytes]], is_all: bool) -> None:
         self._is_current |= self.has_caught_up
+        # Only while catching up can a change be one that a standby or an earlier run has applied already.
         if self._is_current and not self.notes.is_comparing:
             return
         await self._ownership.adopt_changes([change for change, _ in changes])
@@ -315,6 +318,7 @@ class BucketFollower:
 
     async def _keep_returned(self, keys: Sequence[str]) -> None:
         """Report the own objects at `keys`, which a restore of the local bucket has brought back."""
+        # Until all changes are known, an object that seems deleted may have been uploaded again.
         may_be_outdated = not self.feed.has_reached_end or self.notes.is_comparing
         if self.subscription.deletes and not may_be_outdated and (copies := await self._ownership.own_among(keys)):
             event(_LOG, logging.WARNING, "deleted objects are back", bucket=self.subscription.local, count=len(copies))
@@ -340,6 +344,7 @@ class BucketFollower:
                     await self.feed.ask_author(wait=self._has_author)
                     if self.counts["taken over"] != taken_over:
                         self.sidecars.wake()
+                    # The publisher is back. Requests from before its outage would only run into their timeouts.
                     if not self._has_author:
                         self.sources.abandon(self.sources.twins[0], STALL_S)
                         self._wake()
@@ -414,9 +419,11 @@ class BucketFollower:
             to_ask = []
             renamed = await asyncio.to_thread(self.notes.renamed, batch, list(self.failures.stuck))
             for one in batch:
+                # The deletion waits, so that the new name can be copied from this object without a download.
                 if one.id in renamed:
                     continue
                 with self._reported(one):
+                    # An earlier, larger version of the object has left an unfinished upload.
                     if one.upload:
                         await self._fetch_of(one).clear_away()
                     is_ours = self._claim(one, claims)
@@ -432,6 +439,7 @@ class BucketFollower:
             try:
                 found, twin = (await self._transfer.small_objects(pieces)) if pieces else ([], 0)
             except NotThere as error:
+                # The error is about the first requested object, and must not hold up the others.
                 to_ask.remove(first := next(one for one in to_ask if one.size))
                 if isinstance(error, Archived):
                     await self._leave_out(first, ARCHIVED)
@@ -442,6 +450,7 @@ class BucketFollower:
             got = []
             for one in to_ask:
                 content = next(contents, None) if one.size else b""
+                # A response may hold only the first objects. The next round requests the rest.
                 if content is None:
                     break
                 got.append((one, bytes(content)))
@@ -505,6 +514,7 @@ class BucketFollower:
 
     async def _leave_out(self, one: PendingObject, why: str) -> None:
         policy = self.subscription
+        # The object has outgrown `largest`. Readers still get its old version, so the status must say so.
         has_grown = 0 < policy.bytes_max < one.size and one.held_root not in (None, one.root)
         if has_grown and await self.local.head(one.key) is not None:
             why += OUTDATED
@@ -612,6 +622,7 @@ class BucketFollower:
             self.counts["deletions not applied"] += 1
             await asyncio.to_thread(self.notes.left, one, f"deleted at the source, but kept: {why}")
             return
+        # The tombstone comes first, so that a copy which a restore brings back is recognised even after a crash.
         if policy.follows_deletion(one.key) and one.held_etag is not None:
             await asyncio.to_thread(self.notes.tombstones.add, one.key)
         if (etag := await self._etag_to_delete(one)) is not None:
@@ -620,6 +631,7 @@ class BucketFollower:
             await self.sidecars.remove(key)
             self.counts["removed"] += 1
         else:
+            # The copy stays, but no longer belongs to this subscription.
             if one.held_etag is not None and not policy.follows_deletion(one.key):
                 await self.sidecars.written_for(key)
                 await self._ownership.give_up(one.key)
@@ -655,6 +667,7 @@ class BucketFollower:
             etag = await fetch.run()
         with fetch.outboard.open("rb") as file:
             key = outboard_key(self.subscription.prefix + one.key)
+            # A tree that exceeds one PUT is left out. The copy is complete without it.
             if fetch.outboard.stat().st_size <= PUT_BYTES_MAX:
                 await self._store.put(self.subscription.local, key, file)
         fetch.outboard.unlink()
@@ -664,6 +677,7 @@ class BucketFollower:
     async def _mark_stored(self, objects: Sequence[tuple[PendingObject, str]], how: str) -> None:
         self.counts[how] += len(objects)
         is_written = how in ("fetched", "copied")
+        # A copy that names its owner in its metadata needs no sidecar.
         marked = {one: etag for one, etag in objects if is_written and self._ownership.mark_for(one)}
         if marked:
             await asyncio.to_thread(self.notes.held, list(marked.items()), needs_sidecar=False)

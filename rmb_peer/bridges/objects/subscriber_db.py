@@ -194,6 +194,7 @@ class SubscribedBucket:
             self.id, self.incarnation_ns, self.number, self._round, self._compares = rows.execute(
                 "SELECT id, incarnation_ns, number, round, compares FROM subscriptions WHERE name = ?", (name,)
             ).fetchone()
+            # These are no migration, so that an earlier release can still open the database.
             rows.execute("CREATE TABLE IF NOT EXISTS runs (subscription INTEGER PRIMARY KEY, run INTEGER)")
             rows.execute(f"CREATE INDEX IF NOT EXISTS outdated ON objects (subscription) WHERE {_IS_OUTDATED}")
             rows.execute(f"CREATE INDEX IF NOT EXISTS kept ON objects (subscription) WHERE {IS_KEPT}")
@@ -233,6 +234,7 @@ class SubscribedBucket:
             self._start_resync(rows, incarnation_ns)
 
     def _start_resync(self, rows: sqlite3.Connection, incarnation_ns: int) -> None:
+        # A second resync must not forget that the unfinished one followed a restore.
         self._compares = max(self._compares, _AFTER_RESTORE if incarnation_ns == self.incarnation_ns else 1)
         self.incarnation_ns = incarnation_ns
         self._round = self._round + 1
@@ -265,9 +267,11 @@ class SubscribedBucket:
                     "UPDATE objects SET root = ?, size = 0, state = ?, reason = ?"  # noqa: S608
                     f" WHERE subscription = ? AND round != ? AND NOT ({IS_KEPT})"
                 )
+                # A restored source may have lost these objects, so their copies wait for `bridge confirm`.
                 if self._compares == _AFTER_RESTORE and self._deletes:
                     rows.execute(f"{unlisted} AND held_etag NOTNULL", (GONE, LEFT, _KEPT, self.id, self._round))
                 rows.execute(unlisted, (GONE, self._deleted_state, "", self.id, self._round))
+                # As a mirror, this site must not pass on the uploads of objects that are gone.
                 rows.execute(
                     "DELETE FROM changes WHERE subscription = :id AND gone_s IS NULL"
                     " AND key IN (SELECT key FROM objects WHERE subscription = :id AND round != :round)",
@@ -293,6 +297,7 @@ class SubscribedBucket:
             if self._compares and self._round > 1:  # stored change numbers are not comparable during a resync
                 return
             for change, signature in changes:
+                # The publisher has never responded, so the mirror's first change says which log this is.
                 if self._round == 0:
                     self._start_resync(rows, change.incarnation_ns)
                 (known,) = rows.execute(
@@ -303,6 +308,7 @@ class SubscribedBucket:
                     self._record_change(rows, change, signature, _UNCONFIRMED)
 
     def _record_change(self, rows: sqlite3.Connection, change: Change, signature: bytes, round_: int) -> None:
+        # An unchanged object stays stored, and a repeated deletion does not release a kept copy.
         rows.execute(
             "INSERT INTO objects (subscription, key, number, round, size, root, headers, signature, state)"  # noqa: S608
             " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
@@ -472,6 +478,7 @@ class SubscribedBucket:
         """
         with self._database.change() as rows:
             rows.execute("DELETE FROM objects WHERE id = ? AND root = ?", (one.id, GONE))
+            # If the key was uploaded again meanwhile, its row remains, but has no copy any more.
             rows.execute("UPDATE objects SET held_root = NULL, held_etag = NULL, held_size = 0 WHERE id = ?", (one.id,))
 
     def keep(self, copies: Sequence[tuple[str, str | None]]) -> None:

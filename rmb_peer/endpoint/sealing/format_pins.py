@@ -18,7 +18,7 @@ a downgrade to format 1.
 """
 
 PASSING_MAX = 5_000
-"""Maximum number of evictable format pins. A pin records that a peer supports format 2.
+"""Maximum number of evictable pins.
 
 The least recently changed pin is evicted first. Pins of named sessions are always evictable. So are the pins of further
 gateways, once `LASTING_MAX` gateways have permanent pins.
@@ -26,7 +26,7 @@ gateways, once `LASTING_MAX` gateways have permanent pins.
 
 
 class FormatPins:
-    """A bounded map from peer addresses to format pins, which record a peer's format 2 support and prekey.
+    """A bounded map from peer addresses to their pins.
 
     Attributes:
         on_change: called with the name and value of each changed pin; the value is empty for an evicted pin.
@@ -41,23 +41,17 @@ class FormatPins:
         self._names_of_twin: dict[bytes, set[bytes]] = {}
 
     def get(self, address: Address) -> FormatPin | None:
-        """Return the pin (record of format 2 support and prekey) of a peer address; `None` if missing or corrupt."""
+        """Return the pin of a peer address; `None` if missing or corrupt."""
         return self._read(str(address).encode())
 
     def of_twin(self, twin: int) -> Iterator[FormatPin]:
-        """Yield the format pins of all addresses of a twin: its gateway and its named sessions.
-
-        A pin records that an address supports format 2, and holds its prekey.
-        """
+        """Yield the format pins of all addresses of a twin: its gateway and its named sessions."""
         key = b"%d" % twin
         pins = map(self._read, (key, *self._names_of_twin.get(key, ())))
         return (pin for pin in pins if pin is not None)
 
     def stored(self) -> dict[bytes, bytes]:
-        """Return all pins for saving, as a dict from encoded peer address to serialised pin.
-
-        A pin records that a peer supports format 2.
-        """
+        """Return all pins for saving, as a dict from encoded peer address to serialised pin."""
         return self._lasting | self._passing
 
     def _read(self, name: bytes) -> FormatPin | None:
@@ -68,14 +62,14 @@ class FormatPins:
             return None
 
     def put(self, address: Address, pin: FormatPin) -> None:
-        """Store the pin (the record of format 2 support and prekey) of a peer address, and report it to `on_change`."""
+        """Store the pin of a peer address, and report it to `on_change`."""
         name = str(address).encode()
         value = pin.SerializeToString()
         self.restore(name, value)
         self.on_change(name, value)
 
     def restore(self, name: bytes, value: bytes) -> None:
-        """Load one saved format pin, the record that a peer supports format 2.
+        """Load one saved pin.
 
         `name` is the peer's encoded address, and `value` is the serialised pin. If this exceeds the limit on evictable
         pins, the oldest evictable pin is dropped.

@@ -122,10 +122,7 @@ class PrekeyStore:
                 self._warn_of_clock()
 
     def write_all(self) -> None:
-        """Schedule saving all prekeys and format pins again, after Redis has lost data.
-
-        A format pin records that a peer supports format 2.
-        """
+        """Schedule saving all prekeys and format pins again, after Redis has lost data."""
         self._written = b""
         self._unwritten |= self._keyring.pins.stored()
         self._changed.set()
