@@ -4,7 +4,7 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import AsyncIterator, Coroutine, Sequence
+from collections.abc import AsyncIterator, Coroutine, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -28,7 +28,7 @@ from rmb_peer.gateway.configuration.name_refresher import site_names
 from rmb_peer.gateway.configuration.topic_problems import warning_for_author
 from rmb_peer.gateway.failover.standby import HANDOVER_S_MAX, Standby, standing_by
 from rmb_peer.gateway.failover.standby_status import StandbyStatus
-from rmb_peer.gateway.features.feature import Feature, load_features, start_features
+from rmb_peer.gateway.features.feature import Feature, launch_features
 from rmb_peer.gateway.identity.database_owner import check_owner
 from rmb_peer.gateway.identity.local_twin import local_twin
 from rmb_peer.gateway.identity.name_mirror import NameMirror
@@ -91,9 +91,7 @@ class _Parts:
     endpoint: Endpoint
     path: MessagePath
     topics: Topics
-    workers: Workers | None
     features: list[Feature]
-    listening: asyncio.Task[None]
 
 
 class Gateway:
@@ -238,6 +236,7 @@ class Gateway:
             queues = store.queues
             self.redis_url = store.url
             collector = store.collector(self._journal)
+            # With `--standby`, the HTTP server is running already, and outlives this term.
             if self._standby_status is None:
                 await self._listen(stack, collector)
             else:
@@ -248,6 +247,7 @@ class Gateway:
             queues.rollbacks.copies.append(pin_copy.commands)
             if self._standby is not None:
                 stack.push_async_callback(end_tasks, [asyncio.create_task(pin_copy.follow(queues.call))])
+            # These are no features, because their problems must show while the gateway is still starting.
             collector.problem_sources.append(store.problems)
             self._rules.groups.attach(registry.network())
             collector.problem_sources.extend((self._rules.problems, registry.problems))
@@ -307,7 +307,6 @@ class Gateway:
         keeper = PrekeyStore(keyring, queues.call, twin, None if config.no_update or who.most_format < 2 else cache)
         await self._unless_stopped(keeper.start())
         cache.listeners.append(keeper.record_changed)
-        collector.problem_sources.append(keeper.problems)
         mirror = NameMirror(
             self.names, queues.call, is_outsider=lambda other: other != twin.id and self._rules.access.excludes(other)
         )
@@ -331,27 +330,31 @@ class Gateway:
                 policy=NOBODY,
             )
             parts = await self._build(endpoint, store, cache, tasks, uid_key, socket, workers)
+            pool = endpoint.pool
+            features = [
+                *parts.features,
+                *self._upkeep_features(endpoint, store),
+                *self._status_features(pool, store, collector),
+                Feature(run=keeper.run, problems=keeper.problems),
+                Feature(run=cache.follow),
+                Feature(run=mirror.run),
+                Feature(run=partial(follow_pin_conflicts, cache, collector.note_pin_conflicts)),
+                Feature(run=partial(self._maintain_record, own_record, twin, pool)),
+                Feature(run=partial(self._relays.plan.run, pool)),
+                Feature(run=partial(compare_relays, config.relay, config.registry)),
+                Feature(
+                    run=partial(report_running, twin.id, pool.anyone_connected.is_set, "active" if holds_lease else "")
+                ),
+            ]
             if config.is_on_tfchain:
                 key = self._identity.public_key if who.publishes_key else None
-                check = RecordCheck(config, cache, own_record, endpoint.pool, key)
-                collector.problem_sources.append(check.problems)
-                tasks.create_task(check.run())
-            sending, topics_task = self._start(parts, store, collector, tasks)
-            if config.report_problems:
-                from rmb_peer.gateway.monitoring.problem_reports import report_problems
-
-                tasks.create_task(report_problems(collector, self.redis_url, endpoint.pool))
-            for work in (
-                keeper.run(),
-                cache.follow(),
-                mirror.run(),
-                follow_pin_conflicts(cache, collector.note_pin_conflicts),
-                self._maintain_record(own_record, twin, endpoint.pool),
-                self._relays.plan.run(endpoint.pool),
-                compare_relays(config.relay, config.registry),
-                report_running(twin.id, endpoint.pool.anyone_connected.is_set, "active" if holds_lease else ""),
-            ):
-                tasks.create_task(work)
+                check = RecordCheck(config, cache, own_record, pool, key)
+                features.append(Feature(run=check.run, problems=check.problems))
+            first_to_stop = await launch_features(features, tasks, self._stop)
+            prober = Prober(endpoint, time.monotonic, os.urandom)
+            collector.set_running(
+                GatewayComponents(endpoint, parts.path.outbound, prober, workers, parts.topics, features=features)
+            )
             event(
                 _LOG, logging.INFO, "gateway runs", twin=twin.id, version=__version__, redis=public_url(self.redis_url)
             )
@@ -360,11 +363,10 @@ class Gateway:
             if self._failure is None and not self._restart:  # otherwise its identity may no longer be valid
                 await store.finish_jobs()
             self._rules.topics = None
-            for task in sending:
+            for task in first_to_stop:
                 task.cancel()
             if not self._replaced:
                 parts.topics.say_goodbye()
-                topics_task.cancel()
                 await self._drain(parts, store, collector)
             raise Stopped  # the task group cancels the remaining tasks, including lookups
         event(_LOG, logging.INFO, "stopped", **endpoint.counts)
@@ -379,16 +381,16 @@ class Gateway:
         socket: "Socket | None",
         workers: Workers | None,
     ) -> _Parts:
-        """Create the components that use `endpoint`, and load the state that an earlier run left for them."""
+        """Create the components that use `endpoint`, and their features."""
         config = self._config
         queues = store.queues
         address = store.address()
         twin_id = endpoint.who.twin_id
         rules = self._rules
+        # Responses to the requests of an earlier run may still arrive, from any site.
         endpoint.gate.outsiders.await_from_all(await self._unless_stopped(longest_wait_s(queues.call)))
         rules.recall(await self._unless_stopped(queues.closed_commands()))
         rules.enforce_at(endpoint.gate, twin_id)
-        tasks.create_task(rules.remember(queues.keep_closed_commands))
         known = KnownCommands(queues, lambda name: rules.access.names(name)) if config.known_commands_only else None
         path = MessagePath(
             config,
@@ -423,10 +425,17 @@ class Gateway:
         rules.restrict(endpoint.gate)
         ordered = OrderedLists(self._order_socket, config.order_groups, twin_id, address, queues)
         features = [
+            Feature(run=partial(rules.remember, queues.keep_closed_commands), starts_early=True),
+            Feature(run=None if workers is None else workers.run),
+            Feature(run=topics.run, stops_first=True),
             *path.features,
             Feature(run=ordered.run, status=lambda: {"order": ordered.status()}, metrics=ordered.metrics),
+            self._connections_feature(path, store),
         ]
-        await self._unless_stopped(load_features(features))
+        return _Parts(endpoint, path, topics, features)
+
+    def _connections_feature(self, path: MessagePath, store: SiteStore) -> Feature:
+        """Return the listener through which local programs use connections."""
         listener = Listener(
             path.connections,
             store.open(),
@@ -435,45 +444,42 @@ class Gateway:
             answer=self.tunnels.answer,
         )
         self.tunnels.is_trusted = path.connections.is_trusted  # assigned, because the tunnels outlive this run
-        listening = tasks.create_task(listener.run())
-        await self._unless_stopped(listener.is_known.wait())  # before a service gets a request for a connection
-        features.append(Feature(status=lambda: {"connections": listener.status()}, metrics=path.connections.metrics))
-        return _Parts(endpoint, path, topics, workers, features, listening)
-
-    def _start(
-        self, parts: _Parts, store: SiteStore, collector: StatusCollector, tasks: asyncio.TaskGroup
-    ) -> tuple[list[asyncio.Task[None]], asyncio.Task[None]]:
-        """Start the components' tasks. Return those that end first: the ones that dequeue, and the one of topics."""
-        endpoint = parts.endpoint
-        path = parts.path
-        queues = store.queues
-        journal = self._journal
-        prober = Prober(endpoint, time.monotonic, os.urandom)
-        collector.set_running(
-            GatewayComponents(endpoint, path.outbound, prober, parts.workers, parts.topics, features=parts.features)
+        return Feature(
+            load=listener.is_known.wait,  # before a service gets a request for a connection
+            run=listener.run,
+            starts_early=True,
+            stops_first=True,
+            status=lambda: {"connections": listener.status()},
+            metrics=path.connections.metrics,
         )
-        if parts.workers is not None:
-            tasks.create_task(parts.workers.run())
-        topics_task = tasks.create_task(parts.topics.run())
-        first_to_stop = start_features(parts.features, tasks)
+
+    def _upkeep_features(self, endpoint: Endpoint, store: SiteStore) -> list[Feature]:
+        """Return the features that keep the rules, the tunnels and the contents of Redis up to date."""
+        queues = store.queues
         # Not at the reload itself: until a new name is resolved, its rule would end the streams of other sites.
         restrict_streams = partial(self._rules.restrict, endpoint.gate)
-        for work in (
-            self._rules.refresher.run(self.names, on_current=restrict_streams),
-            self.tunnels.run(store.open(), endpoint.pool.links_changed.set),
-            store.run_janitor(journal),
-            queues.dead_letters.run(),
-            queues.service_lists.find_earlier(),
-            queues.service_lists.follow_redis(),
-            journal.run(queues),
-            collector.run(lambda: self._yield_to_older(store), endpoint.pool.links_changed),
-        ):
-            tasks.create_task(work)
-        return [*first_to_stop, parts.listening], topics_task
+        return [
+            Feature(run=partial(self._rules.refresher.run, self.names, on_current=restrict_streams)),
+            Feature(run=lambda: self.tunnels.run(store.open(), endpoint.pool.links_changed.set)),
+            Feature(run=partial(store.run_janitor, self._journal)),
+            Feature(run=queues.dead_letters.run),
+            Feature(run=queues.service_lists.find_earlier),
+            Feature(run=queues.service_lists.follow_redis),
+            Feature(run=partial(self._journal.run, queues)),
+        ]
+
+    def _status_features(self, pool: RelayPool, store: SiteStore, collector: StatusCollector) -> Iterator[Feature]:
+        """Yield the features that write the status and report its problems."""
+        yield Feature(run=partial(collector.run, lambda: self._yield_to_older(store), pool.links_changed))
+        if self._config.report_problems:
+            from rmb_peer.gateway.monitoring.problem_reports import report_problems
+
+            yield Feature(run=partial(report_problems, collector, self.redis_url, pool))
 
     async def _drain(self, parts: _Parts, store: SiteStore, collector: StatusCollector) -> None:
         """Wait for the messages in flight, then write their outcomes and the last status."""
         try:
+            # A waiting standby sends the rest, so a long drain would only delay its takeover.
             async with asyncio.timeout(HANDOVER_S_MAX if self._standby and self._standby.standbys else DRAIN_S_MAX):
                 while not parts.endpoint.idle:  # noqa: ASYNC110 - several conditions, none of them an event
                     await asyncio.sleep(_DRAIN_POLL_S)

@@ -41,7 +41,7 @@ class MessagePath:
     """The connected parts for ordinary requests, streams, connections, durable messages and cancellation.
 
     Attributes:
-        features: what the caller loads and then starts, including the endpoint.
+        features: what the caller passes to `launch_features`, including the endpoint.
     """
 
     def __init__(
@@ -139,10 +139,6 @@ class MessagePath:
         self.inbound.is_cancelled = self.cancel_command.drops  # each of the two needs the other
         durable.receiver.is_cancelling = self.cancel_command.seeks_durable
         unread = UnreadResponses(queues.store, config.unread_age)
-        # These do not wait for the features to load: local programs may be using their lists already.
-        tasks.create_task(waiting.run())
-        tasks.create_task(unread.run())
-        tasks.create_task(openings.run(queues.call))
         returned = None
         if (view := registry.network()) is not None:
             from rmb_peer.gateway.features.returned_sites import ReturnedSites
@@ -150,7 +146,6 @@ class MessagePath:
             returned = ReturnedSites(endpoint, registry, view, queues.store, marks, durable.fail_withheld)
             durable.receiver.is_held = returned.holds  # each of the two needs the other
             queues.rollbacks.listeners.append(returned.reread)
-            tasks.create_task(returned.run())
         departed = DepartedSites(
             endpoint,
             registry,
@@ -159,25 +154,36 @@ class MessagePath:
             self.inbound.wait_for_earlier_messages,
             durable.receiver.wait_for_earlier_batches,
         )
-        tasks.create_task(departed.run())  # before the rest, because services may be taking requests already
         self.cancellations = Cancellations(
             address, queues.store, queues, pending, journal, lambda: outbound.last_handled, durable=durable
         )
-        tasks.create_task(streams.run())  # it closes their Redis connection, even if loading is interrupted
         causes = TimeoutCauses(queues.store, endpoint, names.peek_name)
         deadlines = Deadlines(queues, time.time, journal, guests=endpoint.guests, explain=causes.explain)
         self.features = [
+            # These start early, because local programs may be using their lists already.
+            Feature(
+                run=waiting.run,
+                starts_early=True,
+                status=lambda: {"unserved": list(waiting.unserved()), "serving": waiting.serving},
+            ),
+            Feature(
+                run=unread.run,
+                starts_early=True,
+                status=lambda: {"unread": unread.status()},
+                metrics=partial(_unread_metrics, unread),
+            ),
+            Feature(run=partial(openings.run, queues.call), starts_early=True),
+            Feature(run=None if returned is None else returned.run, starts_early=True),
+            Feature(run=departed.run, starts_early=True),
             Feature(run=partial(self.cancellations.before, outbound.run), stops_first=True),
             Feature(run=durable.run, stops_first=True),
-            Feature(
-                run=self.inbound.run, status=lambda: {"unserved": list(waiting.unserved()), "serving": waiting.serving}
-            ),
+            Feature(run=self.inbound.run),
             Feature(load=self.cancel_command.load, run=self.cancellations.run),
-            Feature(load=streams.resume, metrics=streams.metrics),
+            # `run` closes the streams' Redis connection, so it must have started if loading is interrupted.
+            Feature(load=streams.resume, run=streams.run, starts_early=True, metrics=streams.metrics),
             Feature(run=endpoint.run),
             Feature(run=writer.run),
             Feature(run=deadlines.run),
-            Feature(status=lambda: {"unread": unread.status()}, metrics=partial(_unread_metrics, unread)),
         ]
 
 

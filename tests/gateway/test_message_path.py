@@ -7,6 +7,8 @@ import pytest
 
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.features.feature import Feature, launch_features
+from rmb_peer.gateway.monitoring.status import StatusCollector
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues.lists.cancel_search import mark_of
 from tests.support.gateways import new_identity
@@ -23,17 +25,37 @@ def gateway_with_own_registry(folder, redis_url):
     return Gateway(config, identity)
 
 
+async def test_only_early_features_run_before_all_have_loaded():
+    steps = []
+
+    async def note(step):
+        steps.append(step)
+        return step
+
+    features = [
+        Feature(run=lambda: note("late"), stops_first=True),
+        Feature(load=lambda: note("load"), run=lambda: note("last")),
+        Feature(run=lambda: note("early"), starts_early=True, stops_first=True),
+    ]
+    async with asyncio.TaskGroup() as tasks:
+        first_to_stop = await launch_features(features, tasks, asyncio.Event())
+    assert steps == ["early", "load", "late", "last"]
+    assert {task.result() for task in first_to_stop} == {"early", "late"}
+
+
 @pytest.mark.slow
 async def test_every_part_is_connected(tmp_path, monkeypatch):
-    started, start = [], Gateway._start
-    monkeypatch.setattr(Gateway, "_start", lambda *arguments: started.append(arguments) or start(*arguments))
+    drained, drain = [], Gateway._drain
+    monkeypatch.setattr(Gateway, "_drain", lambda *arguments: drained.append(arguments) or drain(*arguments))
+    started, start = [], StatusCollector.set_running
+    monkeypatch.setattr(StatusCollector, "set_running", lambda *arguments: started.append(start(*arguments)))
     async with valkey(tmp_path / "store", port=0) as (store, _):
         gateway = gateway_with_own_registry(tmp_path, store.url)
         running = asyncio.create_task(gateway.run())
         await until(lambda: started or running.done())
         gateway.stop()
         await running
-    [(_, parts, _, collector, _)] = started
+    [(_, parts, _, collector)] = drained
     path, gate = parts.path, parts.endpoint.gate
     streams, durable, cancel = path.streams, path.durable, path.cancel_command
     assert [path.inbound.streams, path.outbound.streams] == [streams] * 2

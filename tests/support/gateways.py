@@ -18,7 +18,7 @@ from rmb_peer.gateway.access_control.known_commands import KnownCommands
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.gateway.configuration.name_refresher import site_names
-from rmb_peer.gateway.features.feature import load_features, start_features
+from rmb_peer.gateway.features.feature import launch_features
 from rmb_peer.gateway.identity.local_twin import local_twin
 from rmb_peer.gateway.message_path import MessagePath
 from rmb_peer.gateway.receiving.inbound import Inbound
@@ -219,8 +219,7 @@ async def running_node(
             groups=rules.destinations(names),
         )
         rules.restrict(endpoint.gate)
-        await load_features(path.features)
-        start_features(path.features, tasks)
+        await launch_features(path.features, tasks, asyncio.Event())
         tasks.create_task(rules.refresher.run(names, on_current=partial(rules.restrict, endpoint.gate)))
         if wait_connected:
             async with asyncio.timeout(PATIENCE_S):

@@ -196,6 +196,7 @@ class StatusCollector:
     def set_running(self, parts: GatewayComponents) -> None:
         """Report from now on that the gateway runs with these components."""
         self.parts = parts
+        self.problem_sources.extend(feature.problems for feature in parts.features)
         self.state = "running"
 
     async def run(self, check: Callable[[], Awaitable[None]], changed: SingleWaiterEvent) -> None:
