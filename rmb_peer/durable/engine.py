@@ -10,13 +10,13 @@ from rmb_peer.durable import keys, wire
 from rmb_peer.durable.accounts import Accounts
 from rmb_peer.durable.backlog import find_ids, find_message
 from rmb_peer.durable.base import LocalSide, Outcome
-from rmb_peer.durable.disk import Disk
 from rmb_peer.durable.fetching import Abandon, Fetcher, waiting_reports
 from rmb_peer.durable.link import EndpointLink
 from rmb_peer.durable.pieces import CONCLUDED_S, Pieces
 from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.readdressing import Readdressing
 from rmb_peer.durable.receiver import Receiver, Rules
+from rmb_peer.durable.redis_sync import RedisSync
 from rmb_peer.durable.sender import Sender
 from rmb_peer.durable.signers import Signers
 from rmb_peer.durable.transfer import BATCH_BYTES, Shared, Timing, new_run
@@ -59,7 +59,7 @@ class Durable:
         abandon: Abandon | None = None,
         readdressing: Readdressing | None = None,
         names: SiteNames | None = None,
-        disk: Disk | None = None,
+        redis_sync: RedisSync | None = None,
     ) -> None:
         """Register the command `rmb.durable` with `endpoint`; `run` starts the sender.
 
@@ -76,7 +76,7 @@ class Durable:
             give_up, abandon: see `Fetcher`.
             accounts: see `Shared`.
             is_removed, readdressing, names: see `Sender`.
-            disk: see `Receiver`.
+            redis_sync: see `Receiver`.
         """
         self._queue = queue
         queue.clock.is_right = endpoint.pool.confirms_clock
@@ -103,7 +103,7 @@ class Durable:
             on_fetch=on_fetch,
             message_bytes_max=endpoint.message_bytes_max,
             on_batch=lambda twin, batch: self._fetcher.heard_from(twin, batch.run),
-            disk=disk,
+            redis_sync=redis_sync,
         )
         self.receiver.pieces = self._pieces = Pieces(endpoint.counts)
         self.receiver.outsiders = endpoint.gate.outsiders

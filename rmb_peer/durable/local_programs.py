@@ -5,12 +5,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from rmb_peer.durable.accounts import Accounts
 from rmb_peer.durable.base import NO_PUSH, STRAY, Outcome, Push
 from rmb_peer.durable.changes import ChangeWriter
-from rmb_peer.durable.disk import Disk
 from rmb_peer.durable.intake import Intake
 from rmb_peer.durable.outcomes import Outcomes
 from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.quota import Quota
 from rmb_peer.durable.receipts import HeldReceipts
+from rmb_peer.durable.redis_sync import RedisSync
 from rmb_peer.durable.reports import Reports
 from rmb_peer.protocol.pb.durable_pb2 import Message
 from rmb_peer.queues.database.retrying_store import RetryingStore
@@ -27,7 +27,7 @@ class LocalPrograms:
         accounts: whom twin ids stand for.
         intake, reports: take durable requests, and the responses to them, from the outbox.
         outcomes: reports to the senders' programs. The caller runs it and `reports`.
-        receipts: exists with a `disk`, and must be run too.
+        receipts: exists with a `redis_sync`, and must be run too.
     """
 
     def __init__(
@@ -43,13 +43,13 @@ class LocalPrograms:
         on_report: Callable[[int], None] = lambda twin: None,
         until_room: Callable[[], Awaitable[None]] | None = None,
         allowed_as: Callable[[int, str], Sequence[str]] = lambda _twin, _command: (),
-        disk: Disk | None = None,
+        redis_sync: RedisSync | None = None,
     ) -> None:
         """Create the parts. `on_buried` is called with the bytes of new dead letters; see also `Outcomes`."""
         self.queue = DurableQueue(store)
         self.accounts = Accounts(registry)
         writer = ChangeWriter(store, quota, journal, on_buried)
-        self.receipts = None if disk is None else HeldReceipts(self.queue, writer, disk)
+        self.receipts = None if redis_sync is None else HeldReceipts(self.queue, writer, redis_sync)
         if self.receipts is not None:
             self.queue.release = self.receipts.release
         self.intake = Intake(

@@ -8,17 +8,17 @@ import asyncio
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.changes import Change, ChangeWriter
-from rmb_peer.durable.disk import Disk
 from rmb_peer.durable.queue import DurableQueue
+from rmb_peer.durable.redis_sync import RedisSync
 
 
 class HeldReceipts:
     """Syncs the disk, and then moves receipts to their `ret` lists."""
 
-    def __init__(self, queue: DurableQueue, writer: ChangeWriter, disk: Disk) -> None:
+    def __init__(self, queue: DurableQueue, writer: ChangeWriter, redis_sync: RedisSync) -> None:
         self._queue = queue
         self._writer = writer
-        self._disk = disk
+        self._redis_sync = redis_sync
         self._turn = asyncio.Lock()
         self._added = asyncio.Event()
         self._synced_number = -1
@@ -43,6 +43,6 @@ class HeldReceipts:
                 return
             last_number = await self._queue.last_number()
             newest = await self._queue.store.call(("XREVRANGE", keys.RECEIPTS, "+", "-", "COUNT", 1))
-            await self._disk.sync()
+            await self._redis_sync.sync()
             await self._writer.apply([Change("", "release_receipts", entry) for entry, _ in newest])
             self._synced_number = last_number

@@ -10,10 +10,10 @@ from weakref import WeakValueDictionary
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import NO_PUSH, LocalSide, Push
-from rmb_peer.durable.disk import Disk
 from rmb_peer.durable.failed_copies import lacking
 from rmb_peer.durable.pieces import PayloadId, Pieces
 from rmb_peer.durable.queue import lua_source
+from rmb_peer.durable.redis_sync import RedisSync
 from rmb_peer.durable.signers import SIGNER_BYTES, Signers
 from rmb_peer.durable.wire import UID_CHARS_MAX as UID_CHARS_MAX
 from rmb_peer.endpoint.outsiders import Outsiders
@@ -98,14 +98,14 @@ class Receiver:
         on_fetch: Callable[[int, Batch], Awaitable[bytes]] | None = None,
         message_bytes_max: int = 0,
         on_batch: Callable[[int, Batch], None] = lambda _source, _batch: None,
-        disk: Disk | None = None,
+        redis_sync: RedisSync | None = None,
     ) -> None:
         """Create the receiver. `lists` enforces the quotas of service lists; `counts` gets the outcomes.
 
         `message_bytes_max` is announced to senders, which then do not send what would be cut off. `on_batch` sees every
-        valid request first. `disk` is synced before each acknowledgement.
+        valid request first. With `redis_sync`, Redis is synced before each acknowledgement.
         """
-        self._disk = disk
+        self._redis_sync = redis_sync
         self._on_batch = on_batch
         self._bytes_max = min(message_bytes_max, wire.ANNOUNCED_BYTES_MAX)
         self._store = store
@@ -160,8 +160,8 @@ class Receiver:
         await self._sync()
 
     async def _sync(self) -> None:
-        if self._disk is not None:
-            await self._disk.sync()
+        if self._redis_sync is not None:
+            await self._redis_sync.sync()
 
     async def wait_for_earlier_batches(self, source: int) -> None:
         """Wait until the batches received so far from the twin `source` are stored."""

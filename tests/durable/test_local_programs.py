@@ -15,13 +15,13 @@ from rmb_peer.durable import keys, reports, wire
 from rmb_peer.durable.audit import unknown_requests
 from rmb_peer.durable.backlog import read_backlog
 from rmb_peer.durable.base import NO_PUSH, STRAY, MessageId, Outcome
-from rmb_peer.durable.disk import Disk
 from rmb_peer.durable.intake import Offer
 from rmb_peer.durable.local_messages import durable_uid
 from rmb_peer.durable.local_programs import LocalPrograms
 from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.quota import Quota
 from rmb_peer.durable.receiver import Receiver, Rules
+from rmb_peer.durable.redis_sync import RedisSync
 from rmb_peer.durable.reports import Reply
 from rmb_peer.gateway.sending import durable_items
 from rmb_peer.gateway.sending.durable_items import DurableItems
@@ -89,12 +89,12 @@ class Site:
         self.redis, self.client, self.waits_for_room = redis, client, 0
         self.start({})
 
-    def start(self, names: dict[str, int], disk: Disk | None = None) -> None:
+    def start(self, names: dict[str, int], redis_sync: RedisSync | None = None) -> None:
         store, registry = Twice(self.client), OfflineRegistry()
         quota = Quota(store, lambda *words: self.client.call(words), BYTES_MAX, 50)
         self.journal = Journal()
         parts = Names(registry, names), registry, self.journal, lambda: 30_000, lambda _: None
-        self.local = LocalPrograms(store, quota, *parts, until_room=self.until_room, disk=disk)
+        self.local = LocalPrograms(store, quota, *parts, until_room=self.until_room, redis_sync=redis_sync)
 
     async def until_room(self) -> None:
         self.waits_for_room += 1

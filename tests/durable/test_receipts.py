@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from rmb_peer.durable import disk, keys
-from rmb_peer.durable.disk import Disk, has_written
+from rmb_peer.durable import keys, redis_sync
+from rmb_peer.durable.redis_sync import RedisSync, has_written
+from rmb_peer.embedded.repair import MANIFEST
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from tests.durable.test_local_programs import Site
 from tests.durable.test_local_programs import site as site
@@ -19,7 +20,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 class Gate:
     def __init__(self) -> None:
-        self.is_open, self.calls, self._sync_file = False, 0, disk.sync_file
+        self.is_open, self.calls, self._sync_file = False, 0, redis_sync.sync_file
 
     def __call__(self, descriptor: int, *, data_only: bool) -> None:
         self.calls += 1
@@ -31,14 +32,15 @@ class Gate:
 @pytest.fixture
 def gate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Gate:
     (tmp_path / "appendonly.aof.1.incr.aof").touch()
-    monkeypatch.setattr(disk, "RETRY_S", 0.001)
-    monkeypatch.setattr(disk, "sync_file", made := Gate())
+    (tmp_path / MANIFEST).write_text("file appendonly.aof.1.incr.aof seq 1 type i\n")
+    monkeypatch.setattr(redis_sync, "RETRY_S", 0.001)
+    monkeypatch.setattr(redis_sync, "sync_file", made := Gate())
     return made
 
 
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_receipts_and_batches_wait_for_the_sync(site: Site, gate: Gate, tmp_path: Path, restarts: bool) -> None:
-    files = Disk(RetryingStore(site.client), tmp_path)
+    files = RedisSync(RetryingStore(site.client), tmp_path)
     site.start({}, files)
     await site.send(receipt="accepted")
     await site.send(cmd="system.local")
@@ -57,9 +59,14 @@ async def test_receipts_and_batches_wait_for_the_sync(site: Site, gate: Gate, tm
 
 async def test_calls_during_a_sync_share_the_next(site: Site, gate: Gate, tmp_path: Path) -> None:
     gate.is_open = True
-    files = Disk(RetryingStore(site.client), tmp_path)
+    files = RedisSync(RetryingStore(site.client), tmp_path)
     await asyncio.gather(*(files.sync() for _ in range(8)))
     assert gate.calls == 2
+
+
+async def test_an_unreadable_manifest_does_not_count_as_synced(tmp_path: Path) -> None:
+    with pytest.raises(OSError, match=MANIFEST):
+        RedisSync(None, tmp_path)._sync_files()
 
 
 async def test_only_a_complete_write_counts(site: Site) -> None:

@@ -7,11 +7,11 @@ from typing import Any, Protocol
 from rmb_peer.durable import keys
 from rmb_peer.durable.audit import still_awaited
 from rmb_peer.durable.base import Outcome
-from rmb_peer.durable.disk import Disk
 from rmb_peer.durable.engine import Durable
 from rmb_peer.durable.local_programs import LocalPrograms
 from rmb_peer.durable.quota import OVERHEAD_BYTES, Quota
 from rmb_peer.durable.receiver import Rules
+from rmb_peer.durable.redis_sync import RedisSync
 from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gateway.access_control.known_commands import KnownCommands
@@ -91,7 +91,7 @@ class DurableMessages(Durable):
             quota.bytes_max, config.durable_share, keys.TOTALS, keys.DEADLINES, OVERHEAD_BYTES
         )
         needs_sync = is_embedded(config.redis) and config.redis_fsync == "everysec"
-        disk = Disk(queues.store, config.data / STORE_FOLDER) if needs_sync else None
+        redis_sync = RedisSync(queues.store, config.data / STORE_FOLDER) if needs_sync else None
         self._local = local = LocalPrograms(
             queues.store,
             quota,
@@ -103,7 +103,7 @@ class DurableMessages(Durable):
             on_report=endpoint.gate.outsiders.pardon,
             until_room=queues.until_room,
             allowed_as=lambda twin, command: endpoint.gate.policy.allowed_as(twin, command),
-            disk=disk,
+            redis_sync=redis_sync,
         )
 
         def accepts(twin: int, command: str) -> bool:
@@ -129,7 +129,7 @@ class DurableMessages(Durable):
             accounts=local.accounts,
             readdressing=local.intake.readdressing,
             names=names,
-            disk=disk,
+            redis_sync=redis_sync,
             is_removed=lambda twin: network is not None and twin in network.directory.removed,
         )
         local.outcomes.still_owed = partial(still_awaited, self._link)

@@ -9,6 +9,7 @@ import logging
 from contextlib import suppress
 from pathlib import Path
 
+from rmb_peer.embedded.repair import MANIFEST, incremental_files
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.runtime.files.disk_sync import sync_file
 from rmb_peer.runtime.logs import event, get_logger
@@ -20,8 +21,8 @@ RETRY_S = 0.5
 _LOG = get_logger("durable")
 
 
-class Disk:
-    """The append-only directory of a running Redis."""
+class RedisSync:
+    """Syncs a running embedded Redis, whose append-only files are in `directory`."""
 
     def __init__(self, store: RetryingStore, directory: Path) -> None:
         self._store = store
@@ -67,10 +68,12 @@ class Disk:
 
     def _sync_files(self) -> None:
         """Sync each file of commands. A rewrite adds one, and deletes the others once its result is synced."""
-        for path in self._directory.iterdir():
-            if path.name.endswith(".incr.aof"):
-                with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
-                    sync_file(file.fileno(), data_only=True)
+        paths = incremental_files(self._directory)
+        if not paths:  # a running Redis always has one, so this must not count as synced
+            raise OSError(f"cannot read {self._directory / MANIFEST}, or the files that it lists")
+        for path in paths:
+            with suppress(FileNotFoundError), path.open("rb", buffering=0) as file:
+                sync_file(file.fileno(), data_only=True)
 
 
 def has_written(before: dict[str, str], now: dict[str, str]) -> bool:
