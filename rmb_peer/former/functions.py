@@ -103,13 +103,13 @@ async def says_cluster(store: Redis) -> bool:
 
 
 def watch_signals(stop: Callable[[], None], reload: Callable[[], None], terminal: Terminal | None = None) -> None:
-    """Install a relay's stop and reload signal handlers in the running event loop; see `runtime.signals`."""
+    """Install a relay's stop and reload signal handlers in the running event loop; see `runtime.processes.signals`."""
     signals.watch_signals("relay", stop, reload, terminal=terminal)
 
 
 def run_until_signalled(make: Callable[[], server.Stoppable]) -> None:
     """Call `make` inside a new event loop to create a server, and run that server until SIGINT or SIGTERM; see
-    `runtime.server`.
+    `runtime.processes.server`.
     """
     server.run_until_signalled(make, "gateway")
 

@@ -124,7 +124,7 @@ class PendingState:
 @dataclass(frozen=True, slots=True)
 class LeasedRequest:
     """A request that a service's worker has taken and is processing under a lease, so that it is requeued if the worker
-    dies (`queues.leases`).
+    dies (`queues.leasing`).
     """
 
     command: str

@@ -155,7 +155,7 @@ class Command:
         handler: the function that receives a request and returns the response.
         concurrency: maximum number of concurrent requests.
         timeout_s: how long `handler` may run; `None` for no limit.
-        retries: maximum redeliveries (see `queues.leases`); `None` for the service's default. Used only by `Service`.
+        retries: maximum redeliveries (see `queues.leasing`); `None` for the service's default. Used only by `Service`.
         description: one line that callers see in the site's list of commands. Used only by `Service`.
         retry_on: the exceptions that count as `RetryLater`.
     """
