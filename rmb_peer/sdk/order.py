@@ -21,13 +21,13 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.ordered_messages import OrderedEntry, OrderedRequest, check_group, read_entry, write_request
 from rmb_peer.queues.database.retrying_store import RetryingStore
-from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks, finish
 from rmb_peer.sdk.errors import NOT_FOUND, BadAnswer, GatewayError, NoAnswer, NotTaken, OrderGap, StoreUnavailable
 from rmb_peer.sdk.gateway_wait import store_client, time_left_s, wait_for_start
 from rmb_peer.sdk.list_consumer import ListConsumer
 from rmb_peer.sdk.payloads import decode_json, encode
 from rmb_peer.store.address import Command, StoreAddress
-from rmb_peer.store.client import StoreClient
+from rmb_peer.store.client import StoreClient, close_with
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.url import public_url
@@ -94,6 +94,7 @@ class Order:
         self._redis = store_client(address, wait_for_gateway)
         self._reads = StoreClient(address, answer_s_max=_WAIT_S + ANSWER_S_MAX)
         self._receipts = StoreClient(address, answer_s_max=_WAIT_S + ANSWER_S_MAX)
+        close_with(self, self._redis, self._reads, self._receipts)
         self._send_slots = asyncio.Semaphore(OPEN_MAX)
         self._unsent: list[bytes] = []
         self._pushing: asyncio.Task[None] | None = None
@@ -117,7 +118,7 @@ class Order:
                 for command in self._consumer.acknowledgements():
                     await self._call(command)
         finally:
-            await self.close()
+            await finish(self.close(), _WAIT_S)
 
     async def close(self) -> None:
         """Close the connections. Needed only when `send` is used without `async with`."""
@@ -154,7 +155,8 @@ class Order:
             receipt = self._open[reference] = asyncio.get_running_loop().create_future()
             try:
                 await self._push(raw)
-                self._collecting = self._collecting or asyncio.create_task(self._collect())
+                if self._collecting is None or self._collecting.done():
+                    self._collecting = asyncio.create_task(self._collect())
                 async with asyncio.timeout(time_left_s(timeout_s, waited_s)):
                     entry = await receipt
             except TimeoutError:
@@ -262,7 +264,7 @@ class Order:
         store = RetryingStore(self._receipts)
         name = self._reply_to
         wait: list[Command] = [("BLMOVE", name, name, "RIGHT", "RIGHT", _WAIT_S), ("LRANGE", name, 0, -1)]
-        while True:
+        while self._open:
             _, receipts = await store.call_many(wait)
             for entry in map(read_entry, reversed(receipts)):
                 waiting = self._open.get(entry.reference)

@@ -31,7 +31,7 @@ from rmb_peer.queues.codec.topic_messages import (
     write_publication,
     write_subscription,
 )
-from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.concurrency.tasks import end_tasks, finish
 from rmb_peer.sdk.errors import GatewayError, NoAnswer, NotTaken, StoreUnavailable
 from rmb_peer.sdk.gateway_wait import store_client, time_left_s, wait_for_start
 from rmb_peer.sdk.list_consumer import ListConsumer
@@ -39,7 +39,7 @@ from rmb_peer.sdk.payloads import encode
 from rmb_peer.sdk.topic_reading import TopicGap, TopicReader
 from rmb_peer.sdk.topic_reading import TopicMessage as TopicMessage
 from rmb_peer.store.address import Command, StoreAddress
-from rmb_peer.store.client import StoreClient
+from rmb_peer.store.client import StoreClient, close_with
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.full import pipeline_despite_full
@@ -61,6 +61,8 @@ POP_COUNT = 100
 SAY_COUNT = 256
 _RECONNECT_S = 0.2
 _WITHDRAW_S = 1.0
+_END_S = 5.0
+"""Seconds for unsubscribing in a cancelled task. AnyIO, which FastAPI uses, cancels each of its awaits again."""
 
 _QUEUED_LISTS = (keys.PUBLICATIONS, keys.TAKING_PUBLICATIONS)
 """The Redis lists in which a published message waits until a gateway reads it."""
@@ -78,7 +80,7 @@ _LOG = logging.getLogger("rmb_peer.sdk")
 class Topic:
     """A pub/sub topic. Enter it as an async context manager to subscribe, and iterate over it to receive messages.
 
-    Publishing with `say` needs no subscription; in that case call `close` when done.
+    Publishing with `say` needs no subscription; its connections then last until `close` or garbage collection.
 
     Attributes:
         name: the topic name.
@@ -129,6 +131,7 @@ class Topic:
         self._redis = store_client(address, wait_for_gateway)
         self._pops = StoreClient(address, answer_s_max=POP_S_MAX + ANSWER_S_MAX)
         self._replies = StoreClient(address, answer_s_max=BEGIN_S + ANSWER_S_MAX)
+        close_with(self, self._pops, self._replies, self._redis)
         self._named: ListConsumer | None = None
         if subscription is not None:
             advice = "give each reader its own subscription name"
@@ -136,6 +139,7 @@ class Topic:
         self._waiting: deque[TopicEntry] = deque()
         self._reader = TopicReader()
         self._renewing: asyncio.Task[None] | None = None
+        self._popping: asyncio.Task[bool] | None = None
         self._publish_lock = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
@@ -154,7 +158,7 @@ class Topic:
                     self._waiting.append(entry)  # in a busy topic, messages can precede the confirmation
             self.twin = int(_accepted(entry).source)
         except BaseException:
-            await self._end()
+            await finish(self._end(), _END_S)
             raise
         self._renewing = asyncio.create_task(self._renew())
         return self
@@ -177,7 +181,7 @@ class Topic:
                 for command in self._named.acknowledgements():
                     await self._call(command)
         finally:
-            await self._end()
+            await finish(self._end(), _END_S)
 
     async def unsubscribe(self) -> None:
         """End the subscription, also a named one, and delete its unread messages.
@@ -237,6 +241,7 @@ class Topic:
         """Yield messages as they arrive, retrying through Redis outages.
 
         With a named subscription, a message stays in Redis until the next one is requested, so a crash repeats it.
+        A cancelled read loses nothing: iterate again to continue.
         """
         while True:
             while self._waiting:
@@ -253,13 +258,21 @@ class Topic:
                 self._waiting.append(read_message(raw))
 
     async def _pop_messages(self) -> None:
+        if self._popping is None or self._popping.done():
+            self._popping = asyncio.create_task(self._pop_once())
+        if not await asyncio.shield(self._popping):  # Redis pops even if the reader has been cancelled
+            await asyncio.sleep(_RECONNECT_S)
+
+    async def _pop_once(self) -> bool:
+        """Move the list's next entries to `_waiting`, and return whether Redis responded."""
         try:
             popped = await self._pops.call(("BRPOP", self._list, POP_S_MAX))
             if popped is not None:
                 self._waiting.append(read_message(popped[1]))
                 self._waiting += map(read_message, await self._pops.call(("RPOP", self._list, POP_COUNT)) or ())
         except AWAY:
-            await asyncio.sleep(_RECONNECT_S)
+            return False
+        return True
 
     async def _publish(
         self,

@@ -4,6 +4,7 @@ Commands in flight when a connection closes fail with `exceptions.ConnectionErro
 """
 
 import asyncio
+import weakref
 from collections.abc import Coroutine, Sequence
 from dataclasses import replace
 from functools import partial
@@ -225,6 +226,17 @@ class StoreClient:
             await connection.close()
             raise
         return connection
+
+
+def close_with(owner: object, *clients: StoreClient) -> None:
+    """Close the connections of `clients` when `owner` is garbage-collected. The event loop would keep them forever."""
+    weakref.finalize(owner, _close_soon, clients).atexit = False
+
+
+def _close_soon(clients: Sequence[StoreClient]) -> None:
+    for client in clients:
+        if client._connection is not None and not client._connection.lost:
+            client._connection.close_soon()
 
 
 async def _open(connection: StoreConnection, address: StoreAddress) -> asyncio.Transport:

@@ -11,6 +11,7 @@ replica, because a new connection may reach the new primary.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, cast
 
 from hiredis import Reader, pack_command
@@ -158,6 +159,11 @@ class StoreConnection(asyncio.Protocol):
         self._fail("the connection was closed by the client")
         if self._transport is not None:
             await asyncio.shield(self._ended)
+
+    def close_soon(self) -> None:
+        """Let the event loop close the connection, unless that loop is closed. Safe in any thread."""
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._fail, "the connection was closed by the client")
 
     # --- called by asyncio ---
 
