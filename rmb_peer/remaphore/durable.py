@@ -44,6 +44,8 @@ CLAIM_ROOM_FACTOR = 3
 _CLAIM_ROOM = "remaphore-claim-bytes"
 """The key in a bucket's metadata for the part of its size limit that receivers have added."""
 JETSTREAM_S = 5.0
+WATCHER_IDLE_S = 5.0
+"""Seconds for which NATS keeps a disconnected watcher's consumer, which counts against the account's quota."""
 REPLICAS = 3
 """The fewest servers of a cluster that must store a bucket so that one of them can stop."""
 ELECTION_S = 30.0
@@ -389,7 +391,8 @@ class DurableMessages:
         Raises:
             LinkError, Lost: see `ask`.
         """
-        watcher = await ask(self._connection, self._bucket.watch(subjects.kept_filter(on_subject, uuid)))
+        watching = self._bucket.watch(subjects.kept_filter(on_subject, uuid), inactive_threshold=WATCHER_IDLE_S)
+        watcher = await ask(self._connection, watching)
         while True:
             entry = await self._connection.or_lost(anext(watcher))
             if entry is None:

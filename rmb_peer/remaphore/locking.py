@@ -27,7 +27,15 @@ from rmb_peer.remaphore.core.lease import Lease
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.text import to_text
 from rmb_peer.remaphore.diagnostics import StderrWriter
-from rmb_peer.remaphore.durable import ELECTION_S, JETSTREAM_S, REPLICAS, ask, knows_message_ttl, open_bucket
+from rmb_peer.remaphore.durable import (
+    ELECTION_S,
+    JETSTREAM_S,
+    REPLICAS,
+    WATCHER_IDLE_S,
+    ask,
+    knows_message_ttl,
+    open_bucket,
+)
 from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost, Unanswered
 from rmb_peer.remaphore.options import DEFAULT_GRACE_NS
 from rmb_peer.remaphore.supervised import Supervised
@@ -194,7 +202,7 @@ class Lock:
             if await self._create(connection, bucket):
                 return Lease(self._what.lease_s, sent_s)
             if watcher is None:
-                watcher = await ask(connection, bucket.watch(self._key))
+                watcher = await ask(connection, bucket.watch(self._key, inactive_threshold=WATCHER_IDLE_S))
             self.failure = None
             with suppress(TimeoutError):
                 async with asyncio.timeout(ASK_AGAIN_S):

@@ -15,6 +15,7 @@ import nats as nats_library
 import pytest
 from nats.js.client import JetStreamContext
 from nats.js.kv import KeyValue
+from nats.js.manager import JetStreamManager
 
 from rmb_peer.remaphore import intake, listening, locking, receiving, sending, timeouts, waiting
 from rmb_peer.remaphore.core import subjects, wire
@@ -426,3 +427,24 @@ async def test_the_clock_of_the_server_may_be_wrong(site, monkeypatch, ahead_s):
     assert "synchronize" in str(site.log)
     await site.receive_one()
     assert site.ran() == ["1"]
+
+
+async def test_a_finished_run_soon_frees_its_place_in_the_consumer_quota(site, monkeypatch):
+    created, add_consumer = [], JetStreamManager.add_consumer
+
+    async def record(*given, **named):
+        created.append(await add_consumer(*given, **named))
+        return created[-1]
+
+    monkeypatch.setattr(JetStreamManager, "add_consumer", record)
+    await site.send("1")
+    await site.receive_one()
+    what = locking.LockOptions(site.nodes.settings("a"), "nightly", 30, 0, ["true"])
+    holder, waiter = (locking.Lock(what, Dialer([site.url], ""), site.notes) for _ in range(2))
+    await holder.acquire()
+    acquiring = asyncio.create_task(waiter.acquire())
+    await until(lambda: len({info.stream_name for info in created}) == 2)
+    await holder.release()
+    await acquiring
+    await asyncio.gather(holder.close(), waiter.close())
+    assert all(info.config.inactive_threshold <= 5 for info in created)
