@@ -8,7 +8,7 @@ import asyncio
 import json
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import (
@@ -24,6 +24,7 @@ from rmb_peer.commands.shared.command_line import (
     print_table,
     redis_unreachable,
 )
+from rmb_peer.commands.shared.input_pipe import read_available
 from rmb_peer.commands.shared.output_pipe import until_output_is_read
 from rmb_peer.commands.shared.payload_text import json_field, one_line, printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
@@ -80,7 +81,7 @@ def build_parser() -> argparse.ArgumentParser:
         type=flag_type(read_whole_duration, 1, _TIMEOUT_S_MAX),
         default=30,
         metavar="SECONDS",
-        help="how long to wait for a sequence number (default: 30)",
+        help="how long to wait for a sequence number; with -, also for a restarting gateway (default: 30)",
     )
     listen.add_argument("--count", type=flag_type(read_positive), metavar="N", help="exit after N messages")
     listen.add_argument("--peek", action="store_true", help="print the unread messages without removing them, and exit")
@@ -101,9 +102,10 @@ def main(argv: list[str]) -> int:
     from rmb_peer.sdk.errors import BadAnswer, CallError, OrderGap, StoreUnavailable
 
     try:
-        order = Client(arguments.redis).order(arguments.group)
+        reads_lines = arguments.action == "send" and arguments.text == "-"
+        order = Client(arguments.redis, wait_for_gateway=reads_lines).order(arguments.group)
         if arguments.action == "send":
-            return _send(order, arguments)
+            return asyncio.run(_send(order, arguments))
         return asyncio.run(_peek(order, arguments) if arguments.peek else _listen(order, arguments))
     except ValueError as error:
         complain(PROG, printable(str(error)))
@@ -118,21 +120,16 @@ def main(argv: list[str]) -> int:
     return EXIT_FAILED
 
 
-def _send(order: "Order", arguments: argparse.Namespace) -> int:
-    """Append the command line's TEXT argument, or each line of standard input, to the ordered list; return the exit
-    code.
-
-    Standard input is read outside the event loop, so that Ctrl-C interrupts it.
-    """
+async def _send(order: "Order", arguments: argparse.Namespace) -> int:
+    """Append the TEXT argument, or each line of standard input, to the ordered list; return the exit code."""
     sent = 0
-    with asyncio.Runner() as runner:
-        try:
-            for lines in _lines() if arguments.text == "-" else [[os.fsencode(arguments.text)]]:
-                if code := runner.run(_send_lines(order, lines, sent + 1, arguments)):
-                    return code
-                sent += len(lines)
-        finally:
-            runner.run(order.close())
+    async with order:
+        if arguments.text != "-":
+            return await _send_lines(order, [os.fsencode(arguments.text)], 1, arguments)
+        async for lines in _lines():
+            if code := await _send_lines(order, lines, sent + 1, arguments):
+                return code
+            sent += len(lines)
     return EXIT_OK
 
 
@@ -141,15 +138,16 @@ async def _send_lines(order: "Order", lines: list[bytes], first: int, arguments:
 
     `first` is the input line number of `lines[0]`, for error messages.
     """
-    from rmb_peer.sdk.errors import CallError, NoAnswer, NotTaken
+    from rmb_peer.sdk.errors import CallError, NoAnswer, NotTaken, StoreUnavailable
 
     code = EXIT_OK
     sending = (order.send(line, timeout_s=arguments.timeout) for line in lines)
     for place, outcome in enumerate(await asyncio.gather(*sending, return_exceptions=True), first):
-        if isinstance(outcome, CallError | ValueError):
+        is_unstored_line = isinstance(outcome, StoreUnavailable) and arguments.text == "-"
+        if is_unstored_line or isinstance(outcome, CallError | ValueError):
             text = outcome.text if isinstance(outcome, CallError) else str(outcome)
             complain(PROG, (f"line {place}: " if arguments.text == "-" else "") + printable(text))
-            codes: dict[type, int] = {NotTaken: EXIT_TIMEOUT, NoAnswer: EXIT_NO_NUMBER}
+            codes: dict[type, int] = {NotTaken: EXIT_TIMEOUT, NoAnswer: EXIT_NO_NUMBER, StoreUnavailable: EXIT_NO_STORE}
             code = code or codes.get(type(outcome), EXIT_FAILED)
         elif isinstance(outcome, BaseException):
             raise outcome
@@ -161,10 +159,10 @@ async def _send_lines(order: "Order", lines: list[bytes], first: int, arguments:
     return code
 
 
-def _lines() -> Iterator[list[bytes]]:
+async def _lines() -> AsyncIterator[list[bytes]]:
     """Yield the lines of standard input in batches of up to `LINES_AT_ONCE`, as they arrive."""
     unread = bytearray()
-    while piece := os.read(sys.stdin.fileno(), 1 << 16):
+    while piece := await read_available(sys.stdin.fileno()):
         unread += piece
         if b"\n" in piece:
             *lines, unread = unread.split(b"\n")

@@ -450,7 +450,12 @@ async def test_the_settings(place: Place) -> None:
 
 async def test_a_line_that_is_too_long_hides_no_number(place: Place, monkeypatch) -> None:
     """Those that were sent with it are in the order, and the command says so."""
-    monkeypatch.setattr("rmb_peer.commands.order._lines", lambda: [[bytes(17 << 20), b"two"], [b"three"]])
+
+    async def lines():
+        yield [bytes(17 << 20), b"two"]
+        yield [b"three"]
+
+    monkeypatch.setattr("rmb_peer.commands.order._lines", lines)
     async with member(place.config), place.gateway():
         ended = await run_here(main, "send", "g", "-", "-r", place.url)
     assert (ended.code, ended.out) == (1, b"1\n")

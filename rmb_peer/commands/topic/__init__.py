@@ -20,6 +20,7 @@ from rmb_peer.commands.shared.command_line import (
     print_table,
     redis_unreachable,
 )
+from rmb_peer.commands.shared.input_pipe import READ_BYTES, read_available
 from rmb_peer.commands.shared.payload_text import json_field, one_line, printable
 from rmb_peer.commands.shared.store import add_store_flags, print_json, with_store
 from rmb_peer.commands.topic.iroh_join import PROG, add_join, join
@@ -32,8 +33,6 @@ if TYPE_CHECKING:
     from rmb_peer.sdk.topics import Topic, TopicMessage
 
 EXIT_NO_GATEWAY = 3
-
-READ_BYTES = 64 * 1024
 
 LINE_BYTES_MAX = 1024 * 1024
 """Maximum size of a topic message. Longer input lines are skipped."""
@@ -235,31 +234,13 @@ async def _lines() -> AsyncIterator[list[bytes]]:
     the limit, so the caller skips it.
     """
     begun = b""
-    while more := await _read(sys.stdin.fileno()):
+    while more := await read_available(sys.stdin.fileno()):
         *lines, begun = (begun + more).split(b"\n")
         yield [line.rstrip(b"\r") for line in lines]
         if len(begun) > LINE_BYTES_MAX + READ_BYTES:
             begun = bytes(LINE_BYTES_MAX + 1)
     if begun:
         yield [begun]
-
-
-async def _read(descriptor: int) -> bytes:
-    """Wait until a file descriptor has data, and return up to `READ_BYTES` of it.
-
-    A thread is used only if the event loop cannot poll the descriptor, because a blocked thread delays Ctrl-C.
-    """
-    loop = asyncio.get_running_loop()
-    readable = asyncio.Event()
-    try:
-        loop.add_reader(descriptor, readable.set)
-    except (PermissionError, NotImplementedError):  # a file; Windows
-        return await asyncio.to_thread(os.read, descriptor, READ_BYTES)
-    try:
-        await readable.wait()
-    finally:
-        loop.remove_reader(descriptor)
-    return os.read(descriptor, READ_BYTES)
 
 
 def _ticket(arguments: argparse.Namespace) -> int:
