@@ -1,7 +1,9 @@
 """The Java library, installed as a jar into a Maven project."""
 
+import json
 import re
 import ssl
+from uuid import UUID
 
 import pytest
 
@@ -84,3 +86,14 @@ async def test_futures_text_and_the_pool(bench):
     await bench.lisbon.redis.lpush("answers.habits", "cancel now")
     assert await terminal.end() == 0, str(terminal)
     assert terminal.output.splitlines()[-3:] == ["plain words", "not JSON", "499 false"]
+
+
+async def test_a_value_is_encoded_whole_or_rejected(project):
+    plain, *others = (await project.run(f"{_JAVA} Values")).splitlines()[-6:]
+    assert json.loads(plain) == [{"item": None}, "a", "MONDAY", "1970-01-01", "PT0S", str(UUID(int=0)), [1]]
+    assert others == ["rejected"] * 5
+
+
+async def test_the_json_classes_of_spring_boot_tests_are_rejected(project):
+    java = _JAVA.replace("target/classes", "target/android/*:target/classes")
+    assert "exclude com.vaadin.external.google:android-json" in await project.run(f"! RMB_REDIS= {java} Habits")

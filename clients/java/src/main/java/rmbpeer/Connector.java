@@ -25,6 +25,7 @@ public final class Connector {
   private final Tls tls;
 
   Connector(String text) {
+    Json.requireOriginal();
     url = RedisUrl.parse(text);
     tls = url.usesTls ? new Tls(url.parameters) : null;
   }

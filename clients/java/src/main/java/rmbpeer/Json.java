@@ -2,9 +2,13 @@ package rmbpeer;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.time.temporal.TemporalAccessor;
+import java.time.temporal.TemporalAmount;
 import java.util.Arrays;
 import java.util.Collection;
+import java.util.List;
 import java.util.Map;
+import java.util.UUID;
 import org.json.JSONArray;
 import org.json.JSONException;
 import org.json.JSONObject;
@@ -13,8 +17,19 @@ import org.json.JSONTokener;
 /** Works around the gaps of org.json. */
 final class Json {
   static final String NOT_JSON = "the payload is not JSON: use text() or bytes()";
+  private static final List<Class<?>> SCALARS = List.of(
+      String.class, Number.class, Boolean.class, Character.class, Enum.class, UUID.class,
+      TemporalAccessor.class, TemporalAmount.class);
 
   private Json() {}
+
+  /** Android's classes have the same names, but would send other text in place of a payload. */
+  static void requireOriginal() {
+    if (!Iterable.class.isAssignableFrom(JSONArray.class)) {
+      throw new IllegalStateException("another jar hides org.json:json: exclude "
+          + "com.vaadin.external.google:android-json, which spring-boot-starter-test adds");
+    }
+  }
 
   /** Parses a list entry without {@code json}, its last key: org.json rejects some valid values. */
   static JSONObject envelope(byte[] entry) {
@@ -75,6 +90,12 @@ final class Json {
       }
       return object;
     }
-    return value instanceof Number ? value : JSONObject.wrap(value);
+    if (JSONObject.NULL.equals(value) || value.getClass().isArray()
+        || SCALARS.stream().anyMatch(type -> type.isInstance(value))) {
+      return value instanceof Number ? value : JSONObject.wrap(value);
+    }
+    // org.json would silently omit a bean's fields, its records and its getters that fail.
+    throw new IllegalArgumentException("cannot encode " + value.getClass().getName()
+        + ": use a record or a map, or Payload.ofBytes with the output of your JSON library");
   }
 }

@@ -34,7 +34,7 @@ public final class Payload {
     return value == null ? EMPTY : ofJson(value);
   }
 
-  /** Encodes maps, collections, records, beans, plain values and those of org.json. */
+  /** Encodes maps, collections, records, plain values and those of org.json, but no beans. */
   public static Payload ofJson(Object value) {
     return new Payload(Json.write(value).getBytes(UTF_8), "application/json", Syntax.JSON);
   }

@@ -2,6 +2,8 @@ package rmbpeer;
 
 import java.util.Map;
 import java.util.Objects;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.ExecutionException;
 import org.json.JSONObject;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -16,7 +18,7 @@ record Response(String entry, RetryLaterException retry) {
       JSONObject message = Json.envelope(request);
       response.put("ref", message.get("ref"));
       response.put("dst", message.get("src"));
-      Object result = handler.handle(Request.from(message));
+      Object result = run(handler, Request.from(message));
       return new Response(Payload.of(result).addTo(response).toString(0), null);
     } catch (RetryLaterException retry) {
       return new Response(failure(response, RmbException.UNAVAILABLE, retry.getMessage()), retry);
@@ -28,6 +30,14 @@ record Response(String entry, RetryLaterException retry) {
       return new Response(failure(response, 500, "the handler failed: " + type), null);
     } finally {
       Thread.interrupted(); // a flag that the handler left would fail the next request
+    }
+  }
+
+  private static Object run(Handler handler, Request request) throws Throwable {
+    try {
+      return handler.handle(request);
+    } catch (CompletionException | ExecutionException wrapper) { // the handler waited for a future
+      throw Objects.requireNonNullElse(wrapper.getCause(), wrapper);
     }
   }
 

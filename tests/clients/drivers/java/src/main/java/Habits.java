@@ -1,13 +1,23 @@
 // Uses what only the Java library has.
 import java.time.Duration;
+import java.util.concurrent.CompletableFuture;
 import org.json.JSONException;
 import rmbpeer.*;
 
 public class Habits {
+  static Payload echoAtThirdAttempt(Request request) throws Exception {
+    var failed = CompletableFuture.<Payload>failedFuture(new RetryLaterException("not yet", Duration.ZERO));
+    return switch (request.attempt()) {
+      case 1 -> failed.join();
+      case 2 -> failed.get();
+      default -> request.payload();
+    };
+  }
+
   public static void main(String[] args) throws InterruptedException {
     var client = new RmbClient();
     var options = CallOptions.DEFAULT.withTimeout(Duration.ofMinutes(30));
-    try (client; var redis = Connector.pool(System.getenv("RMB_REDIS")); var echo = RmbWorker.serve("echo", Request::payload)) {
+    try (client; var redis = Connector.pool(System.getenv("RMB_REDIS")); var echo = RmbWorker.serve("echo", Habits::echoAtThirdAttempt)) {
       var unserved = client.callAsync("lisbon", "unserved", null, options);
       while (!redis.exists("answers.habits")) {
         Thread.sleep(20);
