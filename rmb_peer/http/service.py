@@ -27,7 +27,6 @@ from rmb_peer.http.messages import (
     decode_request,
     encode_response,
 )
-from rmb_peer.http.sized_reads import READ_BYTES_MIN
 from rmb_peer.http.upstream import BAD_GATEWAY, DROPPED, Upstream
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.protocol.shares import share_of
@@ -44,6 +43,9 @@ keep_former_names(__name__)
 
 PART_BYTES = 256 * 1024
 """Maximum body bytes in one part of a streamed response."""
+
+FIRST_BYTES = 32 * 1024
+"""Maximum body bytes in a message if a connection is offered. Later messages wait: for 1 s at 250 kbit/s."""
 
 GATHER_S = 0.05
 """How long a body may take to end before it is streamed instead of sent as one part."""
@@ -248,12 +250,17 @@ class HttpService(ConnectionService):
                     while not _complete(content):
                         yield await _read_for(content, interval_s)
                     return
+                has_connection = message.offer is not None and self._connected.is_preferred
                 async with asyncio.timeout_at(deadline):
                     if request.stream:
-                        body = await self._first_bytes(response, message.offer is not None)
+                        body = await self._first_bytes(response, has_connection)
                     else:
                         body = await self._whole_body(content)
-                yield _First(replace(head, body=body), not _complete(content), message.offer)
+                if has_connection and body and not _complete(content):
+                    yield _First(head, True, message.offer)  # all messages together get only one connection's share
+                    yield body
+                else:
+                    yield _First(replace(head, body=body), not _complete(content), message.offer)
                 pause_s = None if taken_over.is_set() and service.may_be_quiet(response) else self._timeout_s
                 while True:
                     async with asyncio.timeout(pause_s):
@@ -262,18 +269,18 @@ class HttpService(ConnectionService):
                         return
                     yield body
 
-    async def _first_bytes(self, response: aiohttp.ClientResponse, has_offer: bool) -> bytes:
+    async def _first_bytes(self, response: aiohttp.ClientResponse, has_connection: bool) -> bytes:
         """Return what is available soon. Of a large body it is less, if many readers stall."""
         content = response.content
         body = bytearray()
-        is_small = response.content_length is not None and response.content_length <= PART_BYTES
+        bytes_max = FIRST_BYTES if has_connection else PART_BYTES
+        is_small = response.content_length is not None and response.content_length <= bytes_max
         if is_small and content.is_eof():
             return content.read_nowait()
-        bytes_max = PART_BYTES
-        if has_offer and self._connected.is_preferred and not is_small:
+        if has_connection and not is_small:
             bytes_max = min(bytes_max, 2 * self._upstream.pools.reads.step_bytes)
-            if response.content_length is not None:  # the connection is needed anyway, and these bytes evade its window
-                bytes_max = READ_BYTES_MIN
+            if response.content_length is not None:  # the connection is needed anyway
+                return b""
         with suppress(TimeoutError):
             async with asyncio.timeout(GATHER_S):
                 while len(body) < bytes_max and not content.at_eof():

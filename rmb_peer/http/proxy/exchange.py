@@ -45,8 +45,9 @@ from rmb_peer.http.proxy.routes import Route
 from rmb_peer.http.raw_io import NO_TUNNEL, can_tunnel, read_head, tunnel
 from rmb_peer.http.references import with_references
 from rmb_peer.monitoring.request_counts import RequestCounts
+from rmb_peer.protocol.link.fragments import UNORDERED_BYTES_MIN
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.sdk.calls import Answer
+from rmb_peer.sdk.calls import Answer, Call
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.errors import CallError, StoreUnavailable
 from rmb_peer.sdk.payloads import Payload
@@ -108,6 +109,9 @@ class Exchange:
             connection = await self._collect_or_open(client, prefers_whole=is_repeatable or length is None)
         if connection is None and len(self._body) > limit:
             connection = await self._open(client, message, len(self._body))
+        if connection is None and len(self._body) > SMALL_BODY_BYTES and not (is_repeatable or is_better):
+            length = len(self._body)
+            connection = await self.services.open_optional(client, self.route)
         if connection is None:
             return await self._in_messages(client, message)
         return await self._on_connection(connection, replace(message, length=length if self.request.body_exists else 0))
@@ -145,10 +149,10 @@ class Exchange:
             opening = stack.enter_context(connections.offer() if may_offer else nullcontext())
             head = encode_request(replace(message, offer=None if opening is None else opening.end.id.hex()))
             payload = Payload(head + self._body, SCHEMA)
+            is_large = len(self._body) > UNORDERED_BYTES_MIN
+            call = Call(route.site, route.command, payload, tag=connections.tags, unordered=is_large)
             self._body.clear()
-            parts = await stack.enter_async_context(
-                client.stream(route.site, route.command, payload, timeout_s=self.limits.timeout_s, tag=connections.tags)
-            )
+            parts = await stack.enter_async_context(client.stream_call(call, timeout_s=self.limits.timeout_s))
             first = await _next_part(parts, self.limits.timeout_s)
             with _expecting_http():
                 if first is None or first.schema != SCHEMA:

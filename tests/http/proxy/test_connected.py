@@ -6,6 +6,7 @@ import random
 import ssl
 from contextlib import suppress
 from io import BytesIO
+from unittest.mock import patch
 
 import aiohttp
 import pytest
@@ -93,11 +94,34 @@ async def test_large_bodies_use_connections_that_end_cleanly(setup):
         assert counts["reset"] == 0
 
 
-async def test_a_medium_body_uses_a_connection_once_the_service_has_announced_them(setup):
+@pytest.mark.parametrize("chunked", [None, True])
+@pytest.mark.parametrize("retries", [0, 1])
+async def test_a_first_upload_uses_a_connection_unless_the_service_prefers_messages(setup, chunked, retries):
+    """On a thin link, a message would expire on its way."""
+    await start(setup, retries=retries)
+    assert (await setup.fetch("POST", data=DATA[:300_000], chunked=chunked))[0] == 200
+    (request,) = setup.server.requests
+    assert b"Content-Length: 300000\r\n" in request and request.endswith(b"\r\n\r\n" + DATA[:300_000])
+    assert bool(carried(setup, "received")) is not bool(retries)
+
+
+@pytest.mark.parametrize("has_length", [True, False])
+async def test_a_medium_response_uses_a_connection(setup, has_length):
+    """On a thin link, the messages for one page's images would hold up all calls between the sites."""
     await start(setup)
-    for expected in (False, True):
-        assert (await setup.fetch("POST", data=DATA[:300_000]))[0] == 200
-        assert bool(carried(setup, "received")) is expected
+    body = DATA[:100_000]
+    setup.server.scripts = [response(body) if has_length else sends(b"HTTP/1.1 200 OK\r\n\r\n" + body, close=True)]
+    assert (await setup.fetch())[2] == body
+    assert carried(setup, "sent") >= len(body)
+
+
+async def test_an_upload_in_a_message_may_be_overtaken(setup):
+    await start(setup)
+    client = setup.proxy._client
+    with patch.object(client, "stream_call", wraps=client.stream_call) as spy:
+        for size in (100, 100_000):
+            assert (await setup.fetch("POST", data=DATA[:size]))[0] == 200
+    assert [call.args[0].unordered for call in spy.call_args_list] == [False, True]
 
 
 @pytest.mark.parametrize("ending", ["complete", "disconnect", "limit"])
@@ -271,11 +295,11 @@ async def test_a_service_without_connections_gets_messages_or_the_client_a_clear
         schemas.append(request.schema)
         if request.schema != SCHEMA:
             raise ServiceError(400, "invalid HTTP request")
-        return Payload(encode_response(HttpResponse(200, connections=len(schemas) == 2)), SCHEMA)
+        return Payload(encode_response(HttpResponse(200, connections=len(schemas) == 3)), SCHEMA)
 
     url = await setup.offer_raw(earlier) + "/x"
     assert [(await setup.fetch("PUT", url, data=DATA[:300_000]))[0] for _ in range(4)] == [200] * 4
-    assert [schema == SCHEMA for schema in schemas] == [True, True, False, True, True]
+    assert [schema == SCHEMA for schema in schemas] == [False, True, True, False, True, True]
     status, _, body = await setup.fetch("PUT", url, data=BytesIO(DATA))
     assert status == 413 and b"upgrade `rmb-peer serve" in body
     assert (await setup.fetch(url=url, headers={"Connection": "Upgrade", "Upgrade": "websocket"}))[0] == 501
