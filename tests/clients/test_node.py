@@ -71,3 +71,14 @@ async def test_the_example_of_the_readme_calls_a_twin_id(bench):
     request = json.loads(await until(lambda: bench.porto.redis.rpop("msgbus.upper")))
     await bench.respond(request, json=request["json"].upper())
     assert (await program.end(), program.output) == (0, "HELLO\n")
+
+
+async def test_a_retry_with_a_delay_of_null_has_the_default_delay(bench):
+    assert await bench.work("retry", None) == {"result": 2}
+
+
+async def test_a_payload_that_json_would_empty_is_rejected(bench):
+    values = "[new Blob(['a']), new Map([[1, 2]]), new Set([1]), Promise.resolve(1)]"
+    send = "(value) => assert.rejects(client.send('porto', 'unserved', value), { code: 400 })"
+    terminal = await bench.start(f'''node -e "client = new (require('rmb-peer').Client)(); {values}.map({send})"''')
+    assert await terminal.end() == 0, str(terminal)

@@ -62,6 +62,8 @@ function jsonOf(value: unknown): string {
   try {
     const text = JSON.stringify(value) as string | undefined;
     if (text === undefined) throw new TypeError(`it is a ${typeof value}`);
+    const kind = text === "{}" && (value as Record<symbol, string | undefined>)[Symbol.toStringTag]; // such as a Map, a Blob or a Promise
+    if (kind) throw new TypeError(`a ${kind} would be empty: pass its content`);
     return text;
   } catch (error) {
     throw new RmbError(400, `the payload cannot be written as JSON: ${messageOf(error)}`);

@@ -131,7 +131,7 @@ class Worker {
       return this.#release(slot);
     }
     const job = { slot, entry, ...(await handle(entry, this.handler, this.#onError)) };
-    if (job.retry) return this.#finishAlone("retry", job, job.retry.delaySeconds);
+    if (job.retry) return this.#finishAlone("retry", job, job.retry.delaySeconds ?? undefined);
     this.#handled.push(job);
     if (!this.#isFinishing) void this.#finishHandled();
   }
