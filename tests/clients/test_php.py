@@ -1,5 +1,6 @@
 """The Composer package, installed with the commands of its README. The project has Packagist turned off."""
 
+import asyncio
 import json
 import re
 
@@ -54,3 +55,17 @@ async def test_the_programs_of_the_readme_work(bench, project):
     caller = await bench.start("php call.php")
     assert await caller.end() == 0 and caller.output == "HELLO", str(caller)
     await kill(worker)
+
+
+async def test_a_signal_during_a_failing_query_stops_a_console_command(bench):
+    async def stop_and_fail(reader, writer):
+        await reader.readline()
+        worker.process.terminate()
+        writer.close()
+
+    worker = await bench.start("exec php console.php")
+    port = server_port()
+    async with await asyncio.start_server(stop_and_fail, "127.0.0.1", port):
+        request = {"cmd": "query", "dst": "lisbon", "json": port, "keep": 3600}
+        await bench.lisbon.redis.lpush("msgbus.system.local", json.dumps(request))
+        assert await worker.end() == 0 and "RedisException" in worker.output, str(worker)

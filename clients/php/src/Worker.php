@@ -62,12 +62,14 @@ final class Worker
         $this->stopping = true;
     }
 
-    /** Stop on SIGTERM and SIGINT. This replaces the process's handlers for them. */
+    /** Stop on SIGTERM and SIGINT. This replaces the process's handlers for them, and turns off asynchronous signals. */
     public function stopOnSignals(): void
     {
         if (!function_exists('pcntl_signal')) {
             throw new LogicException('stopOnSignals needs the PHP extension pcntl');
         }
+        // PHP drops an asynchronous signal that arrives during a function that then throws, such as a failing query.
+        pcntl_async_signals(false);
         pcntl_signal(SIGTERM, fn () => $this->stop());
         pcntl_signal(SIGINT, fn () => $this->stop());
         $this->watchesSignals = true;
