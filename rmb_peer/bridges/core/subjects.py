@@ -3,6 +3,7 @@
 A message is published to a subject. A filter may contain wildcards: `*` matches one token, and a final `>` one or more.
 """
 
+import re
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 
@@ -17,6 +18,9 @@ STREAM_NAME_BYTES_MAX = 255
 
 _SYSTEM = ("$JS", "$JSC", "$SYS", "$NRG", "$MQTT", "$SRV", "$GR", "$GNR", "$LDS", "_INBOX", "_GR_", "_R_", "_SYS")
 """First tokens of the subjects that NATS servers and clients use for their APIs, replies and cluster traffic."""
+
+_FORBIDDEN = re.compile(r"[\x00-\x20\x7f-\x9f\ud800-\udfff]")
+"""The ASCII space, control characters and bytes that are not UTF-8. NATS accepts other spaces, and joiners."""
 
 
 class BadSubject(ValueError):
@@ -43,6 +47,8 @@ def check_filter(text: str) -> str:
         BadSubject: the filter is invalid.
     """
     tokens = _tokens(text)
+    if not text.isprintable():  # probably pasted by mistake, and earlier releases reject it
+        raise BadSubject(f"{text!r} contains an invisible character: remove it, or use a wildcard for its token")
     if REST in tokens[:-1]:
         raise BadSubject(f"{text!r} has '>' in the middle: it may only be the last token")
     return text
@@ -53,7 +59,7 @@ def _tokens(text: str) -> list[str]:
         raise BadSubject("the subject is empty")
     if len(text.encode(errors="surrogatepass")) > SUBJECT_BYTES_MAX:
         raise BadSubject(f"the subject {text[:40]!r}… is longer than {SUBJECT_BYTES_MAX} bytes")
-    if any(sign.isspace() or not sign.isprintable() for sign in text):
+    if _FORBIDDEN.search(text):
         raise BadSubject(f"{text!r} contains whitespace or a control character")
     tokens = text.split(".")
     if "" in tokens:

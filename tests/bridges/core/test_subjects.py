@@ -54,7 +54,18 @@ def test_what_is_no_subject(text):
         check_subject(text)
 
 
-@pytest.mark.parametrize("text", ["", "a.>.b", ">.a", "a..>", "a. *"])
+@pytest.mark.parametrize("sign", ["\xa0", "\u3000", "\u200c", "\u200d", "\u200f", "\U0001fae9"])
+def test_a_subject_may_have_the_spaces_and_joiners_of_any_script(sign):
+    assert check_subject(f"shop.a{sign}b")
+
+
+@pytest.mark.parametrize("sign", ["\0", "\r", "\x7f", "\x85", "\udcff"])
+def test_a_subject_has_no_control_character_or_invalid_byte(sign):
+    with pytest.raises(BadSubject):
+        check_subject(f"shop.a{sign}b")
+
+
+@pytest.mark.parametrize("text", ["", "a.\u200b>", "a.>.b", ">.a", "a..>", "a. *"])
 def test_what_is_no_filter(text):
     with pytest.raises(BadSubject):
         check_filter(text)
