@@ -452,7 +452,7 @@ class S3Store:
         Return None if that upload was completed or aborted, or if the credentials do not allow listing its parts.
         """
         is_listed = False
-        with suppress(AccessDenied):
+        with suppress(AccessDenied, ObjectGone, _Unsupported):
             if not (is_listed := upload in await self.uploads(bucket, key)):
                 return None
         with suppress(ObjectGone, AccessDenied):
@@ -462,13 +462,13 @@ class S3Store:
         return None
 
     async def abort_uploads(self, bucket: str, key: str) -> None:
-        """Abort the unfinished uploads of an object, if the login may list and abort them.
+        """Abort the unfinished uploads of an object, if the server lets this login list and abort them.
 
         A client from `replacing` aborts none, because they may be another writer's.
         """
         if self._replaceable is not None:
             return
-        with suppress(AccessDenied):
+        with suppress(AccessDenied, ObjectGone, _Unsupported):
             for upload in await self.uploads(bucket, key):
                 await self.abort(bucket, key, upload)
 

@@ -228,15 +228,18 @@ async def test_an_archived_object_is_neither_read_nor_copied(server):
             await store.copy("cold", "copy", ("cold", "k"), "e", ())
 
 
-async def test_an_upload_resumes_without_the_right_to_list_uploads(server):
-    async with s3_store(server, "resumed") as store:
-        upload = await store.begin_upload("resumed", "k", ())
-        part = await store.upload_part("resumed", "k", upload, 1, b"1")
-        intercept(store, lambda request: rejection(403, "AccessDenied") if "?uploads" in request.url else None)
-        await store.abort_uploads("resumed", "k")
-        assert [one.size for one in await store.resumable_parts("resumed", "k", upload)] == [part.size]
-        await store.abort("resumed", "k", upload)
-        assert await store.resumable_parts("resumed", "k", upload) is None
+@pytest.mark.parametrize(("status", "code"), [(403, "AccessDenied"), (404, "NoSuchUpload"), (501, "NotImplemented")])
+async def test_an_upload_begins_and_resumes_without_a_list_of_uploads(server, status, code):
+    """`rclone serve s3` responds with 404 until the bucket has had an upload."""
+    bucket = f"resumed-{status}"
+    async with s3_store(server, bucket) as store:
+        upload = await store.begin_upload(bucket, "k", ())
+        part = await store.upload_part(bucket, "k", upload, 1, b"1")
+        intercept(store, lambda request: rejection(status, code) if "?uploads" in request.url else None)
+        await store.abort_uploads(bucket, "k")
+        assert [one.size for one in await store.resumable_parts(bucket, "k", upload)] == [part.size]
+        await store.abort(bucket, "k", upload)
+        assert await store.resumable_parts(bucket, "k", upload) is None
 
 
 async def test_unusual_responses_are_handled_or_store_errors(server):
