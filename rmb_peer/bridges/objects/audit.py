@@ -203,6 +203,7 @@ class Comparison:
                 if (
                     there is not None
                     and there[0].etag == one.held_etag
+                    and not one.key.endswith("/")  # some servers store a folder marker as a plain directory
                     and lacks_headers(there[1], one.headers, tags=tags)
                     and await asyncio.to_thread(self._notes.note_lost_headers, one, rewrite=repair)
                 ):

@@ -218,6 +218,21 @@ async def test_check_finds_lost_metadata_and_repair_restores_it_without_a_downlo
     assert follower.counts["fetched"] == len(OBJECTS)
 
 
+async def test_check_accepts_a_folder_marker_whose_metadata_the_server_drops(pair, monkeypatch):
+    a, b = pair
+    read_whole = a.store.read_whole
+
+    async def with_metadata(*arguments, **options):  # SeaweedFS would drop it at the source too
+        version, headers, content = await read_whole(*arguments, **options)
+        return version, (*headers, ("x-amz-meta-mtime", "1")), content
+
+    monkeypatch.setattr(a.store, "read_whole", with_metadata)
+    await a.store.put("out", "folder/", b"", (("content-type", "application/octet-stream"),))
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: follower.is_complete and follower.notes.totals().held > len(OBJECTS))
+        assert (await operations._check(follower.subscription, follower, False))["differences"] == []
+
+
 async def test_repair_adds_the_tags_that_are_wanted_later(pair):
     a, b = pair
     await a.store.writing(WriteOptions(tags=True)).put("out", "a", b"1", ((TAGS, "x=1"),))
