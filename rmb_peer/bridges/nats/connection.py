@@ -312,7 +312,9 @@ class NatsConnection:
                 f"JetStream does not respond on {self.api_prefix}: is it enabled on this server? "
                 "If it runs elsewhere, set `domain` or `api-prefix`"
             ) from None
-        except (nats.errors.Error, OSError, TimeoutError) as error:
+        except TimeoutError:
+            raise NatsUnavailable("NATS does not respond in time: check the nodes that hold the stream") from None
+        except (nats.errors.Error, OSError) as error:
             raise NatsUnavailable(_describe(error)) from None
         finally:
             client.on_denied.discard(on_denied)

@@ -145,7 +145,7 @@ def _print(status: dict[str, Any], names: Mapping[int, str]) -> None:
         for one in status["published"]
     ]
     for one in status["subscribed"]:
-        last = "never" if one["last_message_s_ago"] is None else f"{span_text(one['last_message_s_ago'])} ago"
+        last = "none since start" if (age_s := one["last_message_s_ago"]) is None else f"{span_text(age_s)} ago"
         position = " ".join(f"{stream}:{sequence}" for stream, sequence in one["positions"].items())
         behind = f"{one['behind_messages']}, {span_text(one['behind_s'])}" if one["behind_messages"] else "nothing"
         source = f"from {source_text(one['source'], names)}"

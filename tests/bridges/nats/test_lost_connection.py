@@ -1,4 +1,4 @@
-"""A connection that is lost while commands wait to be sent."""
+"""A connection that is lost while commands wait to be sent, and a request without a response."""
 
 import asyncio
 import os
@@ -6,8 +6,10 @@ import signal
 
 import pytest
 
+from rmb_peer.bridges.nats.connection import NatsUnavailable
+from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.transport.nats_client import Client
-from tests.support.nats import nats_server
+from tests.support.nats import connected, nats_server
 from tests.support.waiting import until
 
 PUBLISH = b"PUB a 100000\r\n" + bytes(100_000) + b"\r\n"
@@ -33,3 +35,10 @@ async def test_the_end_is_reported_although_commands_are_unsent(tmp_path, is_kil
         finally:
             if not is_killed:
                 os.kill(pid, signal.SIGCONT)
+
+
+async def test_a_timeout_says_what_to_check(tmp_path):
+    async with nats_server(tmp_path) as server, connected(NatsLogin((server.url,))) as connection:
+        await (await connection.client()).subscribe("silent")
+        with pytest.raises(NatsUnavailable, match="check the nodes"):
+            await connection.calling(lambda client: client.request("silent", b"", timeout=0.01))
