@@ -1,11 +1,10 @@
-"""The order of a publisher's announcements: a renamed object's new key comes before the deletion of its old key.
+"""The order of a publisher's announcements: new objects come before the deletions that were found with them.
 
-Subscribers can then copy the content locally. Only an object of the same size can have the same content, so the
-deletions of one listing wait only for those objects that were being hashed then, and had one of their sizes. They wait
+A new object may replace a deleted one, as after a rename or the rotation of backups. The deletions of one listing wait
 together, because a part of them could pass a subscriber's `max-delete`.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable
 
 
 class MissingKeys:
@@ -17,29 +16,26 @@ class MissingKeys:
 
     def __init__(self) -> None:
         self.keys: set[str] = set()
-        self._due: list[str] = []
-        self._waiting: dict[str, list[tuple[set[str], list[str]]]] = {}
+        self._awaited: set[str] = set()
+        self._waiting: list[str] = []
+        self._later: list[str] = []  # these wait afterwards, or constant uploads would hold all deletions
 
-    def add(self, missing: Mapping[str, int], hashing: Mapping[str, int]) -> None:
-        """Add the `missing` objects, to wait for those that are `hashing`. Both map keys to sizes."""
+    def add(self, missing: Iterable[str]) -> None:
+        """Add the keys of the `missing` objects."""
         keys = [key for key in missing if key not in self.keys]
         self.keys.update(keys)
-        sizes = {missing[key] for key in keys}
-        awaited = {key for key, size in hashing.items() if size in sizes}
-        for key in awaited:
-            self._waiting.setdefault(key, []).append((awaited, keys))
-        if not awaited:
-            self._due += keys
+        self._later += keys
 
     def hashed(self, key: str) -> bool:
         """Record that the object `key` is announced or unreadable. Return whether any deletion is due."""
-        for awaited, keys in self._waiting.pop(key, ()):
-            awaited.remove(key)
-            if not awaited:
-                self._due += keys
-        return bool(self._due)
+        self._awaited.discard(key)
+        return bool(self._waiting) and not self._awaited
 
-    def take_due(self) -> list[str]:
-        """Return the keys that have stopped waiting since the last call."""
-        due, self._due = self._due, []
+    def take_due(self, hashing: Iterable[str]) -> list[str]:
+        """Return the keys that have stopped waiting. The next ones wait for the objects that are `hashing` now."""
+        due: list[str] = []
+        while not self._awaited and (self._waiting or self._later):
+            due += self._waiting
+            self._waiting, self._later = self._later, []
+            self._awaited = set(hashing if self._waiting else ())
         return due

@@ -59,6 +59,7 @@ class Failures:
 
     Attributes:
         stuck: the objects that could not be fetched or deleted, by database row id.
+        rejected: the ids of those among them for which the local bucket has failed.
         restarts: how many downloads in a row a newer version has cut short, by database row id.
         feed: why the bucket's changes cannot be read from its publisher.
         sidecar: why the last failed write of a sidecar (the file with an object's hash or hash tree) failed.
@@ -68,6 +69,7 @@ class Failures:
         self._bucket = bucket
         self._counts = counts
         self.stuck: dict[int, Failure] = {}
+        self.rejected: set[int] = set()
         self.restarts: Counter[int] = Counter()
         self.feed = STARTING
         self.sidecar = ""
@@ -76,13 +78,14 @@ class Failures:
         self._progress: Hashable = None
         self._moved_s = time.monotonic()
 
-    def failed(self, why: str, *objects: PendingObject) -> None:
+    def failed(self, why: str, *objects: PendingObject, is_rejected: bool = False) -> None:
         """Record that these objects could not be fetched or deleted."""
         why = short(why)
         is_new = len(self.stuck) < STUCK_MAX and all(one.reason != why for one in self.stuck.values())
         for one in objects:
             if one.id in self.stuck or len(self.stuck) < STUCK_MAX:
                 self.stuck[one.id] = Failure(one.key, why, time.monotonic())
+        self.rejected.update(one.id for one in objects if is_rejected and one.id in self.stuck)
         self._count(why, is_new=is_new)
 
     def postpone(self, one: PendingObject, error: Exception) -> None:
@@ -161,6 +164,7 @@ class Failures:
         """Remove the objects with these database row ids from the failed objects."""
         for row in rows:
             self.stuck.pop(row, None)
+            self.rejected.discard(row)
             self.restarts.pop(row, None)
             self._retries.pop(row, None)
 

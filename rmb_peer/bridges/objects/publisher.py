@@ -258,7 +258,7 @@ class Publisher:
                 await self._hash(key, page[key], self._large)
         # A new log knows earlier objects only by their sidecars. The server may have them without listing them.
         earlier = filter(publication.publishes, self._sidecars.take_unused(self.hashing))
-        self._missing.add(dict.fromkeys(earlier, 0), {})
+        self._missing.add(earlier)
         await self._announce_deletions(await asyncio.to_thread(bucket.unseen, seen, through))
         await asyncio.to_thread(bucket.forget_gone)
         self._excluded = excluded
@@ -320,8 +320,8 @@ class Publisher:
         They enter the log together, because a subscriber checks `max-delete` whenever it reaches the log's end.
         """
         if new := [key for key in unlisted if key not in self._missing.keys]:
-            self._missing.add(await asyncio.to_thread(self.bucket.living, new), self.hashing)
-        due = self._missing.take_due()
+            self._missing.add(await asyncio.to_thread(self.bucket.living, new))
+        due = self._missing.take_due(self.hashing)
         confirmed: list[bool] = []
         for start in range(0, len(due), WORKERS):
             confirmed += await asyncio.gather(*map(self._confirm_deletion, due[start : start + WORKERS]))

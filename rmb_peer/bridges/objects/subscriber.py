@@ -207,6 +207,8 @@ class BucketFollower:
         if self.failures.sidecar and not self.notes.without_sidecar(0, 1):
             self.failures.sidecar = ""
         stuck = next((one.summary for one in self.stuck), "") or self._stall()
+        if stuck and not self.failures.rejected and any(one.root == GONE for one in self.notes.wanted(0, 1, 0, 0)):
+            stuck += "; deletions wait for the downloads"
         mirrors = [f"the mirror {twin} fails too: {why}" for twin, why in self.feed.mirror_errors.items()]
         of_feed = self.failures.feed or ("" if listing is None else listing.trouble)
         errors = [of_feed, self.audit.error, stuck, self.failures.sidecar, *mirrors]
@@ -390,7 +392,7 @@ class BucketFollower:
         try:
             yield
         except (NotFetched, StoreError, OSError) as error:
-            self.failures.failed(str(error), *objects)
+            self.failures.failed(str(error), *objects, is_rejected=isinstance(error, StoreError))
         except Superseded:
             self.failures.superseded(*objects)
             self._wake()
@@ -417,10 +419,11 @@ class BucketFollower:
         await self.audit.may_store.wait()
         with self._reported(*batch), ExitStack() as claims:
             to_ask = []
-            renamed = await asyncio.to_thread(self.notes.renamed, batch, list(self.failures.stuck))
+            # A rejected object may need the space or the name that a deletion frees.
+            rejected = await asyncio.to_thread(self.notes.still_wanted, list(self.failures.rejected))
+            waiting = () if rejected else await asyncio.to_thread(self.notes.waiting_deletions, batch)
             for one in batch:
-                # The deletion waits, so that the new name can be copied from this object without a download.
-                if one.id in renamed:
+                if one.id in waiting:
                     continue
                 with self._reported(one):
                     # An earlier, larger version of the object has left an unfinished upload.
@@ -476,7 +479,7 @@ class BucketFollower:
             if outboard and self.subscription.wants_sidecars(one.size):
                 await self._store.put(self.subscription.local, outboard_key(key), outboard)
         except StoreError as error:
-            self.failures.failed(str(error), one)
+            self.failures.failed(str(error), one, is_rejected=True)
             self.failures.postpone(one, error)
             return None
         self.rate.add(time.monotonic(), len(content))

@@ -35,6 +35,8 @@ The copy is deleted once the `max-delete` limit allows it, or an operator confir
 
 SCAN_ROWS = 1000
 
+_DOWNLOAD_SIZES = 1, 2**62
+
 OUTDATED = "; the local bucket keeps an older version"
 """The end of the reason for skipping an object that has outgrown `largest`."""
 
@@ -198,10 +200,6 @@ class SubscribedBucket:
             rows.execute("CREATE TABLE IF NOT EXISTS runs (subscription INTEGER PRIMARY KEY, run INTEGER)")
             rows.execute(f"CREATE INDEX IF NOT EXISTS outdated ON objects (subscription) WHERE {_IS_OUTDATED}")
             rows.execute(f"CREATE INDEX IF NOT EXISTS kept ON objects (subscription) WHERE {IS_KEPT}")
-            rows.execute(
-                "CREATE INDEX IF NOT EXISTS wanted_by_root ON objects (subscription, root, number)"
-                f" WHERE state = {WANTED}"
-            )
             stored = rows.execute("SELECT run FROM runs WHERE subscription = ?", (self.id,)).fetchone()
             self.run: int = stored[0] if stored else 0
             self.repairs, self.repair_origin = repair_of(rows, name_after_author(wanted), wanted.repair)
@@ -214,6 +212,8 @@ class SubscribedBucket:
                     (GONE, self._deleted_state, WANTED, self.id, LEFT, wanted.deletes),
                 )
         self.tombstones = Tombstones(database, self.id)
+        self._awaited: dict[tuple[int, int], int] = {}  # the last change that a deletion waits for, by row and number
+        self.index_sizes(*_DOWNLOAD_SIZES)
 
     @property
     def is_comparing(self) -> bool:
@@ -367,22 +367,19 @@ class SubscribedBucket:
             first, last = rows.execute(query, {"id": self.id}).fetchone()
         return first or 0, last or 0
 
-    def renamed(self, batch: Sequence[PendingObject], stuck: Sequence[int]) -> set[int]:
-        """Return the row ids of the deletions in `batch` whose content an earlier pending change can copy.
+    def waiting_deletions(self, batch: Sequence[PendingObject]) -> set[int]:
+        """Return the row ids of the deletions in `batch` that wait for a download, which may replace their copy.
 
-        The rows `stuck` do not count: they may need the space or the name that the deletion frees.
+        Each waits only for the changes that were known at its first turn, so constant uploads cannot hold it.
         """
-        deleted = [one for one in batch if one.root == GONE]
-        query = (
-            "SELECT 1 FROM objects INDEXED BY wanted_by_root WHERE subscription = ? AND root = ? AND number < ?"  # noqa: S608
-            f" AND state = {WANTED} AND size > 0 AND id NOT IN (SELECT value FROM json_each(?)) LIMIT 1"
-        )
-        with self._database.look() as rows:
-            return {
-                one.id
-                for one in deleted
-                if rows.execute(query, (self.id, one.held_root, deleted[-1].number, json.dumps(stuck))).fetchone()
-            }
+        first, _ = self.queue_ends(*_DOWNLOAD_SIZES)
+        return {
+            one.id
+            for one in batch
+            if one.root == GONE
+            and one.held_etag is not None
+            and 0 < first <= self._awaited.setdefault((one.id, one.number), max(one.number, self.number))
+        }
 
     def outstanding(self, after_key: str) -> list[PendingObject]:
         """Return up to 100 objects after `after_key` that are still to be fetched or deleted, in key order.
@@ -476,6 +473,7 @@ class SubscribedBucket:
         """Record that the publisher's deletion of the object `one` is handled, whether the local copy was deleted or
         kept.
         """
+        self._awaited.pop((one.id, one.number), None)
         with self._database.change() as rows:
             rows.execute("DELETE FROM objects WHERE id = ? AND root = ?", (one.id, GONE))
             # If the key was uploaded again meanwhile, its row remains, but has no copy any more.

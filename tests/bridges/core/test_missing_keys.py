@@ -5,8 +5,21 @@ from rmb_peer.bridges.core.missing_keys import MissingKeys
 
 def test_the_deletions_of_one_listing_are_due_together():
     missing = MissingKeys()
-    missing.add({"renamed": 1, "moved": 2, "deleted": 3}, {"first": 1, "second": 2, "unrelated": 4})
+    missing.add(["renamed", "deleted"])
+    assert missing.take_due(["first", "second"]) == []
     assert not missing.hashed("first")
-    assert missing.take_due() == []
+    assert missing.take_due(["second"]) == []
     assert missing.hashed("second")
-    assert missing.take_due() == ["renamed", "moved", "deleted"]
+    assert missing.take_due([]) == ["renamed", "deleted"]
+
+
+def test_later_uploads_hold_only_later_deletions():
+    missing = MissingKeys()
+    missing.add(["monday"])
+    assert missing.take_due(["tuesday"]) == []
+    missing.add(["sunday"])
+    assert missing.take_due(["tuesday", "wednesday"]) == []
+    assert missing.hashed("tuesday")
+    assert missing.take_due(["wednesday"]) == ["monday"]
+    assert missing.hashed("wednesday")
+    assert missing.take_due(["thursday"]) == ["sunday"]

@@ -242,7 +242,7 @@ async def test_metadata_that_changes_in_the_second_of_the_upload(store, pair, mo
 
 
 @pytest.mark.parametrize("has_events", [False, True])
-async def test_a_rename_announces_the_new_key_first_and_all_deletions_together(store, pair, monkeypatch, has_events):
+async def test_a_new_key_is_announced_first_and_all_deletions_together(store, pair, monkeypatch, has_events):
     monkeypatch.setattr(listings, "REQUESTED_PAUSE_S", 0)
     a, _ = pair
     released = threading.Event()
@@ -256,7 +256,7 @@ async def test_a_rename_announces_the_new_key_first_and_all_deletions_together(s
         await store.put(a.bucket, key, key.encode())
     async with a.publishing(a.bucket, poll_s=3600) as publisher:
         await until(lambda: publisher.bucket.is_whole)
-        await store.put(a.bucket, "new", b"old")
+        await store.put(a.bucket, "new", b"of another size")
         for key in ("old", "other"):
             await store.delete(a.bucket, key)
         if has_events:

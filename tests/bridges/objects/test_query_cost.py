@@ -55,7 +55,7 @@ def test_a_subscriber_scans_no_table(tmp_path, state):
             (notes.wanted, 0, 1, 0, 2**62),
             (notes.wanted, 0, 1, 0, 0),
             (notes.queue_ends, 10, 10),
-            (notes.renamed, [replace(one, root=GONE, number=ROWS, held_root=root(ROWS))], []),
+            (notes.waiting_deletions, [replace(one, root=GONE, number=ROWS, held_etag="etag")]),
             (lambda: notes.note([change(ROWS)], ROWS, is_all=True),),
             (notes.note_handed_on, [change(ROWS + 1)]),
             (notes.signed_changes, 0, 1),

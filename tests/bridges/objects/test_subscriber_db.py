@@ -33,6 +33,17 @@ def notes(tmp_path):
         yield SubscribedBucket(database, AUTHOR, WANTED)
 
 
+def test_a_deletion_waits_only_for_the_downloads_that_were_known_at_its_turn(notes):
+    notes.note([change(1, "old", OLD)], 1, is_all=True)
+    notes.held([(wanted(notes)[0], "etag")])
+    notes.note([change(2, "old", GONE), change(3, "new", NEW)], 3, is_all=True)
+    old, new = wanted(notes)
+    assert notes.waiting_deletions([old, new]) == {old.id}
+    notes.note([change(4, "later", NEW)], 4, is_all=True)
+    notes.held([(new, "etag")])
+    assert not notes.waiting_deletions(wanted(notes))
+
+
 def test_a_kept_copy_outlives_restarts_and_replays_until_the_source_has_it_again(tmp_path):
     with closing(open_subscribed(tmp_path)) as database:
         SubscribedBucket(database, AUTHOR, WANTED).keep([("a", "etag"), ("b", "etag")])

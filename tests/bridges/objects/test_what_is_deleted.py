@@ -47,6 +47,28 @@ async def test_the_deletions_of_one_listing_are_announced_together(pair, monkeyp
         assert publisher.bucket.last == 2 * len(OBJECTS)
 
 
+@pytest.mark.parametrize("is_deleted_first", [False, True])
+async def test_the_old_backup_stays_until_the_new_one_has_arrived(pair, is_deleted_first):
+    a, b = pair
+    a.is_direct = False
+    backup = bytes(300_000)
+    await sync(a, b)
+    async with a.publishing("out") as publisher:
+        if is_deleted_first:
+            await empty(a.store)
+            await until(lambda: not publisher.bucket.living(OBJECTS))
+        await a.store.put("out", "backup", backup)
+        await empty(a.store)
+        await until(lambda: publisher.bucket.totals() == (1, len(backup)))
+        async with b.following(a, "out", "into", relay_bytes=len(backup) - 1) as follower:
+            await until(lambda: follower.counts["failed"] > 1)
+            await a.store.put("out", "later", b"1")
+            await until(lambda: follower.counts["copied"] + follower.counts["fetched"])
+            assert await contents(b.store, "into") == OBJECTS | {"later": b"1"}
+            await until(lambda: "deletions wait" in follower.last_error)
+    assert await sync(a, b) == {"backup": backup, "later": b"1"}
+
+
 async def test_a_page_is_not_the_end_of_a_log_that_grew_while_it_was_read(pair, monkeypatch):
     a, _ = pair
     monkeypatch.setattr(server_module, "CHANGES", 2)
