@@ -55,6 +55,7 @@ def request_record(request: OutgoingRequest, uid: str, payload: bytes) -> Record
         traceparent=request.traceparent,
         expiration_s=request.expiration_s and cap(request.expiration_s),
         key=(options.key or "").encode(),
+        former_key=(options.former_key or "").encode(),
         one_way=options.one_way,
         wants_finished=options.wants("finished"),
         report_keep_s=options.keep_s,
@@ -157,6 +158,11 @@ def reply_entry(
     return with_json(entry, body.payload) if record.wants_json and response is not None else entry
 
 
+def service_key(message: Message) -> str | None:
+    """Return the key by which a service recognises a message, also after `dead retry`."""
+    return (message.key or message.former_key).decode(errors="replace") or None
+
+
 def request_entry(record: Record, *, with_key: bool = True) -> bytes:
     """Serialise a one-way message as the request that sends it again, to its one destination."""
     message = record.message
@@ -173,7 +179,7 @@ def request_entry(record: Record, *, with_key: bool = True) -> bytes:
         "now": 0,
         "keep": record.keep_s,
         "one_way": True,
-        "key": message.key.decode(errors="replace") if with_key and message.key else None,
+        "key" if with_key and message.key else "former_key": service_key(message),
         "ordering_key": record.ordering_key or None,
         "receipt": record.receipt or None,
         "compress": record.compress or None,

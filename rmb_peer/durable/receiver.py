@@ -297,7 +297,7 @@ class Receiver:
 
 
 def _is_valid(message: Message) -> bool:
-    fits = 0 < len(message.uid) <= UID_CHARS_MAX and len(message.key) <= KEY_BYTES_MAX
+    fits = 0 < len(message.uid) <= UID_CHARS_MAX and len(message.key or message.former_key) <= KEY_BYTES_MAX
     return fits and message.kind in Message.Kind.values()
 
 

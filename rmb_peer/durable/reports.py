@@ -21,7 +21,7 @@ from rmb_peer.durable.evictions import Evictions
 from rmb_peer.durable.failed_copies import UNTOLD, bury_copy
 from rmb_peer.durable.intake import QUEUE_FULL, check_size
 from rmb_peer.durable.lanes import report_queue
-from rmb_peer.durable.local_messages import failure_report, life_s, may_be_durable, optional, report_of
+from rmb_peer.durable.local_messages import failure_report, life_s, may_be_durable, optional, report_of, service_key
 from rmb_peer.durable.queue import DurableQueue, lua_source
 from rmb_peer.durable.quota import Quota
 from rmb_peer.durable.wire import has_content, key_digest
@@ -144,7 +144,7 @@ class Reports:
             traceparent=traceparent_of(message.traceparent),
             source_name=self._names.peek_name(source),
             one_way=message.one_way,
-            key=message.key.decode(errors="replace") or None,
+            key=service_key(message),
             allowed_as=self.allowed_as(source, message.command),
         )
         request = Message(

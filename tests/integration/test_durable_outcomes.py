@@ -71,13 +71,14 @@ async def test_a_failed_one_way_message_is_retried_from_its_dead_letter(net: Net
     await send(a, one_way=True, key="order-1", ref="r1")
     received = await b.pop("msgbus.order")
     assert (received["one_way"], received["key"]) == (True, "order-1")
-    await b.respond(received, err={"code": 7, "message": "no stock"})
-    assert (await a.pop())["err"] == {"code": 7, "message": "no stock"}
-    assert await a.redis.xlen(keys.DEAD) == 1
-    assert (await run_here(dead.main, "retry", "--all", "--redis", a.store.url)).code == 0
-    again = await b.pop("msgbus.order")
-    assert again["json"] == {"n": 1}
-    await b.respond(again)
+    for _ in range(2):
+        await b.respond(received, err={"code": 7, "message": "no stock"})
+        assert (await a.pop())["err"] == {"code": 7, "message": "no stock"}
+        assert await a.redis.xlen(keys.DEAD) == 1
+        assert (await run_here(dead.main, "retry", "--all", "--redis", a.store.url)).code == 0
+        received = await b.pop("msgbus.order")
+        assert (received["json"], received.get("key")) == ({"n": 1}, "order-1")  # the handler may have saved it
+    await b.respond(received)
     await settled(net)
 
 

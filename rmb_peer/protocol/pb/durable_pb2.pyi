@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Message(_message.Message):
-    __slots__ = ("kind", "uid", "command", "payload", "schema", "tags", "traceparent", "expiration_s", "key", "one_way", "wants_finished", "error_code", "error_text", "number", "keep_s", "report_keep_s", "no_response", "untaken", "wants_copy", "has_copy")
+    __slots__ = ("kind", "uid", "command", "payload", "schema", "tags", "traceparent", "expiration_s", "key", "one_way", "wants_finished", "error_code", "error_text", "number", "keep_s", "report_keep_s", "no_response", "untaken", "wants_copy", "has_copy", "former_key")
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         REQUEST: _ClassVar[Message.Kind]
@@ -37,6 +37,7 @@ class Message(_message.Message):
     UNTAKEN_FIELD_NUMBER: _ClassVar[int]
     WANTS_COPY_FIELD_NUMBER: _ClassVar[int]
     HAS_COPY_FIELD_NUMBER: _ClassVar[int]
+    FORMER_KEY_FIELD_NUMBER: _ClassVar[int]
     kind: Message.Kind
     uid: str
     command: str
@@ -57,7 +58,8 @@ class Message(_message.Message):
     untaken: bool
     wants_copy: bool
     has_copy: bool
-    def __init__(self, kind: _Optional[_Union[Message.Kind, str]] = ..., uid: _Optional[str] = ..., command: _Optional[str] = ..., payload: _Optional[bytes] = ..., schema: _Optional[str] = ..., tags: _Optional[str] = ..., traceparent: _Optional[str] = ..., expiration_s: _Optional[int] = ..., key: _Optional[bytes] = ..., one_way: _Optional[bool] = ..., wants_finished: _Optional[bool] = ..., error_code: _Optional[int] = ..., error_text: _Optional[str] = ..., number: _Optional[int] = ..., keep_s: _Optional[int] = ..., report_keep_s: _Optional[int] = ..., no_response: _Optional[bool] = ..., untaken: _Optional[bool] = ..., wants_copy: _Optional[bool] = ..., has_copy: _Optional[bool] = ...) -> None: ...
+    former_key: bytes
+    def __init__(self, kind: _Optional[_Union[Message.Kind, str]] = ..., uid: _Optional[str] = ..., command: _Optional[str] = ..., payload: _Optional[bytes] = ..., schema: _Optional[str] = ..., tags: _Optional[str] = ..., traceparent: _Optional[str] = ..., expiration_s: _Optional[int] = ..., key: _Optional[bytes] = ..., one_way: _Optional[bool] = ..., wants_finished: _Optional[bool] = ..., error_code: _Optional[int] = ..., error_text: _Optional[str] = ..., number: _Optional[int] = ..., keep_s: _Optional[int] = ..., report_keep_s: _Optional[int] = ..., no_response: _Optional[bool] = ..., untaken: _Optional[bool] = ..., wants_copy: _Optional[bool] = ..., has_copy: _Optional[bool] = ..., former_key: _Optional[bytes] = ...) -> None: ...
 
 class Position(_message.Message):
     __slots__ = ("series", "number")

@@ -31,6 +31,7 @@ class Durability(NamedTuple):
         one_way: whether the sender expects no response.
         receipt: the last stage for which the sender gets a receipt; `None` for no receipts.
         ordering_key: if set, the message keeps its order only with those that have the same one.
+        former_key: the key of a resent dead letter. Its service gets that key, but the receiver does not deduplicate.
     """
 
     keep_s: int
@@ -38,6 +39,7 @@ class Durability(NamedTuple):
     one_way: bool = False
     receipt: Stage | None = None
     ordering_key: str | None = None
+    former_key: str | None = None
 
     def wants(self, stage: Stage) -> bool:
         """Return whether the sender gets a receipt for `stage`."""
@@ -89,4 +91,5 @@ def durability_of(fields: dict[str, Any]) -> Durability | None:
     one_way = bool(one_way) or not has_list
     if expiration_s == 0 and not (one_way and keep_s):  # an older gateway rejects `exp` 0, which programs rely on
         raise BadRequest("`exp` must be at least 1: give the seconds that the service has for the message")
-    return Durability(keep_s or cap(expiration_s), key, one_way, receipt, ordering_key)
+    former_key = fields["former_key"] if key is None and is_key(fields.get("former_key")) else None
+    return Durability(keep_s or cap(expiration_s), key, one_way, receipt, ordering_key, former_key)
