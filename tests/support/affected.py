@@ -31,9 +31,9 @@ FEATURES = {
     "testing/": "testing",
 }
 OTHER_FILES = {
-    "examples/|clients/": "tests/clients/|example|worker|connect-your",
+    "examples/|clients/": "tests/clients/|example|worker|connect-your|faults/shops",
     "tests/clients/drivers/": "tests/clients/",
-    "deploy/|Dockerfile|docker-compose": "helm|deployment|kubernetes|docker|service",
+    "deploy/|Dockerfile|docker-compose": "helm|deployment|kubernetes|docker|service|faults/shops",
 }
 
 

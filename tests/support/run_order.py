@@ -21,6 +21,7 @@ _WHOLLY_SLOW = re.compile(r"^pytestmark = [^#\n]*pytest\.mark\.(slow|long_simula
 
 SLOW_FIRST = (
     "direct/test_on_loopback.py",
+    "faults/shops/test_day.py",
     "manual",
     "workers",
     "clients",

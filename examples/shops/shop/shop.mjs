@@ -31,3 +31,4 @@ console.log("Listening at", server.address());
 followPrices(client);
 await serve("stock", (article) => ({ shop: process.env.SHOP, article, count: stock.get(article) ?? 0 }), { signal: stop.signal });
 server.close(() => process.exit());
+setInterval(() => server.closeIdleConnections(), 100); // Node would keep serving a keep-alive connection
