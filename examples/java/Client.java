@@ -14,7 +14,7 @@ public class Client implements AutoCloseable {
 
     public CompletableFuture<Object> call(String site, String command, Object payload, int exp) {
         var options = CallOptions.DEFAULT.withTimeout(Duration.ofSeconds(exp == 0 ? 30 : exp)).withExplainTimeout(true);
-        var json = Payload.ofJson(payload);
+        var json = Payload.ofBean(payload);
         Executor ownThread = task -> new Thread(task).start();
         var response = site.startsWith("@") // of a group, the first response
             ? CompletableFuture.supplyAsync(() -> client.callMany(site, command, json, options).get(0).orElseThrow(), ownThread)

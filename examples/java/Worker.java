@@ -14,7 +14,7 @@ public class Worker {
     public static void main(String[] args) {
         long seconds = Long.parseLong(System.getenv().getOrDefault("LEASE_SECONDS", "30"));
         var options = WorkerOptions.DEFAULT.withLease(Duration.ofSeconds(seconds));
-        var worker = RmbWorker.serve("upper", options, request -> handle(request.payload().jsonObject()));
+        var worker = RmbWorker.serve("upper", options, request -> Payload.ofBean(handle(request.payload().jsonObject())));
         Runtime.getRuntime().addShutdownHook(new Thread(worker::close)); // on SIGTERM, the job is finished first
     }
 }

@@ -3,6 +3,6 @@ import rmbpeer.Payload;
 
 public class Json {
     public static Object of(Object value) {
-        return Payload.ofJson(value).json();
+        return Payload.ofBean(value).json();
     }
 }

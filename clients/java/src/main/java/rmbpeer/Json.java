@@ -49,9 +49,9 @@ final class Json {
     return value;
   }
 
-  static String write(Object value) {
+  static String write(Object value, boolean beans) {
     try {
-      String array = new JSONArray().put(wrap(value)).toString(0); // toString() hides errors
+      String array = new JSONArray().put(wrap(value, beans)).toString(0); // toString() hides errors
       return array.substring(1, array.length() - 1);
     } catch (JSONException | ReflectiveOperationException error) {
       throw new IllegalArgumentException("cannot encode the payload as JSON: " + error, error);
@@ -61,24 +61,24 @@ final class Json {
   }
 
   /** By itself, org.json writes a record as {}, and omits a map's null values. */
-  private static Object wrap(Object value) throws ReflectiveOperationException {
+  private static Object wrap(Object value, boolean beans) throws ReflectiveOperationException {
     if (value instanceof JSONObject object) {
-      return wrap(object.toMap());
+      return wrap(object.toMap(), beans);
     }
     if (value instanceof Object[] array) {
-      return wrap(Arrays.asList(array));
+      return wrap(Arrays.asList(array), beans);
     }
     if (value instanceof JSONArray || value instanceof Collection) {
       var array = new JSONArray();
       for (Object item : (Iterable<?>) value) {
-        array.put(wrap(item));
+        array.put(wrap(item, beans));
       }
       return array;
     }
     if (value instanceof Map<?, ?> map) {
       var object = new JSONObject();
       for (var entry : map.entrySet()) {
-        object.put(entry.getKey().toString(), wrap(entry.getValue()));
+        object.put(entry.getKey().toString(), wrap(entry.getValue(), beans));
       }
       return object;
     }
@@ -86,11 +86,11 @@ final class Json {
       var object = new JSONObject();
       for (var component : value.getClass().getRecordComponents()) {
         component.getAccessor().setAccessible(true);
-        object.put(component.getName(), wrap(component.getAccessor().invoke(value)));
+        object.put(component.getName(), wrap(component.getAccessor().invoke(value), beans));
       }
       return object;
     }
-    if (JSONObject.NULL.equals(value) || value.getClass().isArray()
+    if (beans || JSONObject.NULL.equals(value) || value.getClass().isArray()
         || SCALARS.stream().anyMatch(type -> type.isInstance(value))) {
       return value instanceof Number ? value : JSONObject.wrap(value);
     }

@@ -36,7 +36,12 @@ public final class Payload {
 
   /** Encodes maps, collections, records, plain values and those of org.json, but no beans. */
   public static Payload ofJson(Object value) {
-    return new Payload(Json.write(value).getBytes(UTF_8), "application/json", Syntax.JSON);
+    return new Payload(Json.write(value, false).getBytes(UTF_8), "application/json", Syntax.JSON);
+  }
+
+  /** Also encodes a bean's getters. It omits the bean's fields, records and getters that fail. */
+  public static Payload ofBean(Object value) {
+    return new Payload(Json.write(value, true).getBytes(UTF_8), "application/json", Syntax.JSON);
   }
 
   /** Plain text, without the quotes of a JSON string. */
