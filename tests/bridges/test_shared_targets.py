@@ -11,6 +11,7 @@ from rmb_peer.bridges.core.positions import Step
 from rmb_peer.bridges.core.progress import as_restored
 from rmb_peer.bridges.messages.stream_copy import StreamCopy
 from rmb_peer.bridges.nats.target import NotStored, Target
+from rmb_peer.bridges.nats.target_reader import StreamPosition
 from tests.bridges.test_beginnings import copied_through
 from tests.bridges.test_changed_filters import sites as sites
 from tests.support.nats import make_stream
@@ -103,3 +104,15 @@ async def test_a_target_that_lacked_the_subject_at_the_start_is_searched_before_
         copy = new_copy()
     await copy.load()
     assert searched == [b"a1"]
+
+
+@pytest.mark.parametrize("retention", ["limits", "workqueue"])
+async def test_a_search_finds_the_subjects_that_the_target_no_longer_takes(sites, retention):
+    connection = sites.here.connection
+    await make_stream(connection, "U", "u.>", retention=retention)
+    for subject in ("u.a", "u.b"):
+        await connection.request(subject, b"")
+    config = (await connection.api("STREAM.INFO.U"))["config"]
+    await connection.api("STREAM.UPDATE.U", config | {"subjects": ["u.a"]})
+    found = Target(connection).messages_since(StreamPosition("U", 0), "u.>")
+    assert [one.subject async for one in found] == ["u.a", "u.b"]

@@ -6,7 +6,6 @@ from typing import NamedTuple
 
 from rmb_peer.bridges.core.records import Record, from_stored, is_unchanged
 from rmb_peer.bridges.core.signatures import Verifier
-from rmb_peer.bridges.core.subjects import intersection
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.cursor import StreamMessage
 from rmb_peer.bridges.nats.peeker import reader
@@ -61,8 +60,11 @@ class TargetReader:
         if facts.last <= place.sequence:
             return
         config = (await self.connection.api(f"STREAM.INFO.{place.stream}"))["config"]
-        captured = () if subjects == ">" or config.get("subject_transform") else config.get("subjects", ())
-        filters = list(filter(None, (intersection(one, subjects) for one in captured)))
+        # The stream's own subjects cannot narrow this: it keeps the messages of those that it no longer takes.
+        filters = () if subjects == ">" or config.get("subject_transform") else (subjects,)
+        version = (await self.connection.client()).connected_server_version
+        if (version.major, version.minor) < (2, 10):  # it may reject a filter that only overlaps the stream's subjects
+            filters = ()
         cursor = reader(self.connection, facts, filters, place.sequence)
         try:
             await cursor.open()
