@@ -109,8 +109,8 @@ class Exchange:
             connection = await self._collect_or_open(client, prefers_whole=is_repeatable or length is None)
         if connection is None and len(self._body) > limit:
             connection = await self._open(client, message, len(self._body))
-        if connection is None and len(self._body) > SMALL_BODY_BYTES and not (is_repeatable or is_better):
-            length = len(self._body)
+        # A chunked body stays in a message: servers with a short timeout rely on getting it at once.
+        if connection is None and (length or 0) > SMALL_BODY_BYTES and not (is_repeatable or is_better):
             connection = await self.services.open_optional(client, self.route)
         if connection is None:
             return await self._in_messages(client, message)

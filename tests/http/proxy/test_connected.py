@@ -96,13 +96,13 @@ async def test_large_bodies_use_connections_that_end_cleanly(setup):
 
 @pytest.mark.parametrize("chunked", [None, True])
 @pytest.mark.parametrize("retries", [0, 1])
-async def test_a_first_upload_uses_a_connection_unless_the_service_prefers_messages(setup, chunked, retries):
+async def test_a_first_upload_uses_a_connection_unless_it_must_arrive_at_once(setup, chunked, retries):
     """On a thin link, a message would expire on its way."""
     await start(setup, retries=retries)
     assert (await setup.fetch("POST", data=DATA[:300_000], chunked=chunked))[0] == 200
     (request,) = setup.server.requests
     assert b"Content-Length: 300000\r\n" in request and request.endswith(b"\r\n\r\n" + DATA[:300_000])
-    assert bool(carried(setup, "received")) is not bool(retries)
+    assert bool(carried(setup, "received")) is not bool(retries or chunked)
 
 
 @pytest.mark.parametrize("has_length", [True, False])
