@@ -74,6 +74,7 @@ async def test_the_example_of_the_readme_calls_a_twin_id(bench):
 
 
 async def test_a_retry_with_a_delay_of_null_has_the_default_delay(bench):
+    await bench.open(bench.lisbon.url)
     assert await bench.work("retry", None) == {"result": 2}
 
 
