@@ -52,7 +52,17 @@ from rmb_peer.store.server import ask_server
 if TYPE_CHECKING:
     from rmb_peer.bridges.objects.buckets import Buckets
 
+RESPONSES_S_MAX = 1.0
+"""Seconds that a stopping bridge has for its last responses."""
+
 _LOG = get_logger("bridge")
+
+
+async def _finish_responses(carrier: BridgeTransport) -> None:
+    """Let the last responses leave, or their subscribers would wait for a timeout and look healthy meanwhile."""
+    until_s = time.monotonic() + RESPONSES_S_MAX
+    while carrier.owes_responses and time.monotonic() < until_s:  # noqa: ASYNC110 - several conditions, no event
+        await asyncio.sleep(0.01)
 
 
 def _events_denied(reason: str) -> None:
@@ -228,6 +238,7 @@ class Bridge:
                 if term is None or term.is_held():  # otherwise the connections are closed first, and at once
                     await self._mark_stopped(positions, status_task)
                     await self._close_entries()
+                    await _finish_responses(carrier)
                 raise Stopped
 
     async def _connect(self, carrier: BridgeTransport, positions: Positions, tasks: asyncio.TaskGroup) -> None:
@@ -294,6 +305,8 @@ class Bridge:
             raise UnknownCommand(command)
         if self._streams is None or command in BUCKET_COMMANDS:
             raise ErrorAnswer(503, "this bridge is starting")
+        if self._is_closed:
+            raise ErrorAnswer(503, "this bridge is stopping")
         return await self._streams.answer(peer, command, payload)
 
     async def _execute(self, request: dict[str, Any]) -> dict[str, Any]:

@@ -1,5 +1,6 @@
 """What an operator changes and sees of a running bridge."""
 
+import asyncio
 from dataclasses import replace
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from rmb_peer.bridges.configuration import toml_settings
 from rmb_peer.bridges.configuration.fields import BadSetting
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.core.requests import MESSAGES
 from rmb_peer.bridges.health import health, metrics
 from rmb_peer.bridges.messages import subscriber
 from rmb_peer.bridges.messages.message_server import Publication
@@ -20,7 +22,7 @@ from tests.support.nats import connected, make_stream, nats_server
 from tests.support.ports import CLOSED
 from tests.support.programs import new_secret
 from tests.support.relay_process import RelayProcess
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE_S, until
 
 
 @pytest.fixture
@@ -152,3 +154,21 @@ def test_formats_that_cannot_be():
             toml_settings.read(values)
     with pytest.raises(ValueError, match="least_format"):
         DirectClient(new_secret(), ["wss://relay.example.org"], least_format=3)
+
+
+@pytest.mark.slow
+async def test_a_stopping_publisher_responds_to_what_it_has_acknowledged(tmp_path, relay, monkeypatch):
+    monkeypatch.setattr("rmb_peer.bridges.app.RESPONSES_S_MAX", PATIENCE_S)
+
+    async def slow_answer(*_):
+        author.stop()
+        await asyncio.sleep(0.3)  # stands for reading a backlog
+        return b"late"
+
+    async with nats_server(tmp_path / "n") as server:
+        common = BridgeSettings(nats=NatsLogin((server.url,)), relays=(relay.url,), register=True)
+        offers = replace(common, data=tmp_path / "1", publish=(Publication("a", "A", None),))
+        async with running(offers, 1) as author, running(replace(common, data=tmp_path / "2"), 2) as reader:
+            await until(lambda: all(one._streams and one.status()["relay"] for one in (author, reader)))
+            monkeypatch.setattr(author._streams, "answer", slow_answer)
+            assert await reader._ask(author.twin.id, MESSAGES, b"", PATIENCE_S) == b"late"

@@ -25,6 +25,7 @@ class NodeBridgeTransport:
     twin: Twin | None = None
     paths: Paths | None = None
     has_relay: bool | None = None
+    owes_responses = False  # a peer notices a closed direct link at once
 
     def __init__(self, nodes: Mapping[bytes, Sequence[str]], answer: Handler, socket: Socket) -> None:
         """Create the transport; `connect` starts its links.

@@ -93,6 +93,7 @@ class RelayBridgeTransport:
         self._own_lookup: asyncio.Task[Twin] | None = None
         self._admission = admission or Admission(lambda: settings)
         self._search_again_s: dict[bytes, float] = {}
+        self._running_requests = 0
         self.twin: Twin | None = None
         self.links: Links | None = None
         self.paths: Paths | None = None
@@ -179,6 +180,11 @@ class RelayBridgeTransport:
     def has_relay(self) -> bool:
         """Whether at least one relay is connected."""
         return self._endpoint is not None and self._endpoint.pool.anyone_connected.is_set()
+
+    @property
+    def owes_responses(self) -> bool:
+        """Whether a connected relay still lacks the response to an acknowledged request."""
+        return self.has_relay and bool(self._running_requests or self._unsent_bytes())
 
     async def new_holders(self) -> list[tuple[str, str]]:
         """Return a text and advice for each partner's site name in the rules whose holder has not been accepted."""
@@ -287,5 +293,9 @@ class RelayBridgeTransport:
         UNSENT_BYTES.set(self._unsent_bytes)
         twin = arrival.source.twin
         command = arrival.envelope.request.command
-        with self._admission.held(twin, arrival.size_bytes):
-            return Answer(await self._answer(twin, command, arrival.payload))
+        self._running_requests += 1
+        try:
+            with self._admission.held(twin, arrival.size_bytes):
+                return Answer(await self._answer(twin, command, arrival.payload))
+        finally:
+            self._running_requests -= 1

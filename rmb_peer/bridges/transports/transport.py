@@ -98,6 +98,11 @@ class BridgeTransport(Protocol):
         """Whether a relay is connected; `None` if no relay is configured."""
         ...
 
+    @property
+    def owes_responses(self) -> bool:
+        """Whether a peer would wait for its timeout if the bridge stopped now."""
+        ...
+
 
 @asynccontextmanager
 async def open_carrier(
