@@ -11,6 +11,7 @@ from relay.network.partners import importer, imports
 from relay.network.partners.extract import read_extract
 from relay.network.partners.handshake import beginning, ending, propose, read_proposal, resumption
 from relay.network.partners.new_keys import key_change, unconfirmed
+from relay.network.partners.returned import present_keys
 from relay.network.partners.status import read_partners
 from relay.store import keys
 from rmb_peer.protocol.directory.entry import Version
@@ -234,6 +235,8 @@ async def test_a_message_at_the_partners_second_relay_waits_and_an_old_backup_is
         await replace_key(acme, file)
         async with start() as acme, session(acme, warehouse) as serving:
             assert await serving.receive_uids(1) == ["waiting"]
+            # The partner can return only an entry that a request has brought.
+            await until(lambda: present_keys(globex.redis, acme.live.network.keys))
         await acme.redis.flushall()
         await run(acme, "restore", backup)
         async with start() as restored:
