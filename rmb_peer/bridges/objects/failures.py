@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable
 from typing import NamedTuple
 
+from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.core.parts import SMALL_BYTES, part_bytes
 from rmb_peer.bridges.core.rejections import Rejections
 from rmb_peer.bridges.objects.ownership import KeyInUse
@@ -59,7 +60,7 @@ class Failures:
 
     Attributes:
         stuck: the objects that could not be fetched or deleted, by database row id.
-        rejected: the ids of those among them for which the local bucket has failed.
+        rejected: the ids of those among them whose download the local bucket has rejected, as when it is full.
         restarts: how many downloads in a row a newer version has cut short, by database row id.
         feed: why the bucket's changes cannot be read from its publisher.
         sidecar: why the last failed write of a sidecar (the file with an object's hash or hash tree) failed.
@@ -85,7 +86,7 @@ class Failures:
         for one in objects:
             if one.id in self.stuck or len(self.stuck) < STUCK_MAX:
                 self.stuck[one.id] = Failure(one.key, why, time.monotonic())
-        self.rejected.update(one.id for one in objects if is_rejected and one.id in self.stuck)
+        self.rejected.update(one.id for one in objects if is_rejected and one.root != GONE and one.id in self.stuck)
         self._count(why, is_new=is_new)
 
     def postpone(self, one: PendingObject, error: Exception) -> None:

@@ -58,7 +58,12 @@ class StoreError(Exception):
     @property
     def concerns_all_keys(self) -> bool:
         """Whether a write to another key would fail too. A policy, for example, may deny only some keys."""
-        return self.code in (*_BAD_LOGIN, *_FULL, *_OUTAGE, "NoSuchBucket")
+        return self.is_full or self.is_outage
+
+    @property
+    def is_outage(self) -> bool:
+        """Whether the server, the bucket or the login has failed, so that the request itself was not judged."""
+        return self.code in (*_BAD_LOGIN, *_OUTAGE, "NoSuchBucket")
 
 
 class ObjectGone(StoreError):

@@ -135,7 +135,7 @@ async def test_other_changes_do_not_repeat_the_download_of_a_refused_object(pair
         await until(lambda: follower.is_complete)
 
 
-async def reject_backlog(pair, count, size, code="InvalidAccessKeyId"):
+async def reject_backlog(pair, count, size, code="QuotaExceeded"):
     """Put objects below `bad/` into the source, and make the target reject them. Return the list of its rejections."""
     a, b = pair
     rejected = []
@@ -166,7 +166,7 @@ async def test_a_rejecting_target_pauses_downloads_but_no_other_work(pair, monke
         await until(lambda: follower.failures.is_paused(SMALL))
         await a.store.delete("out", "a")
         await until(lambda: follower.counts["removed"])
-        assert "InvalidAccessKeyId" in follower.last_error
+        assert "QuotaExceeded" in follower.last_error
 
 
 @pytest.mark.parametrize("code", ["AccessDenied", "KeyTooLongError"])

@@ -13,7 +13,7 @@ from rmb_peer.bridges.objects import server as server_module
 from tests.bridges.objects import test_verifying
 from tests.bridges.objects.test_verifying import OBJECTS
 from tests.support.objects import NETWORK, becomes
-from tests.support.s3 import contents
+from tests.support.s3 import contents, intercept, rejection
 from tests.support.waiting import until
 
 pytestmark = test_verifying.pytestmark
@@ -67,6 +67,25 @@ async def test_the_old_backup_stays_until_the_new_one_has_arrived(pair, is_delet
             assert await contents(b.store, "into") == OBJECTS | {"later": b"1"}
             await until(lambda: "deletions wait" in follower.last_error)
     assert await sync(a, b) == {"backup": backup, "later": b"1"}
+
+
+@pytest.mark.parametrize(("status", "code"), [(503, "ServiceUnavailable"), (403, "ExpiredToken")])
+async def test_the_old_backup_outlasts_an_outage_of_the_target(pair, status, code):
+    a, b = pair
+    await sync(a, b)
+    await a.store.put("out", "backup", b"new")
+    await empty(a.store)
+    is_down = True
+    intercept(b.store, lambda sent: rejection(status, code) if is_down and sent.method == "PUT" else None)
+    async with a.publishing("out") as publisher:
+        await until(lambda: publisher.bucket.totals() == (1, 3))
+        async with b.following(a, "out", "into") as follower:
+            await until(lambda: follower.counts["failed"] > 1)
+            assert await contents(b.store, "into") == OBJECTS
+            await until(lambda: "deletions wait" in follower.last_error)
+            is_down = False
+            await until(lambda: follower.is_complete)
+    assert await contents(b.store, "into") == {"backup": b"new"}
 
 
 async def test_a_page_is_not_the_end_of_a_log_that_grew_while_it_was_read(pair, monkeypatch):
