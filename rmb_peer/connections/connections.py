@@ -168,10 +168,10 @@ class Connections:
                 return End(Side.SERVICE, id_, request.twin, request.uid, request.command)
         return None
 
-    async def check(self, request: Request, protocol: str, *, also: str | None = None) -> End:
+    async def check(self, request: Request, protocol: str, *, also: tuple[str, ...] = ()) -> End:
         """Return the end that a request asks for. Pass it to `accept` once the service is ready.
 
-        `also` is another name of the protocol.
+        `also` has other names of the protocol.
 
         Raises:
             ServiceError: the request opens no connection of this protocol, or the gateway cannot carry one.
@@ -181,7 +181,7 @@ class Connections:
         except ValueError:
             id_ = b""
             wanted = ""
-        if wanted not in (protocol, also) or (end := self.offered(request, id_.hex())) is None:
+        if wanted not in (protocol, *also) or (end := self.offered(request, id_.hex())) is None:
             text = f"this command offers {protocol.upper()}: use `rmb-peer {_PROGRAMS[protocol]}`"
             raise ServiceError(BAD_REQUEST, text)
         if not await self.program.link.is_available():

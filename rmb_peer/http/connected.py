@@ -15,7 +15,15 @@ from rmb_peer.connections.connections import NOT_SUPPORTED, Connections
 from rmb_peer.connections.core.frames import End, decode_opening
 from rmb_peer.connections.log_line import LogLine
 from rmb_peer.http.interim import PendingHead
-from rmb_peer.http.messages import OPTIONAL_PROTOCOL, PROTOCOL, UPGRADE, BadHttpMessage, decode_request, encode_response
+from rmb_peer.http.messages import (
+    OPTIONAL_PROTOCOL,
+    PROTOCOL,
+    UPGRADE,
+    WHOLE_PROTOCOL,
+    BadHttpMessage,
+    decode_request,
+    encode_response,
+)
 from rmb_peer.http.raw_io import NO_TUNNEL, can_tunnel, read_head, tunnel, write_all
 from rmb_peer.http.upstream import Upstream
 from rmb_peer.protocol.shares import share_of
@@ -26,6 +34,9 @@ from rmb_peer.sdk.handling import Request
 from rmb_peer.sdk.payloads import Payload
 
 SERVICE_STOPPED = STOPPED, "the service was stopped"
+
+COLLECTED_BYTES_MAX = 32 * 2**20
+"""Maximum size of all request bodies that are collected. A further one reaches the server at the link's pace."""
 
 _LOG = get_logger("serve")
 
@@ -45,6 +56,7 @@ class ConnectedExchanges:
         self.tasks: TaskSet[asyncio.Task[None]] = TaskSet()
         self.websockets = 0
         self._lines: dict[Connection, LogLine] = {}
+        self._collected_bytes = 0
 
     @property
     def is_preferred(self) -> bool:
@@ -59,13 +71,15 @@ class ConnectedExchanges:
     async def open(self, request: Request) -> Payload:
         """Accept a connection for a whole exchange, or raise `ServiceError`."""
         with self._upstream.errors(request):
-            end = await self._connections.check(request, PROTOCOL, also=OPTIONAL_PROTOCOL)
-        if not self.prefers_uploads and decode_opening(request.payload)[1] == OPTIONAL_PROTOCOL:
+            end = await self._connections.check(request, PROTOCOL, also=(OPTIONAL_PROTOCOL, WHOLE_PROTOCOL))
+        protocol = decode_opening(request.payload)[1]
+        is_whole = protocol == WHOLE_PROTOCOL
+        if (protocol == OPTIONAL_PROTOCOL and not self.prefers_uploads) or (is_whole and self._upstream.has_retries):
             raise ServiceError(NOT_SUPPORTED, "with --workers or --retries, serve prefers a request in one message")
         share = share_of(request.twin, request.source_name)
         with self._upstream.errors(request):
             connection, response = self._accept(end, share)
-        self._start(connection, request, share, self._exchange(connection, request))
+        self._start(connection, request, share, self._exchange(connection, request, is_whole=is_whole))
         return response
 
     def take_over(self, request: Request, offer: str | None, rest: AsyncGenerator[bytes, None]) -> bool:
@@ -115,7 +129,7 @@ class ConnectedExchanges:
             await end_tasks(tasks)
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _exchange(self, connection: Connection, request: Request) -> None:
+    async def _exchange(self, connection: Connection, request: Request, *, is_whole: bool) -> None:
         service = self._upstream
         line = self._lines[connection]
 
@@ -133,18 +147,21 @@ class ConnectedExchanges:
             except TimeoutError:
                 raise BadHttpMessage(f"its first line did not arrive within {service.timeout_s:g} s") from None
             upstream = service.base.upstream_request(replace(message, body=b""), request.twin, request.source_name)
+            upload = _Upload(read, message.body, message.length, service.timeout_s)
+            has_body = not message.upgrade and message.length != 0
             if message.upgrade:
                 if upstream.method != "GET" or message.length:
                     raise BadHttpMessage("a WebSocket must be opened by GET without a body")
                 if not can_tunnel():
                     raise ServiceError(NOT_SUPPORTED, NO_TUNNEL)
                 upstream = replace(upstream, headers=(*upstream.headers, *UPGRADE), upgrade=True)
+            elif is_whole and message.length and self._reserve(message.length, stack):
+                upstream = replace(upstream, body=await upload.whole())
+                has_body = False
             elif message.length:
                 upstream = replace(upstream, headers=(*upstream.headers, ("Content-Length", str(message.length))))
             load = await stack.enter_async_context(AsyncExitStack())
             await load.enter_async_context(service.load(share_of(request.twin, request.source_name)))
-            upload = _Upload(read, message.body, message.length, service.timeout_s)
-            has_body = not message.upgrade and message.length != 0
             pool = service.pools.session(request.source, upstream, is_streamed=has_body)
             session = await stack.enter_async_context(pool)
             pending: PendingHead[ClientResponse] = PendingHead()
@@ -179,6 +196,18 @@ class ConnectedExchanges:
                     break
                 await self._write(connection, data)
             connection.write_end()
+
+    def _reserve(self, size: int, stack: AsyncExitStack) -> bool:
+        """Reserve the memory for a request body until `stack` is closed. Return false if it does not fit."""
+
+        def release() -> None:
+            self._collected_bytes -= size
+
+        if self._collected_bytes + size > COLLECTED_BYTES_MAX:
+            return False
+        self._collected_bytes += size
+        stack.callback(release)
+        return True
 
     async def _send_all(self, connection: Connection, request: Request, parts: AsyncGenerator[bytes, None]) -> None:
         async with aclosing(parts):
@@ -230,6 +259,14 @@ class _Upload:
             self._failure = error
             self._reschedule(0)
             raise
+
+    async def whole(self) -> bytes:
+        """Return the complete body."""
+        body = bytearray()
+        async with self.limit():
+            async for data in self.parts():
+                body += data
+        return bytes(body)
 
     @asynccontextmanager
     async def limit(self, *, is_timed: bool = True) -> AsyncIterator[None]:

@@ -23,6 +23,9 @@ PROTOCOL = "http"
 OPTIONAL_PROTOCOL = "http-optional"
 """The same for a request that could also be sent as one message. A service that prefers this rejects it."""
 
+WHOLE_PROTOCOL = "http-whole"
+"""The same for a request whose body the proxy has buffered. The service collects it before it contacts the server."""
+
 CONTINUE = 100
 """The status of a first part that only says that the head follows on the offered connection."""
 
@@ -91,6 +94,7 @@ class HttpResponse:
     Attributes:
         reason: the phrase after the status.
         connections: the service prefers a connection for large or slow request bodies.
+        collects: the service accepts `WHOLE_PROTOCOL`.
         accepted: the request's uid, if the rest of the response follows on the offered connection.
         upgrade: the protocols that a response with status 426 demands.
     """
@@ -100,6 +104,7 @@ class HttpResponse:
     body: bytes = b""
     reason: str | None = field(default=None, kw_only=True, compare=False)
     connections: bool = field(default=False, kw_only=True, compare=False)
+    collects: bool = field(default=False, kw_only=True, compare=False)
     accepted: str | None = field(default=None, kw_only=True)
     upgrade: str | None = field(default=None, kw_only=True)
 
@@ -119,9 +124,8 @@ def encode_request(request: HttpRequest) -> bytes:
 def encode_response(response: HttpResponse) -> bytes:
     """Return the payload for a response, or for its first part."""
     head: dict[str, object] = {"status": response.status, **_header_fields(response.headers)}
-    head |= {
-        key: value for key in ("reason", "connections", "accepted", "upgrade") if (value := getattr(response, key))
-    }
+    optional = ("reason", "connections", "collects", "accepted", "upgrade")
+    head |= {key: value for key in optional if (value := getattr(response, key))}
     return orjson.dumps(head) + b"\n" + response.body
 
 
@@ -165,8 +169,9 @@ def decode_response(
     accepted = _optional_text(head, "accepted")
     return HttpResponse(
         status, _headers(head, exact), body, reason=_optional_text(head, "reason"),
-        connections=head.get("connections") is True, upgrade=_optional_text(head, "upgrade"),
+        connections=head.get("connections") is True, collects=head.get("collects") is True,
         accepted=accepted if accepted and len(accepted) <= UID_CHARS_MAX else None,
+        upgrade=_optional_text(head, "upgrade"),
     )  # fmt: skip
 
 

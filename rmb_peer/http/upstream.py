@@ -156,8 +156,9 @@ class Upstream:
             event(_LOG, logging.INFO, "removed response headers that point outside the base URL", url=str(self.base))
         upgrade = ", ".join(response.headers.getall("Upgrade", ())) if response.status == 426 else None
         head = HttpResponse(
-            response.status, headers, reason=_if_printable(response.reason), upgrade=_if_printable(upgrade)
-        )
+            response.status, headers, reason=_if_printable(response.reason), upgrade=_if_printable(upgrade),
+            collects=not self.has_retries,
+        )  # fmt: skip
         if not _fits(head):
             cause = (
                 f"it has more than {HEADERS_MAX} headers, or more than {HEAD_BYTES_MAX - _ADDED_BYTES} bytes of them"

@@ -8,7 +8,7 @@ from rmb_peer.connections.connection import LOCAL_RESET, Connection, Reset
 from rmb_peer.connections.connections import NOT_SUPPORTED, Connections, NoGateway
 from rmb_peer.connections.core.limits import SILENCE_S
 from rmb_peer.connections.log_line import LogLine
-from rmb_peer.http.messages import OPTIONAL_PROTOCOL, PROTOCOL
+from rmb_peer.http.messages import OPTIONAL_PROTOCOL, PROTOCOL, WHOLE_PROTOCOL
 from rmb_peer.http.proxy.errors import ProxyError, failed_call, failed_connection, redis_failed
 from rmb_peer.http.proxy.limits import Limits
 from rmb_peer.http.proxy.routes import Route
@@ -47,16 +47,20 @@ class ServiceConnections:
         self.count = 0
         self.interruption = LOCAL_RESET, "the client has ended the connection"
         self._limits = limits
-        self._supporting: Lru[tuple[int | str, str], bool] = Lru(SERVICES_MAX)
+        self._supporting: Lru[tuple[int | str, str], dict[str, bool]] = Lru(SERVICES_MAX)
         self._lingering: TaskSet[asyncio.Task[None]] = TaskSet()
 
     def is_supported(self, route: Route) -> bool:
         """Return whether the service's last response has announced connections."""
-        return bool(self._supporting.get((route.site, route.command)))
+        return self._announced(route, OPTIONAL_PROTOCOL) is True
 
-    def note(self, route: Route, is_supported: bool) -> None:
+    def _announced(self, route: Route, protocol: str) -> bool | None:
+        """Return whether the service accepts one of the optional protocols, or `None` before its first response."""
+        return (self._supporting.get((route.site, route.command)) or {}).get(protocol)
+
+    def note(self, route: Route, is_supported: bool, collects: bool = False) -> None:
         """Remember what a response has announced."""
-        self._supporting.put((route.site, route.command), is_supported)
+        self._supporting.put((route.site, route.command), {OPTIONAL_PROTOCOL: is_supported, WHOLE_PROTOCOL: collects})
 
     @contextmanager
     def counted(self) -> Iterator[None]:
@@ -67,16 +71,16 @@ class ServiceConnections:
         finally:
             self.count -= 1
 
-    async def open_optional(self, client: Client, route: Route) -> Connection | None:
+    async def open_optional(self, client: Client, route: Route, protocol: str = OPTIONAL_PROTOCOL) -> Connection | None:
         """Open a connection for a request that also fits into a message, if the service wants one and has room.
 
         Raises:
             ProxyError: the service has not responded.
         """
-        if self._supporting.get((route.site, route.command)) is False:
+        if self._announced(route, protocol) is False:
             return None
         try:
-            return await self.open(client, route, protocol=OPTIONAL_PROTOCOL)
+            return await self.open(client, route, protocol=protocol)
         except Unsupported:
             return None
         except ProxyError as error:

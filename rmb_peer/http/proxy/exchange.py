@@ -20,6 +20,7 @@ from rmb_peer.http.messages import (
     HEADERS_MAX,
     SCHEMA,
     UPGRADE,
+    WHOLE_PROTOCOL,
     BadHttpMessage,
     HttpRequest,
     HttpResponse,
@@ -109,9 +110,9 @@ class Exchange:
             connection = await self._collect_or_open(client, prefers_whole=is_repeatable or length is None)
         if connection is None and len(self._body) > limit:
             connection = await self._open(client, message, len(self._body))
-        # A chunked body stays in a message: servers with a short timeout rely on getting it at once.
-        if connection is None and (length or 0) > SMALL_BODY_BYTES and not (is_repeatable or is_better):
-            connection = await self.services.open_optional(client, self.route)
+        if connection is None and len(self._body) > SMALL_BODY_BYTES:  # on a thin link, a message would expire
+            length = len(self._body)
+            connection = await self.services.open_optional(client, self.route, WHOLE_PROTOCOL)
         if connection is None:
             return await self._in_messages(client, message)
         return await self._on_connection(connection, replace(message, length=length if self.request.body_exists else 0))
@@ -252,7 +253,7 @@ class Exchange:
         self, message: HttpResponse, more: _Next | None, transfer: Transfer | None = None
     ) -> web.StreamResponse:
         route = self.route
-        self.services.note(route, message.connections)
+        self.services.note(route, message.connections, message.collects)
         response, body, length = self._response_of(message, more is not None)
         self._hold(len(body))
         self.counts.responses[response.status] += 1

@@ -95,14 +95,48 @@ async def test_large_bodies_use_connections_that_end_cleanly(setup):
 
 
 @pytest.mark.parametrize("chunked", [None, True])
-@pytest.mark.parametrize("retries", [0, 1])
-async def test_a_first_upload_uses_a_connection_unless_it_must_arrive_at_once(setup, chunked, retries):
+@pytest.mark.parametrize("options", [{}, {"workers_limit_load": True}, {"retries": 1}], ids=str)
+@pytest.mark.parametrize("path", ["", "/x"])
+async def test_an_upload_uses_a_connection_unless_it_may_be_retried(setup, chunked, options, path):
     """On a thin link, a message would expire on its way."""
-    await start(setup, retries=retries)
-    assert (await setup.fetch("POST", data=DATA[:300_000], chunked=chunked))[0] == 200
-    (request,) = setup.server.requests
-    assert b"Content-Length: 300000\r\n" in request and request.endswith(b"\r\n\r\n" + DATA[:300_000])
-    assert bool(carried(setup, "received")) is not bool(retries or chunked)
+    await start(setup, **options)
+    url = setup.url.removesuffix("/x") + path
+    for count in (1, 2):  # before and after the proxy knows the service
+        assert (await setup.fetch("POST", url, data=DATA[:300_000], chunked=chunked))[0] == 200
+        request = setup.server.requests[count - 1]
+        assert b"Content-Length: 300000\r\n" in request and request.endswith(b"\r\n\r\n" + DATA[:300_000])
+        assert carried(setup, "received") // 300_000 == (0 if "retries" in options else count)
+
+
+@pytest.mark.parametrize(("room", "is_collected"), [(600_000, True), (599_999, False)])
+async def test_a_buffered_upload_reaches_the_server_at_once(setup, monkeypatch, room, is_collected):
+    """At the pace of a thin link, it would exceed the timeout of a server such as Gunicorn."""
+    monkeypatch.setattr("rmb_peer.http.connected.COLLECTED_BYTES_MAX", room)
+    await start(setup)
+    upstream = setup.service._upstream
+    with patch.object(upstream, "send", wraps=upstream.send) as spy:
+        for _ in range(2):
+            assert (await setup.fetch("POST", data=DATA[:600_000], chunked=True))[0] == 200
+            assert setup.server.requests.pop().endswith(b"\r\n\r\n" + DATA[:600_000])
+            assert (spy.call_args.args[1].body == DATA[:600_000]) is is_collected
+            await until(lambda: not setup.service._connected.tasks)
+
+
+async def test_a_service_that_collects_no_uploads_is_asked_only_once(setup):
+    """Such as `serve` of 0.6.0, which logs a warning each time."""
+    schemas = []
+
+    async def handler(request):
+        schemas.append(request.schema)
+        if request.schema != SCHEMA:
+            raise ServiceError(400, "unknown protocol")
+        return Payload(encode_response(HttpResponse(200, connections=True)), SCHEMA)
+
+    await start(setup)
+    url = await setup.offer_raw(handler)
+    for _ in range(2):
+        assert (await setup.fetch("POST", url + "/x", data=DATA[:300_000], chunked=True))[0] == 200
+    assert [schema == SCHEMA for schema in schemas] == [False, True, True]
 
 
 @pytest.mark.parametrize("has_length", [True, False])
