@@ -62,7 +62,7 @@ RAW = "Raw: the time that the uncompressed payload needs at the link's bandwidth
 
 SHAPES = {
     "node": Shape(
-        "The Node examples, through logins",
+        "The Node library, through logins",
         "calls",
         (
             *REQUESTS[:6],

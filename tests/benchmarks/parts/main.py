@@ -1,4 +1,4 @@
-"""Requests in the README's setup: with the Node examples, raw lists and the SDK. Also the cost of being idle."""
+"""Requests in the README's setup: with the Node library, raw lists and the SDK. Also the cost of being idle."""
 
 import asyncio
 import time
@@ -201,6 +201,6 @@ def _python_estimate_s(settings: Settings) -> float:
 
 
 PARTS = (
-    Part("main", "the README's setup: Node examples beside NATS; raw lists; idle cost", [start_main], _main_estimate_s),
+    Part("main", "the README's setup: the Node library beside NATS; raw lists; idle cost", [start_main], _main_estimate_s),
     Part("python", "the same setup: raw lists and the SDK", [start_python], _python_estimate_s),
 )
