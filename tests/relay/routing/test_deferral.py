@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from relay.federation.outbound.batches import Batches
 from relay.federation.settings import FederationSettings
 from relay.mailboxes.appender import Appender
 from relay.mailboxes.base import LIMITS
@@ -104,14 +105,18 @@ class Gate:
     """Holds the calls of a method while `open` is clear, as a slow Redis does, and counts them in `held`."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, owner: type, name: str) -> None:
-        self.open, self.held = asyncio.Event(), 0
+        self.open, self.held, self.running = asyncio.Event(), 0, 0
         self.open.set()
         method = getattr(owner, name)
 
-        async def call(*arguments: Any) -> Any:
+        async def call(*arguments: Any, **options: Any) -> Any:
             self.held += not self.open.is_set()
             await self.open.wait()
-            return await method(*arguments)
+            self.running += 1
+            try:
+                return await method(*arguments, **options)
+            finally:
+                self.running -= 1
 
         monkeypatch.setattr(owner, name, call)
 
@@ -185,8 +190,14 @@ async def test_a_burst_waits_for_the_outbox_to_another_relay(tmp_path: Path) -> 
 async def test_a_burst_waits_for_a_mailbox_at_another_relay_and_delays_nobody_else(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, entries_max: int
 ) -> None:
+    """The office reads between two batches, because room that appears during one can reorder it (a known limit)."""
     monkeypatch.setattr(queue_load, "STALLED_S", 3600)
     monkeypatch.setitem(LIMITS, "count", (LIMITS["count"][0], 1))
+    batches = Gate(monkeypatch, Batches, "_deliver")
+
+    async def stored():
+        return (await b.app.mailboxes.size(Address(OFFICE)))[0]
+
     async with nodes(tmp_path, 2, entries_max=entries_max) as [a, b]:
         await b.stop()
         await b.start(retention=SMALL, direct_s_max=0.01)
@@ -201,11 +212,17 @@ async def test_a_burst_waits_for_a_mailbox_at_another_relay_and_delays_nobody_el
             one.send(OFFICE, 1)
             await work_off(office, 1)
             await until(lambda: a.waiting_is(b.name, 0))
+            await until(stored, equals=0)
             uids = one.send(OFFICE, 120)
             await until(lambda: a.fails(b.name) > 0)
             assert one.send(OTHER, 20) == await other.receive_uids(20)
             while office.got[-1] != uids[-1]:
-                await work_off(office, 1)
+                await until(stored)
+                batches.open.clear()
+                await until(lambda: not batches.running)
+                await work_off(office, await stored())
+                await until(stored, equals=0)
+                batches.open.set()
             assert await one.errors() == []
             assert list(dict.fromkeys(office.got)) == uids  # the receiving gateway drops copies
 
