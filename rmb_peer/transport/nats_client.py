@@ -110,6 +110,11 @@ class SingleUseClient(TlsEnforcingClient):
 
         await cancellable(connect())
 
+    async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
+        await super()._process_info(info, initial_connection)
+        # An account's or user's lower limit is announced after the login. nats-py reads only the server's.
+        self._max_payload = info.get("max_payload", self._max_payload)
+
     async def close(self) -> None:
         """Write pending messages and close the connection."""
         self._is_in_use = False

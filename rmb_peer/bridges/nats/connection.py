@@ -76,7 +76,6 @@ class NatsConnection:
     Attributes:
         up: set while connected.
         last_error: the reason for being disconnected; empty while connected.
-        max_payload: the largest message that the server accepts, including headers.
         budget: the memory budget shared by all stream readers.
     """
 
@@ -88,7 +87,7 @@ class NatsConnection:
         self._lost = asyncio.Event()
         self.up = asyncio.Event()
         self.last_error = "not connected yet"
-        self.max_payload = 1024 * 1024
+        self._last_client = Client()
         self.budget = Budget()
         self._files_digest = b""
 
@@ -96,6 +95,11 @@ class NatsConnection:
     def api_prefix(self) -> str:
         """The subject prefix of the JetStream API, without a trailing dot."""
         return self._login.jetstream_prefix
+
+    @property
+    def max_payload(self) -> int:
+        """The largest message that the server accepts from this user, including headers, as last announced."""
+        return self._last_client.max_payload
 
     def publish_subject(self, subject: str) -> str:
         """Return the subject on which to publish a message that is meant for `subject`.
@@ -147,7 +151,7 @@ class NatsConnection:
                 self._lost.set()
             try:
                 self._client = client
-                self.max_payload = client.max_payload
+                self._last_client = client
                 self.last_error = ""
                 self.up.set()
                 event(_LOG, logging.INFO, "connected to NATS", server=public(node.url) if node else self._servers)

@@ -368,7 +368,7 @@ class Target(TargetReader):
         Such a message is not published, because core NATS subscribers would receive it again at every retry.
         """
         if size_bytes > self.connection.max_payload:
-            limit = f"this server accepts {self.connection.max_payload}: raise its max_payload"
+            limit = f"this server accepts {self.connection.max_payload}: raise its max_payload, or the account's"
         elif 0 < limits.message_bytes < size_bytes:
             limit = f"stream {message.stream} accepts {limits.message_bytes}: raise its max_msg_size"
         elif limits.is_full:

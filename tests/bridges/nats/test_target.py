@@ -76,6 +76,15 @@ async def test_a_message_that_is_too_large_is_named(nats):
         await store(Target(nats), [signed(1, payload=bytes(1024 * 1024))])
 
 
+async def test_the_payload_limit_of_an_account_applies(tmp_path):
+    settings = "accounts { A { jetstream: enabled, users: [{user: u, password: p}], limits { max_payload: 2000 } } }"
+    async with nats_server(tmp_path, settings) as server, connected(NatsLogin((server.url,), "u", "p")) as nats:
+        await make_stream(nats, "PLANT", "plant.>")
+        with pytest.raises(NotStored, match="accepts 2000"):
+            await store(Target(nats), [signed(1, payload=bytes(2000))])
+        assert await store(Target(nats), [signed(2)]) == [(2, StreamPosition("PLANT", 1))]
+
+
 async def test_a_full_stream_stops_at_the_place(nats):
     await make_stream(nats, "PLANT", "plant.>", max_msgs=2, discard="new")
     target, done = Target(nats), []
