@@ -9,12 +9,13 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any
 
+from rmb_peer.bridges.core.requests import NUMBER_MAX
 from rmb_peer.bridges.core.subjects import overlap
 from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import StreamGone
-from rmb_peer.bridges.nats.history import History
 from rmb_peer.bridges.nats.peeker import reader
+from rmb_peer.bridges.nats.stamps import message_at
 from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.restarts import short, unexpected
 
@@ -76,7 +77,7 @@ class PublicationChecks:
         }
         if not (subjects := [one.subject for one in publications if one not in errors]):
             return errors
-        await History(self._connection, facts).first_from(facts.last)
+        await message_at(self._connection, name, NUMBER_MAX)  # tests the permission, and fetches nothing
         cursor = reader(self._connection, facts, subjects[:1], facts.last)
         try:
             await cursor.open()

@@ -45,6 +45,7 @@ NO_MESSAGE = 10037
 """JetStream's error code for a message that does not exist."""
 
 _SILENT = "timed out (if the server has `handshake_first`, set `handshake-first`)"
+_LEAF_LIMIT = ", and that leaf and hub have a max_payload of 1.4 times its largest message"
 _LOG = get_logger("bridge")
 
 
@@ -97,6 +98,11 @@ class NatsConnection:
         return self._login.jetstream_prefix
 
     @property
+    def has_domain(self) -> bool:
+        """Whether a JetStream domain is set, so that requests may cross the link of a leaf node."""
+        return self._login.domain is not None
+
+    @property
     def max_payload(self) -> int:
         """The largest message that the server accepts from this user, including headers, as last announced."""
         return self._last_client.max_payload
@@ -106,7 +112,7 @@ class NatsConnection:
 
         It is unchanged, except that key-value (`$KV.`) subjects get the API prefix if a JetStream domain is set.
         """
-        if subject.startswith("$KV.") and self._login.domain is not None:
+        if subject.startswith("$KV.") and self.has_domain:
             return f"{self.api_prefix}.{subject}"
         return subject
 
@@ -317,7 +323,8 @@ class NatsConnection:
                 "If it runs elsewhere, set `domain` or `api-prefix`"
             ) from None
         except TimeoutError:
-            raise NatsUnavailable("NATS does not respond in time: check the nodes that hold the stream") from None
+            advice = "check the nodes that hold the stream" + (_LEAF_LIMIT if self.has_domain else "")
+            raise NatsUnavailable(f"NATS does not respond in time: {advice}") from None
         except (nats.errors.Error, OSError) as error:
             raise NatsUnavailable(_describe(error)) from None
         finally:

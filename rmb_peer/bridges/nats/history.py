@@ -8,9 +8,10 @@ from typing import NamedTuple
 
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.start import Start
-from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection
+from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection
 from rmb_peer.bridges.nats.cursor import StreamGone
-from rmb_peer.bridges.nats.stream import StreamFacts, nanoseconds
+from rmb_peer.bridges.nats.stamps import headers_across_leaf, message_at
+from rmb_peer.bridges.nats.stream import StreamFacts
 
 
 class Mark(NamedTuple):
@@ -95,11 +96,11 @@ class History:
         """Return the sequence and timestamp of the first message at or after `sequence`, or `None`."""
         if not self._facts.first or sequence > self._facts.last:
             return None
-        request = {"seq": max(sequence, 1), "next_by_subj": ">"}
+        name = self._facts.name
+        sequence = max(sequence, 1)
         try:
-            message = (await self._connection.api(f"STREAM.MSG.GET.{self._facts.name}", request))["message"]
+            message = await headers_across_leaf(self._connection, name, sequence)
+            message = message or await message_at(self._connection, name, ">", after=sequence - 1)
         except JetStreamRefused as error:
-            if error.code == NO_MESSAGE:
-                return None
-            raise StreamGone(f"stream {self._facts.name}: {error.text}") from None
-        return Mark(message["seq"], nanoseconds(message["time"]))
+            raise StreamGone(f"stream {name}: {error.text}") from None
+        return None if message is None else Mark(message.sequence, message.timestamp_ns)

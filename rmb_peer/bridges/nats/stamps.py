@@ -5,13 +5,14 @@ which the bridge knows without reading the message back.
 """
 
 import base64
+from contextlib import suppress
 from typing import NamedTuple
 
 from rmb_peer.bridges.core.headers import parse_stored
 from rmb_peer.bridges.core.records import from_stored
-from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection
-from rmb_peer.bridges.nats.cursor import StreamMessage
-from rmb_peer.bridges.nats.stream import nanoseconds
+from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection, NatsDenied
+from rmb_peer.bridges.nats.cursor import Cursor, StreamGone, StreamMessage
+from rmb_peer.bridges.nats.stream import nanoseconds, stream_facts
 
 
 class Stamp(NamedTuple):
@@ -23,10 +24,30 @@ class Stamp(NamedTuple):
 
 async def stamp_at(connection: NatsConnection, stream: str, sequence: int) -> Stamp | None:
     """Return the timestamps of the message at `sequence`, or `None` if the stream has none there."""
-    if (message := await message_at(connection, stream, sequence)) is None:
+    message = await headers_across_leaf(connection, stream, sequence) or await message_at(connection, stream, sequence)
+    if message is None or message.sequence != sequence:
         return None
     copied = from_stored(message.subject, message.headers, b"")
     return Stamp((message if copied is None else copied[0]).timestamp_ns, message.timestamp_ns)
+
+
+async def headers_across_leaf(connection: NatsConnection, stream: str, sequence: int) -> StreamMessage | None:
+    """Return a log's first message from `sequence` on, without its payload, if the connection has a domain.
+
+    `message_at` gets the payload in base64, and a leaf node closes its link if that exceeds `max_payload`.
+    `None` proves nothing: the stream may allow no further consumer, or the consumer's replica may lag.
+    """
+    if not connection.has_domain:
+        return None
+    with suppress(StreamGone, NatsDenied):
+        if (await stream_facts(connection, stream)).retention == "limits":  # a consumer could empty other streams
+            cursor = Cursor(connection, stream, (), sequence - 1, headers_only=True)
+            await cursor.open()
+            try:
+                return next((one for one in await cursor.read(1, 0) if one.sequence >= sequence), None)
+            finally:
+                await cursor.close()
+    return None
 
 
 async def message_at(

@@ -1,17 +1,24 @@
 """JetStream behind a leaf node or in another account, and logins that change while the bridge runs."""
 
 import asyncio
+from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import pytest
 
 from rmb_peer.bridges.configuration.fields import Fields
 from rmb_peer.bridges.configuration.nats_settings import read_login
+from rmb_peer.bridges.configuration.subscription import Publication
+from rmb_peer.bridges.messages.publications import PublicationChecks
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsUnavailable
+from rmb_peer.bridges.nats.history import History
 from rmb_peer.bridges.nats.login import BadLogin, NatsLogin
+from rmb_peer.bridges.nats.stamps import message_at, stamp_at
+from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.bridges.nats.test_cursor import read_all
 from tests.bridges.nats.test_limits import opened
+from tests.bridges.test_stores_and_queues import start_side
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.nats_login import make_operator
 from tests.support.waiting import until
@@ -37,6 +44,51 @@ async def test_an_api_imported_from_another_account(tmp_path):
         async with connected(login) as connection:
             found = await read_all(await opened(connection, "S"))
             assert [(one.subject, len(one.payload)) for one in found] == [("s", 1), ("s", 900_000), ("s", 900_000)]
+
+
+@pytest.fixture
+async def leaf(tmp_path):
+    """The hub's JetStream, and a bridge's connection to a leaf node."""
+    async with AsyncExitStack() as stack:
+        side = await start_side(stack, tmp_path, {"publisher"}, "S", "s", behind_leaf=True)
+        yield side.js, await stack.enter_async_context(connected(side.login))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("consumers_max", [-1, 1])
+async def test_timestamps_of_a_log_are_found_behind_a_leaf_node(leaf, consumers_max):
+    """In base64, a large message exceeds the link's `max_payload`. Small ones need no free consumer."""
+    hub, connection = leaf
+    await hub.add_stream(name="S", subjects=["s"], max_consumers=consumers_max)
+    await hub.add_consumer("S", durable_name="other")
+    for _ in range(3):
+        await hub.publish("s", bytes(850_000 if consumers_max < 0 else 1))
+    await hub.delete_msg("S", 2)
+    mark = await History(connection, await stream_facts(connection, "S")).first_from(2)
+    assert mark == (3, (await stamp_at(connection, "S", 3)).stored_ns)
+    assert await stamp_at(connection, "S", 2) is None
+    assert await stamp_at(connection, "S", 4) is None
+
+
+@pytest.mark.slow
+async def test_a_lookup_behind_a_leaf_node_gives_an_interest_stream_no_consumer(leaf, monkeypatch):
+    hub, connection = leaf
+    await hub.add_stream(name="S", subjects=["s"], retention="interest")
+    await hub.add_consumer("S", durable_name="other")
+    await hub.publish("s", b"")
+    monkeypatch.delattr("rmb_peer.bridges.nats.cursor.Cursor.open")
+    assert await stamp_at(connection, "S", 1)
+
+
+@pytest.mark.slow
+async def test_a_large_job_behind_a_leaf_node_passes_the_check_and_its_timeout_names_the_limit(leaf, monkeypatch):
+    hub, connection = leaf
+    await hub.add_stream(name="S", subjects=["s"], retention="workqueue")
+    await hub.publish("s", bytes(850_000))
+    assert await PublicationChecks(connection)._check([Publication("s", "S", None)]) == {}
+    monkeypatch.setattr("rmb_peer.bridges.nats.connection.ANSWER_S_MAX", 0.5)
+    with pytest.raises(NatsUnavailable, match="max_payload"):
+        await message_at(connection, "S", 1)
 
 
 @pytest.mark.parametrize(

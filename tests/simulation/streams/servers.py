@@ -89,6 +89,8 @@ def _time(time_ns):
 class Machine(Target):
     """The target, its connection and the store of positions during one run of the bridge."""
 
+    has_domain = False
+
     def __init__(self, stream, saved, now_ns, retention, *, dies_at_write):
         self.connection = self
         self.up = asyncio.Event()
