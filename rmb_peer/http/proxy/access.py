@@ -15,6 +15,7 @@ TOKEN_HEADER = "X-Rmb-Token"  # noqa: S105 - the name of a header
 """Carries the proxy's token when `Authorization` is needed for the service."""
 
 _BROWSER = re.compile(r"Mozilla/.*(Gecko|WebKit|Trident)")  # Qt programs send `Mozilla/5.0` without an engine
+_NO_REFERRER = re.compile(r"no-referrer(?!-)", re.IGNORECASE)
 
 
 def check_client(headers: Mapping[str, str], token: str | None) -> None:
@@ -63,6 +64,16 @@ def is_navigation(method: str, headers: Mapping[str, str]) -> bool:
     if "Sec-Fetch-Dest" in headers:
         return headers["Sec-Fetch-Dest"] == "document"
     return "Upgrade-Insecure-Requests" in headers
+
+
+def with_own_referrer(request_headers: Mapping[str, str], headers: list[tuple[str, str]]) -> list[tuple[str, str]]:
+    """Let a page send `Referer` to its own origin, if `check_origin` could not recognise its requests otherwise."""
+    if "Sec-Fetch-Site" in request_headers or not is_browser(request_headers):
+        return headers
+    return [
+        (name, _NO_REFERRER.sub("same-origin", value) if name.lower() == "referrer-policy" else value)
+        for name, value in headers
+    ]
 
 
 def check_origin(method: str, headers: Mapping[str, str], route: Route) -> None:

@@ -1,6 +1,7 @@
 """The proxy's side of exchanges that run on a connection: uploads, downloads and WebSocket."""
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
 
@@ -39,12 +40,14 @@ class ServiceConnections:
 
     Attributes:
         count: the number of exchanges that run on a connection.
+        uploading: for each site, the body bytes of the requests in messages that have no response yet.
         interruption: the code and reason that are logged for a cancelled exchange.
     """
 
     def __init__(self, redis_url: str, limits: Limits) -> None:
         self.connections = Connections(redis_url, waits=limits.waits)
         self.count = 0
+        self.uploading: Counter[int | str] = Counter()
         self.interruption = LOCAL_RESET, "the client has ended the connection"
         self._limits = limits
         self._supporting: Lru[tuple[int | str, str], dict[str, bool]] = Lru(SERVICES_MAX)
@@ -70,6 +73,15 @@ class ServiceConnections:
             yield
         finally:
             self.count -= 1
+
+    @contextmanager
+    def upload(self, route: Route, size: int) -> Iterator[None]:
+        """Count a request body that travels in a message."""
+        self.uploading[route.site] += size
+        try:
+            yield
+        finally:
+            self.uploading -= Counter({route.site: size})
 
     async def open_optional(self, client: Client, route: Route, protocol: str = OPTIONAL_PROTOCOL) -> Connection | None:
         """Open a connection for a request that also fits into a message, if the service wants one and has room.

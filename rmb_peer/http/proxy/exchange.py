@@ -30,7 +30,7 @@ from rmb_peer.http.messages import (
     is_interim,
     read_headers,
 )
-from rmb_peer.http.proxy.access import is_browser, without_token
+from rmb_peer.http.proxy.access import is_browser, with_own_referrer, without_token
 from rmb_peer.http.proxy.connected import ServiceConnections, Transfer, Unavailable, Unsupported
 from rmb_peer.http.proxy.connections import (
     StreamedResponse,
@@ -55,6 +55,10 @@ from rmb_peer.sdk.payloads import Payload
 
 SMALL_BODY_BYTES = 256 * 1024
 """A request body up to this size is sent as one message, which saves a round trip, unless it is slow."""
+
+UPLOADING_BYTES_MAX = 512 * 1024
+CROWDED_BODY_BYTES = 64 * 1024
+"""Once so many body bytes wait in messages for one site, 17 s at 250 kbit/s, only bodies up to this size join them."""
 
 COLLECT_S = 1.0
 """Seconds that a request body with a length may take before it travels on a connection."""
@@ -110,12 +114,18 @@ class Exchange:
             connection = await self._collect_or_open(client, prefers_whole=is_repeatable or length is None)
         if connection is None and len(self._body) > limit:
             connection = await self._open(client, message, len(self._body))
-        if connection is None and len(self._body) > SMALL_BODY_BYTES:  # on a thin link, a message would expire
+        if connection is None and self._may_expire_as_message():
             length = len(self._body)
             connection = await self.services.open_optional(client, self.route, WHOLE_PROTOCOL)
         if connection is None:
             return await self._in_messages(client, message)
         return await self._on_connection(connection, replace(message, length=length if self.request.body_exists else 0))
+
+    def _may_expire_as_message(self) -> bool:
+        """Return whether a thin link may need too long for the body, together with those that are already waiting."""
+        size = len(self._body)
+        is_crowded = self.services.uploading[self.route.site] + size > UPLOADING_BYTES_MAX
+        return size > (CROWDED_BODY_BYTES if is_crowded else SMALL_BODY_BYTES)
 
     async def _open(self, client: Client, message: HttpRequest, size: int) -> Connection | None:
         """Return a connection, or `None` if the service has none and the request fits into a message."""
@@ -152,9 +162,10 @@ class Exchange:
             payload = Payload(head + self._body, SCHEMA)
             is_large = len(self._body) > UNORDERED_BYTES_MIN
             call = Call(route.site, route.command, payload, tag=connections.tags, unordered=is_large)
-            self._body.clear()
-            parts = await stack.enter_async_context(client.stream_call(call, timeout_s=self.limits.timeout_s))
-            first = await _next_part(parts, self.limits.timeout_s)
+            with self.services.upload(route, len(self._body)):
+                self._body.clear()
+                parts = await stack.enter_async_context(client.stream_call(call, timeout_s=self.limits.timeout_s))
+                first = await _next_part(parts, self.limits.timeout_s)
             with _expecting_http():
                 if first is None or first.schema != SCHEMA:
                     raise BadHttpMessage(f"its schema is not {SCHEMA}")
@@ -196,7 +207,7 @@ class Exchange:
             if not is_interim(head.status):
                 return head if head.status == 101 else replace(head, body=b"")
             if head.status != CONTINUE:
-                headers = self.route.response_headers(head.headers, is_browser(self.request.headers))
+                headers = self._headers_of(head)
                 kept = tuple(header for header in headers if header[0].lower() != "content-length")
                 await send_interim(self.request, replace(head, headers=kept), self.limits.client_timeout_s)
 
@@ -213,7 +224,7 @@ class Exchange:
                     raise
 
     async def _switch(self, transfer: Transfer, message: HttpResponse) -> web.StreamResponse:
-        headers = self.route.response_headers(message.headers, is_browser(self.request.headers))
+        headers = self._headers_of(message)
         response = StreamedResponse(status=101, reason=message.reason, headers=[*as_received(headers), *UPGRADE])
         response.headers.setdefault("Server", "rmb-peer")
         response.force_close()
@@ -245,6 +256,10 @@ class Exchange:
         if self._has_no_body(message) or headers.get("content-length") == "0":
             transfer.end_response()
         return await self._respond(message, read, transfer)
+
+    def _headers_of(self, message: HttpResponse) -> list[tuple[str, str]]:
+        received = self.request.headers
+        return with_own_referrer(received, self.route.response_headers(message.headers, is_browser(received)))
 
     def _has_no_body(self, message: HttpResponse) -> bool:
         return self.request.method == "HEAD" or message.status in (204, 304)
@@ -370,7 +385,7 @@ class Exchange:
     def _response_of(self, message: HttpResponse, more: bool) -> tuple[web.StreamResponse, bytes, int | None]:
         """Return the response for a first part, that part's body, and the length of the whole body if it is known."""
         with _expecting_http():
-            headers = self.route.response_headers(message.headers, is_browser(self.request.headers))
+            headers = self._headers_of(message)
             length = _declared_length(headers)
         kind = StreamedResponse if more else WholeResponse
         response = kind(status=message.status, reason=message.reason, headers=as_received(headers))

@@ -201,6 +201,8 @@ def _python_estimate_s(settings: Settings) -> float:
 
 
 PARTS = (
-    Part("main", "the README's setup: the Node library beside NATS; raw lists; idle cost", [start_main], _main_estimate_s),
+    Part(
+        "main", "the README's setup: the Node library beside NATS; raw lists; idle cost", [start_main], _main_estimate_s
+    ),
     Part("python", "the same setup: raw lists and the SDK", [start_python], _python_estimate_s),
 )

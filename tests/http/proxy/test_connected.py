@@ -122,6 +122,47 @@ async def test_a_buffered_upload_reaches_the_server_at_once(setup, monkeypatch, 
             await until(lambda: not setup.service._connected.tasks)
 
 
+async def test_uploads_beside_many_others_use_connections(setup, monkeypatch):
+    """On a thin link, the last of their messages would expire."""
+    monkeypatch.setattr("rmb_peer.http.service.LATE_BUSY_S", NEVER_S)
+    await start(setup)
+    released = asyncio.Event()
+
+    async def hold(reader, writer):
+        await released.wait()
+        await response()(reader, writer)
+
+    setup.server.scripts = [hold] * 4
+    services = setup.proxy._services
+    with patch.object(services, "open_optional", wraps=services.open_optional) as spy:
+        uploads = [asyncio.create_task(setup.fetch("POST", data=DATA[:240_000])) for _ in range(3)]
+        uploads.append(asyncio.create_task(setup.fetch("POST", data=DATA[:10])))
+        await until(lambda: spy.called and services.uploading.total() == 480_010)
+        released.set()
+        assert [status for status, _, _ in await asyncio.gather(*uploads)] == [200] * 4
+    assert carried(setup, "received") // 240_000 == 1
+    assert not services.uploading
+
+
+@pytest.mark.parametrize(
+    ("sent", "policy", "received"),
+    [
+        ({}, "no-referrer", "same-origin"),
+        ({}, "no-referrer-when-downgrade", "no-referrer-when-downgrade"),
+        ({"Sec-Fetch-Site": "none"}, "no-referrer", "no-referrer"),
+        ({"User-Agent": "curl"}, "no-referrer", "no-referrer"),
+    ],
+)
+async def test_a_page_without_tls_may_refer_to_its_own_origin(setup, sent, policy, received):
+    """Otherwise the proxy would reject its scripts and forms as those of another page."""
+    await start(setup)
+    setup.server.scripts = [response(headers=f"Referrer-Policy: {policy}\r\n")]
+    page = {"User-Agent": "Mozilla/5.0 Gecko", "Accept-Language": "en", "Upgrade-Insecure-Requests": "1"}
+    host = {"Host": f"app.{setup.twin}.localhost:{setup.port}"}
+    status, headers, _ = await setup.fetch(url=setup.root, headers=page | host | sent)
+    assert (status, headers["Referrer-Policy"]) == (200, received)
+
+
 async def test_a_service_that_collects_no_uploads_is_asked_only_once(setup):
     """Such as `serve` of 0.6.0, which logs a warning each time."""
     schemas = []
