@@ -10,7 +10,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
 from rmb_peer.remaphore import execute
@@ -48,6 +48,9 @@ REPLY_ENVELOPE_BYTES_MAX = 192
 
 They need at most 185 (spec remaphore 2).
 """
+
+CLAIMS_PER_READ = 256
+"""How many claims a receiver reads concurrently at its start. The value is an estimate."""
 
 CLOCK_ANSWER = b"0,clock"
 
@@ -96,6 +99,7 @@ class Receiver:
         self.handled = 0
         self.has_killed_claimed = False
         self.stop = asyncio.Event()
+        self.backlog_checked = asyncio.Event()
         intake = Intake(
             what.settings, what.passing, notes, self._accept, self._reply_with_time, accept_stored=self._accept_stored
         )
@@ -137,11 +141,38 @@ class Receiver:
 
         Return when `stop` is set, or after the first message if the option `once` is set.
         """
+        try:
+            if self._claims:
+                await self.listener.ready.wait()
+                with suppress(LinkError, Lost):  # each remaining message is checked when it is claimed
+                    await self._drop_claimed()
+        finally:
+            self.backlog_checked.set()
         while not (self.stop.is_set() or (self._what.once and self.handled)):
             taken = await self._next()
             if taken is None:
                 return
             await (self._handle_once(*taken) if self._claims else self._handle(*taken))
+
+    async def _drop_claimed(self) -> None:
+        """Remove the stored messages that earlier runs have claimed from the queue, without a round trip for each."""
+        stored = [encoded for encoded, is_live in self._waiting if not is_live]
+        while stored and not self.stop.is_set():
+            batch, stored = stored[:CLAIMS_PER_READ], stored[CLAIMS_PER_READ:]
+            marks = await asyncio.gather(*map(self._own_claim, batch))
+            claimed = set()
+            for encoded, mark in zip(batch, marks, strict=True):
+                if mark is not None and mark != SKIPPED:
+                    self._claimant.report_skip(mark)
+                    claimed.add((encoded, False))
+            self._waiting = deque(entry for entry in self._waiting if entry not in claimed)
+            if not self._waiting:
+                self._has_waiting.clear()
+
+    async def _own_claim(self, encoded: bytes) -> bytes | None:
+        assert self.listener.kept is not None
+        scope = self._named_scope or self._claimant.scopes(wire.parse(encoded).verb)[0]
+        return await self.listener.kept.read_claim(scope, encoded)
 
     async def _next(self) -> tuple[Message, bytes] | None:
         arrived = asyncio.ensure_future(self._has_waiting.wait())
@@ -161,7 +192,6 @@ class Receiver:
 
         While the command cannot be started, the message stays unclaimed, and later ones wait behind it.
         """
-        await self.listener.ready.wait()
         while not self.stop.is_set():
             if not self.listener.is_connected:  # once a claim is begun, a signal has to wait for NATS
                 await is_set_within(self.stop, AGAIN_S)
@@ -346,6 +376,8 @@ async def receive(what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> 
         if not await until_ready(receiver.listener, listening, deadlines.connect_s):
             notes.say(dialer.with_failure("no server was reached in time"))
             return 1
+        if what.name:  # otherwise a short timeout could end every run before the first unused message
+            await receiver.backlog_checked.wait()
         left_s = deadlines.left_s(is_named=bool(what.name))
         await asyncio.wait({listening, working}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
         if listening.done() and not working.done():

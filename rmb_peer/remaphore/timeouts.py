@@ -33,7 +33,7 @@ class RunDeadlines:
     def left_s(self, *, is_named: bool) -> float | None:
         """Return how long a receiver that has just connected may wait; `None` without a timeout.
 
-        One with `--name` always gets time to ask NATS which of the stored messages it has used.
+        One with `--name` always gets time to claim a stored message.
         """
         if self.end_s is None:
             return None

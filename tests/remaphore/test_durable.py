@@ -238,6 +238,19 @@ async def test_a_name_alone_identifies_a_receiver(site, once):
     assert site.ran() == ["1", "2", "1"]
 
 
+@pytest.mark.parametrize("name", ["shop", ""])
+async def test_used_messages_cost_no_attempt_to_claim_them(site, monkeypatch, name):
+    monkeypatch.setattr(receiving, "CLAIMS_PER_READ", 2, raising=False)
+    await site.send("1", "2", "3", "4")
+    for _ in range(3):
+        await site.receive_one(name=name)
+    create = AsyncMock(side_effect=KeyValue.create)
+    monkeypatch.setattr(KeyValue, "create", lambda *arguments: create(*arguments))
+    await site.receive_one(name=name)
+    assert site.ran() == ["1", "2", "3", "4"]
+    assert len({call.args[1].rpartition(".")[2] for call in create.await_args_list}) == 1
+
+
 async def test_getting_a_name_repeats_nothing_and_another_host_is_reported(site, monkeypatch):
     await site.send("1", "2", "3")
     await site.receive_one()
