@@ -51,7 +51,7 @@ class Subscriber:
         held: new messages with their publishers, held back until the requested past messages have been delivered.
         held_bytes: their size as list entries, without `json`.
         behind: by publisher, the last message that the subscriber missed and has not been told about yet.
-        full_since_s: monotonic time since which the list has been full.
+        full_since_s: unused; accepted for compatibility.
         given: by publisher, the last message pushed to the list, without its content.
         known_since_s: monotonic time at which the subscription started or was loaded from Redis.
         named: the subscription's `from`, if that has site names.
@@ -236,11 +236,8 @@ class Subscribers:
         subscriber, author, push, _ = waiting
         self._quota.remove(subscriber.wants.topic, author, charged_size(push.value))
         if outcome == PUSHED:
-            subscriber.full_since_s = None
             subscriber.overflows = False
             _note_given(subscriber, author, push)
-        if outcome == FULL:
-            subscriber.full_since_s = subscriber.full_since_s or time.monotonic()
         if outcome in (FULL, NO_ROOM):
             subscriber.overflows = True
             self._miss(subscriber, author, push._replace(value=b""))

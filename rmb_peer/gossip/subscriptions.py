@@ -160,15 +160,14 @@ class Subscriptions:
             await self._refusals.tell(*subscriber.key, None, _WENT_BACK)
 
     async def look_after(self) -> None:
-        """End the subscriptions that have expired or whose Redis list has been full for too long.
+        """End the subscriptions that have expired. A full list is no reason: its reader may return.
 
         Tell each remaining subscriber that has fallen behind which messages it missed.
         """
         clock_s = time.monotonic()
         for topic in self._membership.topics.values():
             for subscriber in list(topic.subscribers.values()):
-                full_s = clock_s - (subscriber.full_since_s or clock_s)
-                if full_s > keys.UNREAD_ERROR_S or (subscriber.ends_at_s or clock_s) < clock_s:
+                if (subscriber.ends_at_s or clock_s) < clock_s:
                     self._end(subscriber)
                     self._expired.add(subscriber.key)
                 elif subscriber.behind and subscriber.held is None:

@@ -1,6 +1,9 @@
 """Lists that nobody reads leave room in Redis for everything else."""
 
 import asyncio
+import time
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import pytest_asyncio
@@ -9,6 +12,7 @@ from redis.asyncio import Redis
 from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.store import PUSHED, Push, TopicStore
 from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
+from rmb_peer.gossip.subscriptions import Subscriptions
 from rmb_peer.order.store import OrderStore, Position
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.topic_messages import Subscription
@@ -83,6 +87,15 @@ async def test_a_list_without_room_is_reported_and_keeps_its_subscription(redis,
         assert not subscriber.overflows
     finally:
         await end_tasks([running])
+
+
+async def test_a_list_that_stays_full_keeps_its_subscription_and_entries(redis, store):
+    await redis.lpush("unread", "{}")
+    subscriber = Subscriber(Subscription(None, "news", "unread"), 0, full_since_s=time.monotonic() - 3 * 86_400)
+    topic = SimpleNamespace(subscribers={"unread": subscriber})
+    membership = SimpleNamespace(topics={"news": topic})
+    await Subscriptions(1, membership, None, None, AsyncMock(), store, time.time).look_after()
+    assert (topic.subscribers, await redis.ttl("unread")) == ({"unread": subscriber}, -1)
 
 
 async def test_a_backlog_of_publications_can_move_to_a_list(redis, store):
