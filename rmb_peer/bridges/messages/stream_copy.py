@@ -254,6 +254,11 @@ class StreamCopy:
         self._lacks_record = False
         self._saved = ""
 
+    def note_rename(self, former: str) -> None:
+        """Report that this stream may hold the messages of the stream `former`, which is no longer offered."""
+        self._warn("messages may be repeated, because the source stream may have been renamed", former=former)
+        self._note_repeats(f"stream {former} may have been renamed, so the bridge may copy old messages")
+
     def _note_repeats(self, text: str) -> None:
         now = datetime.fromtimestamp(self._wall_clock(), UTC)
         self.progress.repeats = f"{now:%Y-%m-%d %H:%M} UTC: {text} of {self._stream} again"

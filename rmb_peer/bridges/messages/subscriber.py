@@ -493,6 +493,8 @@ class Follower:
     ) -> None:
         """Store a response, or raise `_Held`, which ends the requests: they would use up the peer's receive window."""
         copy = self.copies[stream]
+        if made.records and not (copy.progress.written or copy.progress.repeats):
+            await self._report_rename(copy, made.records[0].timestamp_ns)
         try:
             records = await own_jobs(made.records, self.subscription, self._target, self.others_reached)
             await _store(copy, replace(made, records=records), signatures, from_author=from_author)
@@ -510,6 +512,12 @@ class Follower:
             raise _Held(retry, len(made.records)) from None
         self.waiting.pop(stream, None)
         self._list_removed(copy, made)
+
+    async def _report_rename(self, copy: StreamCopy, first_ns: int) -> None:
+        """Report if a new stream begins before the position in a withdrawn one. A rename keeps the timestamps."""
+        for name, progress in (await saved_streams(self._positions, self.subscription)).items():
+            if name not in self._tasks and first_ns <= progress.reached.time_ns:
+                copy.note_rename(name)
 
     def _list_removed(self, copy: StreamCopy, made: Step) -> None:
         if made.removed:
