@@ -9,11 +9,12 @@ import pytest
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.errors import OriginAway
-from rmb_peer.bridges.messages import publications, subscriber
+from rmb_peer.bridges.messages import message_server, publications, subscriber
 from rmb_peer.bridges.messages.message_server import ALIKE_FLOWS_MAX, Publication
 from rmb_peer.bridges.messages.publications import PublicationChecks
 from rmb_peer.bridges.messages.sources import LOOPS
 from rmb_peer.bridges.messages.stream_commands import rewind, skip
+from rmb_peer.bridges.nats.cursor import StreamGone
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.bridges import NETWORK, sides
@@ -410,3 +411,41 @@ async def test_an_idle_subscriber_does_not_read_its_last_message_at_each_check(p
         monkeypatch.setattr(b.connection, "api", counted)
         await until(lambda: calls.count("STREAM.INFO.S") >= 6)
     assert calls.count("STREAM.MSG.GET.S") <= 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("config", "start", "expected"),
+    [
+        ({"mirror": {"name": "S"}}, ALL, [0, 1, 2, 0, 1, 2, 3]),
+        ({"mirror": {"name": "S"}}, Start(sequence=4), [0, 1, 2, 3]),
+        ({"subjects": ["s.b"]}, ALL, [0, 1, 2, 3]),
+    ],
+    ids=["renamed", "renamed, with a start", "replaced"],
+)
+async def test_the_repeats_of_a_renamed_source_are_reported(pair, config, start, expected):
+    source, target = pair
+    await update(source, "s.a")
+    await write(source, range(3))
+    async with target.following(source, "s.>") as follower:
+        await until(lambda: "S" in follower.copies and follower.copies["S"].confirmed == 3)
+    await make_stream(source.connection, "T", **config)
+    await write(source, [3], "s.a" if "mirror" in config else "s.b")
+    source.publish(Publication("s.>", "T", None))
+    async with target.following(source, "s.>", start=start) as follower:
+        await holds(target, expected)
+        assert ("S may have been renamed" in follower.copies["T"].progress.repeats) == (len(expected) > 4)
+
+
+@pytest.mark.slow
+async def test_the_check_of_a_publication_needs_no_consumer_while_the_stream_is_read(pair, monkeypatch):
+    source, target = pair
+    await recreate(source, max_consumers=1)
+    await write(source, [0])
+    checks = PublicationChecks(source.connection, source.server.is_being_read)
+    async with target.following(source, "s.>") as follower:
+        await until(lambda: "S" in follower.copies and follower.copies["S"].confirmed)
+        assert await checks._check(source.server.publications) == {}
+        monkeypatch.setattr(message_server, "UNUSED_S_MAX", 0)
+        with pytest.raises(StreamGone, match="maximum consumers"):
+            await checks._check(source.server.publications)

@@ -150,6 +150,7 @@ class MessageServer:
         self.is_guest: Callable[[int], bool] = lambda twin: False
         self._listing = defaultdict[int, asyncio.Lock](asyncio.Lock)  # one consumer for each twin's lists of keys
         self._failed_s: dict[str, float] = {}
+        self._read_s: dict[str, float] = {}
         self._positions = positions
         self._deliveries: dict[str, Deliveries] = {}
 
@@ -163,6 +164,10 @@ class MessageServer:
         """
         is_recent = time.monotonic() - self._failed_s.get(stream, 0.0) < ERROR_S_MAX
         return self.last_errors.get(stream, "") if is_recent else ""
+
+    def is_being_read(self, stream: str) -> bool:
+        """Return whether a subscriber has read this published stream within `UNUSED_S_MAX`."""
+        return time.monotonic() - self._read_s.get(stream, -UNUSED_S_MAX) < UNUSED_S_MAX
 
     async def answer(self, twin: int, data: bytes) -> bytes:
         """Handle a twin's `bridge.messages` request and return the serialized response.
@@ -188,6 +193,8 @@ class MessageServer:
                     reply = await answer_keys(self._connection, self._key, question, allowed[question.stream])
             else:
                 reply = await self._read(twin, question, allowed[question.stream])
+                if question.author == self.author:
+                    self._read_s[question.stream] = time.monotonic()
         except _Moved as moved:
             at = moved.position
             reply = Reply(

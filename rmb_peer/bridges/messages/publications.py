@@ -4,7 +4,7 @@ Each check verifies that the stream exists, is readable and captures the subject
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import Any
@@ -27,8 +27,10 @@ RETRY_S = 2.0
 class PublicationChecks:
     """Periodic health checks of the NATS streams offered to other sites, with the last result of each."""
 
-    def __init__(self, connection: NatsConnection) -> None:
+    def __init__(self, connection: NatsConnection, is_being_read: Callable[[str], bool] = lambda stream: False) -> None:
+        """A stream for which `is_being_read` is true gets no trial read, which would need a further consumer."""
         self._connection = connection
+        self._is_being_read = is_being_read
         self._errors: dict[Publication, str] = {}
         self._max_bytes: dict[str, int] = {}
 
@@ -75,7 +77,7 @@ class PublicationChecks:
             for one in publications
             if not any(overlap(subject, one.subject) for subject in stored)
         }
-        if not (subjects := [one.subject for one in publications if one not in errors]):
+        if not (subjects := [one.subject for one in publications if one not in errors]) or self._is_being_read(name):
             return errors
         await message_at(self._connection, name, NUMBER_MAX)  # tests the permission, and fetches nothing
         cursor = reader(self._connection, facts, subjects[:1], facts.last)

@@ -105,7 +105,7 @@ class Streams:
         self._server.is_guest = settings.rules.live.is_guest
         self._windows: dict[int, ReceiveWindow] = {}
         self._running: dict[_Entry, _RunningSubscription] = {}
-        self._checks = PublicationChecks(nats)
+        self._checks = PublicationChecks(nats, self._server.is_being_read)
         self._sizes = TargetSizes(nats, lambda: self._server.followers)
         self._background: list[asyncio.Task[None]] = []
 
