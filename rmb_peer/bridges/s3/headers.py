@@ -90,7 +90,7 @@ def has_headers(stored: Headers, announced: Headers, *, tags: bool) -> bool:
     A default type equals none: servers add or drop it, and publishers up to 0.5.0 do not announce it.
     A copy's own mark is no difference.
     """
-    differences = set(stored) ^ {header for header in announced if header[0] != TAGS or tags}
+    differences = _compared(stored) ^ {header for header in _compared(announced) if header[0] != TAGS or tags}
     differences -= {header for header in stored if header[0].lower() == copy_marks.NAME}
     return not differences or any(differences == {("content-type", default)} for default in DEFAULT_TYPES)
 
@@ -103,7 +103,9 @@ def lacks_headers(stored: Headers, announced: Headers, *, tags: bool) -> bool:
 
     def items(headers: Headers) -> set[tuple[str, str]]:
         return {
-            (name.lower(), one) for name, value in headers for one in (value.split("&") if name == TAGS else [value])
+            (name.lower(), one)
+            for name, value in _compared(headers)
+            for one in (value.split("&") if name == TAGS else [value])
         }
 
     return any(
@@ -111,6 +113,14 @@ def lacks_headers(stored: Headers, announced: Headers, *, tags: bool) -> bool:
         for name, value in items(announced) - items(stored)
         if value.isascii() and value not in ("", *DEFAULT_TYPES)
     )
+
+
+def _compared(headers: Headers) -> set[tuple[str, str]]:
+    """Return the headers without the encoding `aws-chunked`. It describes the upload, and only some servers keep it."""
+    listed = dict(headers).get("content-encoding", "").split(",")
+    encodings = ",".join(one for one in map(str.strip, listed) if one != "aws-chunked")
+    others = {header for header in headers if header[0] != "content-encoding"}
+    return others | {("content-encoding", encodings)} if encodings else others
 
 
 def tags_header(tags: Iterable[Mapping[str, str]]) -> Headers:
