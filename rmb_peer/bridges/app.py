@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer import __version__
 from rmb_peer.bridges.configuration.preflight import check_settings
 from rmb_peer.bridges.configuration.settings import BridgeSettings
-from rmb_peer.bridges.control import serve_commands
+from rmb_peer.bridges.control import reaches_all_users, serve_commands
 from rmb_peer.bridges.core.object_requests import BUCKET_COMMANDS
 from rmb_peer.bridges.failover.standby import Standby, Term, check_standby
 from rmb_peer.bridges.failover.standby_check import BridgeRelayCheck
@@ -54,6 +54,9 @@ if TYPE_CHECKING:
 
 RESPONSES_S_MAX = 1.0
 """Seconds that a stopping bridge has for its last responses."""
+
+UNREAD_STATUS_EVERY_S = 300.0
+"""Seconds between saves of a status that `bridge status` gets from the control socket. Each save tests the disk."""
 
 _LOG = get_logger("bridge")
 
@@ -314,6 +317,8 @@ class Bridge:
         return its result.
         """
         assert self._streams is not None
+        if request["command"] == "status":
+            return {"status": json.dumps(self.status())}
         if request["command"] in ("rewind", "skip"):
             return await self._streams.execute(request)
         if self._buckets is None:
@@ -385,6 +390,7 @@ class Bridge:
 
     async def _save_status_periodically(self, positions: Positions) -> None:
         owner = None
+        saved = None
         while True:
             try:
                 await self._admission.closed.sync(positions)
@@ -395,13 +401,22 @@ class Bridge:
                     await positions.save(OWNER, encode_twin(twin, self.settings.registry or "").decode())
                     owner = twin
                 # If this status can be read, saving works again.
-                await positions.save(STATUS, json.dumps(self._status(time.time, positions_error="")))
+                status = self._status(time.time, positions_error="")
+                state = ([one["code"] for one in status["problems"]], time.monotonic() // UNREAD_STATUS_EVERY_S)
+                if state != saved or self._positions_error or not self._is_status_served():
+                    await positions.save(STATUS, json.dumps(status))
+                    saved = state
                 self._positions_error = ""
             except (*AWAY, OtherError) as error:
                 if not self._positions_error:
                     event(_LOG, logging.ERROR, "cannot save positions; retrying", reason=str(error))
                 self._positions_error = f"cannot save positions: {error}"
             await asyncio.sleep(STATUS_EVERY_S)
+
+    def _is_status_served(self) -> bool:
+        """Return whether the control socket can replace the saved status, which other machines read from a server."""
+        is_local = self.settings.redis is None and self._standby is None
+        return is_local and self._streams is not None and reaches_all_users(self.settings.data)
 
     async def _mark_stopped(self, positions: Positions, status_task: asyncio.Task[None]) -> None:
         """Stop the periodic saving of the status, and save a final status that marks the bridge as stopped.

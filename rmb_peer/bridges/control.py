@@ -66,6 +66,14 @@ async def serve_commands(data: Path, handle: Handler) -> AsyncIterator[None]:
                 (data / SOCKET).unlink()
 
 
+def reaches_all_users(data: Path) -> bool:
+    """Return whether the control socket is there, and no user can read the directory who cannot use the socket."""
+    try:
+        return not data.stat().st_mode & 0o077 and (data / SOCKET).is_socket()
+    except OSError:
+        return False
+
+
 async def _execute(reader: asyncio.StreamReader, handle: Handler) -> dict[str, Any]:
     try:
         return await handle(orjson.loads(await reader.readline()))

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+import time
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -13,6 +14,7 @@ from rmb_peer.bridges import app
 from rmb_peer.bridges.configuration import toml_settings
 from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.control import SOCKET
 from rmb_peer.bridges.failover import standby
 from rmb_peer.bridges.health import health, metrics, problems
 from rmb_peer.bridges.messages.message_server import Publication
@@ -20,6 +22,7 @@ from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.objects.status import of_unknown
 from rmb_peer.bridges.problems import listed_problems
 from rmb_peer.bridges.runner import RunningBridge
+from rmb_peer.bridges.state.positions import FILE
 from rmb_peer.commands.bridge.status import EXIT_TROUBLE, running_status, show_status
 from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.store.lease_members import Member
@@ -236,6 +239,36 @@ async def test_each_problem_is_in_every_output_until_it_ends(tmp_path, monkeypat
                     await check_outputs(bridge, cause.__name__, severity, capsys)
                 bridge.reload(settings)
                 await until(has_no_problem)
+    finally:
+        await relay.end()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reachable", ["yes", "not for the group", "no socket"])
+async def test_an_idle_bridge_saves_its_status_only_for_readers_without_its_socket(tmp_path, monkeypatch, reachable):
+    async def fresh_status():
+        since_s = time.time()
+        await until(lambda: len(rounds) > 3)
+        status = json.loads(await asyncio.to_thread(running_status, settings))
+        return status["time_s"] > since_s and not status["problems"]
+
+    monkeypatch.setattr(app, "STATUS_EVERY_S", 0.05)
+    relay = await RelayProcess.start(tmp_path / "relay")
+    settings = BridgeSettings(relays=(relay.url,), register=True, data=tmp_path / "bridge")
+    rounds = []
+    try:
+        async with running(settings, 1) as bridge:
+            await until(lambda: (settings.data / SOCKET).exists() and not bridge.status()["problems"])
+            if reachable == "no socket":
+                (settings.data / SOCKET).unlink()
+            settings.data.chmod(0o750 if reachable == "not for the group" else 0o700)
+            monkeypatch.setattr(bridge, "name_problems", lambda: rounds.append(0) or [])
+            assert await fresh_status()
+            saved = (settings.data / FILE).read_text()
+            rounds.clear()
+            assert await fresh_status()
+            assert ((settings.data / FILE).read_text() == saved) == (reachable == "yes")
+        assert await asyncio.to_thread(running_status, settings) is None
     finally:
         await relay.end()
 

@@ -28,12 +28,16 @@ def running_status(settings: "BridgeSettings") -> str | None:
     Raises:
         OtherError: the bridge's stored state cannot be read.
     """
+    from rmb_peer.bridges.control import send_command
     from rmb_peer.bridges.state.positions import FILE, STATUS, open_positions
-    from rmb_peer.protocol.errors import OtherError
+    from rmb_peer.protocol.errors import BadRequest, OtherError
     from rmb_peer.store.errors import reason_of
     from rmb_peer.store.exceptions import away
 
     async def load() -> str | None:
+        if settings.redis is None:
+            with suppress(OtherError, BadRequest):  # otherwise, the bridge keeps its saved status current
+                return str((await send_command(settings.data, {"command": "status"}, STALE_S))["status"])
         if settings.redis is not None and (settings.data / FILE).exists():  # a standby saves its status there
             with suppress(OtherError):
                 async with open_positions(None, settings.data) as local:

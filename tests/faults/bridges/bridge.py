@@ -1,5 +1,6 @@
 """An `rmb-peer bridge` process, seen as its operator sees it: configuration file, status and commands."""
 
+import asyncio
 import http.client
 import json
 import signal
@@ -7,10 +8,12 @@ import subprocess
 import threading
 import time
 import tomllib
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import Any
 
+from rmb_peer.bridges.control import send_command
+from rmb_peer.protocol.errors import BadRequest, OtherError
 from tests.faults.bridges.checker import Span, Status
 from tests.faults.bridges.nats_server import PASSWORD, NatsServer
 from tests.faults.bridges.processes import Host, Process, retry
@@ -160,6 +163,8 @@ class Bridge:
 
     def _saved_status(self) -> dict[str, Any]:
         """What `bridge status --json` prints, without starting a process."""
+        with suppress(OtherError, BadRequest):
+            return json.loads(asyncio.run(send_command(self.data, {"command": "status"}, 2))["status"])
         try:
             return json.loads(json.loads((self.data / "bridge.json").read_text())["status"])
         except (OSError, ValueError, KeyError):
