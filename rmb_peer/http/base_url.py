@@ -173,6 +173,8 @@ class BaseUrl:
     def _referer(self, url: str, request: HttpRequest, origin: str) -> str:
         for scheme in ("http", "https") if request.host else ():
             if url.startswith(start := f"{scheme}://{request.host}{request.prefix}/"):
+                if scheme == "https" and origin == f"http://{request.host}":  # a reverse proxy has ended TLS
+                    origin = f"https://{request.host}"
                 return f"{origin}{self.path}/{url.removeprefix(start)}"
         return url
 

@@ -135,6 +135,12 @@ def test_host_origin_and_referer_agree(host, sent_host, origin):
     assert (headers.get("Host"), headers["Origin"], headers["Referer"]) == (sent_host, origin, f"{origin}/api/form?q")
 
 
+def test_a_referer_without_an_origin_keeps_https():
+    request = HttpRequest("POST", "/a", (("Referer", "https://proxy.test/form"),), host="proxy.test")
+    headers = dict(replace(BASE, host="caller").upstream_request(request, 7, None).headers)
+    assert headers["Referer"] == "https://proxy.test/api/form"
+
+
 def test_a_request_of_an_earlier_proxy_gets_the_host_of_the_base_url():
     upstream = replace(BASE, host="caller").upstream_request(HttpRequest("GET", "/"), 7, None)
     assert (upstream.target, upstream.headers) == ("/api/", (("X-Rmb-Source", "7"),))
