@@ -4,51 +4,58 @@ A connection belongs to a thread, and stays broken after a restart of its databa
 This module never imports Django.
 """
 
+import asyncio
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 
 from rmb_peer.runtime.logs import get_logger
 
 _LOG = get_logger("service")
 
 
-def close_connections(*, only_old: bool = True) -> None:
+def close_connections() -> None:
     """Close this thread's caches, and its database connections that are broken or older than `CONN_MAX_AGE`."""
     if not _is_django_used():
         return
     try:
-        if only_old:
-            sys.modules["django.db"].close_old_connections()
-        else:
-            sys.modules["django.db"].connections.close_all()
+        sys.modules["django.db"].close_old_connections()
         if close_caches := getattr(sys.modules.get("django.core.cache"), "close_caches", None):
             close_caches()
     except Exception:  # noqa: BLE001 - must not replace the handler's outcome
         _LOG.exception("cannot close Django's connections")
 
 
-@contextmanager
-def own_query_thread() -> Iterator[None]:
-    """Give the block's async queries their own thread, as in an async view, and close its connections afterwards.
+class SharedConnections:
+    """The database connections of the thread in which asgiref runs all `sync_to_async` code, one call at a time.
 
-    In a shared thread, that would close other requests' cursors. The thread starts only with the first query.
-    `async with ThreadSensitiveContext()` is not used, because it waits for a hung query even after a timeout.
+    Programs rely on that order, so a request gets no thread of its own. Other tasks may have open cursors there, so
+    only broken connections are closed.
     """
-    if not _is_django_used() or (asgiref := sys.modules.get("asgiref.sync")) is None:
-        yield
-        return
-    context = asgiref.ThreadSensitiveContext()
-    token = asgiref.SyncToAsync.thread_sensitive_context.set(context)
+
+    def __init__(self) -> None:
+        self._check: asyncio.Task[None] | None = None
+
+    async def queue_check(self) -> None:
+        """Have broken connections closed before the caller's next query. Do not wait, because the thread may hang."""
+        if not _is_django_used() or "asgiref.sync" not in sys.modules:
+            return
+        if self._check is None or self._check.done():
+            self._check = asyncio.create_task(_check_in_shared_thread())
+        await asyncio.sleep(0)  # the task submits its call first
+
+
+async def _check_in_shared_thread() -> None:
+    with suppress(RuntimeError):  # Python is exiting
+        await sys.modules["asgiref.sync"].sync_to_async(_close_broken_connections)()
+
+
+def _close_broken_connections() -> None:
     try:
-        yield
-    finally:
-        with suppress(ValueError):  # an abandoned task is garbage-collected in another context
-            token.var.reset(token)
-        if thread := asgiref.SyncToAsync.context_to_thread_executor.pop(context, None):
-            with suppress(RuntimeError):  # Python is exiting
-                thread.submit(close_connections, only_old=False)
-            thread.shutdown(wait=False)
+        for database in sys.modules["django.db"].connections.all():
+            if database.connection is not None and not database.in_atomic_block and not database.is_usable():
+                database.close()
+    except Exception:  # noqa: BLE001 - the handler's own query reports a lasting failure
+        _LOG.exception("cannot close Django's connections")
 
 
 def _is_django_used() -> bool:

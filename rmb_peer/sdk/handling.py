@@ -15,7 +15,7 @@ from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.child_signals import can_ctrl_c_raise
-from rmb_peer.sdk.django_connections import close_connections, own_query_thread
+from rmb_peer.sdk.django_connections import SharedConnections, close_connections
 from rmb_peer.sdk.errors import BAD_REQUEST, FAILED, STOPPED, TEXT_CHARS_MAX, TOOK_TOO_LONG, RetryLater, ServiceError
 from rmb_peer.sdk.exits import TaskExited, containing_exits
 from rmb_peer.sdk.interpreter_exit import is_from_closed_pool
@@ -169,6 +169,7 @@ class Command:
     description: str | None = None
     retry_on: RetryOn = ()
     _abandoned: set[Future[Any]] = field(default_factory=set, init=False, repr=False)
+    _django: SharedConnections = field(default_factory=SharedConnections, init=False, repr=False, compare=False)
 
     async def answer(self, request: Request, sink: PartSink | None = None) -> HandlerResult:
         """Call the function registered for this command with `request`, and return its response payload or error.
@@ -179,7 +180,7 @@ class Command:
         If the function yields, its parts go to `sink`, and the result is the stream's end. Without a `sink`, that is an
         error.
         """
-        with handling(request.command, request.source, request.traceparent) as span, own_query_thread():
+        with handling(request.command, request.source, request.traceparent) as span:
             result = await self._run_handler(request, sink)
             if result.error is not None:
                 span.failed(*result.error)
@@ -204,6 +205,8 @@ class Command:
                 else:
                     thread = self._start_thread(request)
                     value = await asyncio.wrap_future(thread)
+                if inspect.isawaitable(value) or isinstance(value, AsyncIterator):
+                    await self._django.queue_check()
                 if inspect.isawaitable(value):  # also from an async function under a plain decorator
                     value = await containing_exits(value)
                 if _is_discarded(value, request):

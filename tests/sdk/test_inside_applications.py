@@ -63,17 +63,31 @@ if case == "fork":
 """
 
 DJANGO = """
-import asyncio, sys
-from asgiref.sync import sync_to_async
+import asyncio, sys, threading
+from asgiref.sync import async_to_sync, sync_to_async
 from django.conf import settings
 from django.db import connection, connections
 from rmb_peer.sdk import Service
 
 settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[2]}})
+"""
+
+BROKEN_CONNECTIONS = """
 used = []
+runs = []
+
+def is_usable(self):  # as with a database server; SQLite's is always true
+    try:
+        return bool(self.connection.execute("SELECT 1"))
+    except self.Database.Error:
+        return False
+
+type(connections["default"]).is_usable = is_usable
 
 def rows(request):
-    used.append(connections["default"])
+    runs.append(request)
+    if not request.tag.startswith("awaited"):
+        used.append(connections["default"])
     return connection.cursor().execute("SELECT 7")
 
 def plain(request):
@@ -94,11 +108,39 @@ async def main():
     service = Service(sys.argv[1])
     service.add("x", lambda request: globals()[request.tag](request))
     async with service:
-        while len(used) < int(sys.argv[3]) or any(one.connection for one in used):
+        while len(runs) < int(sys.argv[3]) or any(one.connection for one in used):
             await asyncio.sleep(0.01)
+
+asyncio.run(main()) if sys.argv[4] == "asyncio" else async_to_sync(main)()
+"""
+
+SHARED_THREAD = """
+threads = []
+unblock = threading.Event()
+
+async def query(request):
+    threads.append(await sync_to_async(threading.current_thread)())
+
+async def without_query(request):
+    unblock.set()
+
+async def main():
+    cursor = await sync_to_async(lambda: connection.cursor().execute("SELECT 7"))()
+    blocked = asyncio.create_task(sync_to_async(unblock.wait)())
+    service = Service(sys.argv[1])
+    service.add("x", query, concurrency=4)
+    service.add("y", without_query)
+    async with service:
+        await blocked
+        while len(threads) < 8:
+            await asyncio.sleep(0.01)
+    assert set(threads) == {await sync_to_async(threading.current_thread)()}
+    assert await sync_to_async(lambda: cursor.fetchone())() == (7,)
 
 asyncio.run(main())
 """
+
+needs_django = pytest.mark.skipif(find_spec("django") is None, reason="Django is not installed")
 
 
 async def run_program(*arguments):
@@ -122,11 +164,19 @@ async def test_an_exit_finishes_the_running_request_and_leaves_the_others(redis_
     assert await redis.lrange("msgbus.x", 0, -1) == waiting[::-1]
 
 
-@pytest.mark.skipif(find_spec("django") is None, reason="Django is not installed")
-async def test_no_kind_of_handler_keeps_a_broken_django_connection(redis_url, redis, tmp_path):
+@needs_django
+async def test_async_handlers_share_djangos_thread_and_leave_its_cursors_open(redis_url, redis, tmp_path):
+    await redis.lpush("msgbus.x", *(entry(ref=uid) for uid in "abcdefgh"))
+    await redis.lpush("msgbus.y", entry())
+    await run_program(DJANGO + SHARED_THREAD, redis_url, tmp_path / "db")
+
+
+@needs_django
+@pytest.mark.parametrize("runner", ["asyncio", "asgiref"])
+async def test_no_kind_of_handler_gets_a_broken_django_connection(redis_url, redis, tmp_path, runner):
     kinds = ["plain", "parts", "awaited", "awaited_parts", "rows"] * 2
     credit = {"list": "credit", "parts": 10, "bytes": 1000}
     await redis.lpush("msgbus.x", *(entry(tag=kind, stream=True, credit=credit) for kind in kinds))
-    await run_program(DJANGO, redis_url, tmp_path / "db", len(kinds))
+    await run_program(DJANGO + BROKEN_CONNECTIONS, redis_url, tmp_path / "db", len(kinds), runner)
     answers = [await answered(redis) for _ in range(await redis.llen("msgbus.system.reply"))]
     assert [value(one) for one in answers if one["dat"] or one["err"]] == [[7]] * len(kinds)
