@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 import logging
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
 from dataclasses import dataclass, field, replace
@@ -208,14 +208,14 @@ class Command:
                 if inspect.isawaitable(value) or isinstance(value, AsyncIterator):
                     await self._django.queue_check()
                 if inspect.isawaitable(value):  # also from an async function under a plain decorator
-                    value = await containing_exits(value)
+                    value = await containing_exits(_ungrouped(value, retry_on))
                 if _is_discarded(value, request):
                     value = b""
                 if isinstance(value, Iterator):
                     value = ThreadedIterator(value, self._pool())
                     thread = value.thread
                 if isinstance(value, AsyncIterator):
-                    await containing_exits(send_parts(value, sink, limit, self.timeout_s))
+                    await containing_exits(_ungrouped(send_parts(value, sink, limit, self.timeout_s), retry_on))
                     value = b""
                 retry_on = ()  # the handler has finished, so an unusable result must not repeat it
                 return HandlerResult(encode(value))
@@ -297,6 +297,23 @@ class Command:
 
     def _log_fields(self, request: Request) -> dict[str, object]:
         return {"fields": {"command": self.name, "uid": request.uid, "source": request.source}}
+
+
+async def _ungrouped(work: Awaitable[object], retry_on: RetryOn) -> object:
+    """Await `work`. If its task group fails only with expected errors, raise the first, as `gather` does."""
+    try:
+        return await work
+    except ExceptionGroup as group:
+        errors = _leaves(group)
+        if all(isinstance(error, (RetryLater, ServiceError, retry_on)) for error in errors):
+            raise errors[0] from errors[0].__cause__
+        raise
+
+
+def _leaves(error: Exception) -> list[Exception]:
+    if isinstance(error, ExceptionGroup):
+        return [leaf for inner in error.exceptions for leaf in _leaves(inner)]
+    return [error]
 
 
 def _is_discarded(value: object, request: Request) -> bool:

@@ -46,6 +46,10 @@ async def test_a_one_way_result_is_not_inspected(redis_url, redis):
         (ConnectionError("secret"), (503, "the service failed: ConnectionError")),
         (TimeoutError(), (503, "the service failed: TimeoutError")),
         (KeyError(), (500, "the service failed: KeyError")),
+        (ExceptionGroup("", [ExceptionGroup("", [RetryLater("busy")]), OSError()]), (503, "busy")),
+        (ExceptionGroup("", [OSError()]), (503, "the service failed: OSError")),
+        (ExceptionGroup("", [ServiceError(404, "no such item")]), (404, "no such item")),
+        (ExceptionGroup("", [OSError(), KeyError()]), (500, "the service failed: ExceptionGroup")),
     ],
 )
 async def test_only_named_exceptions_are_retried(raised, error):
