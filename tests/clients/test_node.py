@@ -83,3 +83,9 @@ async def test_a_payload_that_json_would_empty_is_rejected(bench):
     send = "(value) => assert.rejects(client.send('porto', 'unserved', value), { code: 400 })"
     terminal = await bench.start(f'''node -e "client = new (require('rmb-peer').Client)(); {values}.map({send})"''')
     assert await terminal.end() == 0, str(terminal)
+
+
+async def test_an_invalid_keep_is_named(bench):
+    send = "new (require('rmb-peer').Client)().send('porto', 'unserved', 1, { keepSeconds: NaN })"
+    terminal = await bench.start(f'node -e "assert.rejects({send}, /keepSeconds/)"')
+    assert await terminal.end() == 0, str(terminal)

@@ -1,6 +1,6 @@
 import { setMaxListeners } from "node:events";
 import { parseUrl } from "./address.js";
-import { RmbError } from "./errors.js";
+import { inRange, RmbError } from "./errors.js";
 import { Exchanges, isGroup, type WaitOptions } from "./exchanges.js";
 import { decode, type Format } from "./payload.js";
 import type { Response } from "./receiver.js";
@@ -68,7 +68,8 @@ export class Client {
   async send(site: Site, command: string, payload?: unknown, options: SendOptions = {}): Promise<Receipt> {
     if (Array.isArray(site)) throw new RmbError(400, "send takes one site or one group");
     const { keepSeconds = 7 * 86_400, key, orderingKey } = options;
-    const durability = { keep: keepSeconds, key, ordering_key: orderingKey, one_way: true, receipt: "accepted" };
+    const keep = inRange("keepSeconds", keepSeconds, 1, 30 * 86_400);
+    const durability = { keep, key, ordering_key: orderingKey, one_way: true, receipt: "accepted" };
     const receipts = await this.#exchanges.run({ dst: site, cmd: command, ...durability }, payload, options);
     const failed = receipts.filter((receipt) => receipt.err);
     if (!failed.length) return { uid: receipts[0].uid!, stage: "accepted" };
