@@ -32,7 +32,8 @@ type Handler func(ctx context.Context, request *Request) (any, error)
 func (w *worker) handle(ctx context.Context, entry string) (response []byte, retry *RetryLater) {
 	var incoming struct {
 		Request
-		Src string
+		Src    string
+		OneWay bool `json:"one_way"`
 	}
 	incoming.Attempt = 1
 	err := json.Unmarshal([]byte(entry), &incoming)
@@ -41,7 +42,7 @@ func (w *worker) handle(ctx context.Context, entry string) (response []byte, ret
 	}
 	var fields message
 	if err == nil {
-		fields, err = w.callHandler(ctx, incoming.Request)
+		fields, err = w.callHandler(ctx, incoming.Request, incoming.OneWay)
 	}
 	var failure *ServiceError
 	switch {
@@ -58,7 +59,7 @@ func (w *worker) handle(ctx context.Context, entry string) (response []byte, ret
 	return fields.encode(), retry
 }
 
-func (w *worker) callHandler(ctx context.Context, request Request) (fields message, err error) {
+func (w *worker) callHandler(ctx context.Context, request Request, oneWay bool) (fields message, err error) {
 	defer func() {
 		if fields == nil && err == nil { // only a panic leaves both unset
 			err = fmt.Errorf("panic: %v\n%s", recover(), debug.Stack())
@@ -68,6 +69,9 @@ func (w *worker) callHandler(ctx context.Context, request Request) (fields messa
 	if failure != nil {
 		_ = failure.Error() // an error that is a nil pointer panics here, where it fails only this request
 		return nil, failure
+	}
+	if oneWay { // the work is done, even if its result cannot be encoded
+		return newMessage(nil)
 	}
 	return newMessage(result)
 }

@@ -24,6 +24,7 @@ BEHAVIOURS = (
     connecting.unreachable_redis_has_not_run,
     # serve
     serving.handler_returns_json_bytes_or_nothing,
+    serving.one_way_handler_can_return_anything_but_unfinished_work,
     serving.handler_knows_the_caller,
     serving.errors_of_a_handler_reach_the_caller,
     serving.retry_later_runs_the_job_again,

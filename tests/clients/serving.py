@@ -31,6 +31,21 @@ async def handler_returns_json_bytes_or_nothing(bench):
     assert await bench.work("empty") == {"result": None}
 
 
+async def _one_way_error(bench, do):
+    request = {"cmd": "work", "dst": "porto", "json": {"do": do}, "ret": do, "exp": 0, "keep": NEVER_S}
+    durability = {"one_way": True, "receipt": "finished"}
+    await bench.lisbon.redis.lpush("msgbus.system.local", json.dumps(request | durability))
+    await until(lambda: bench.lisbon.redis.llen(do), equals=3)
+    return json.loads(await bench.lisbon.redis.lpop(do)).get("err")
+
+
+async def one_way_handler_can_return_anything_but_unfinished_work(bench):
+    """The driver of a language without futures or generators crashes instead."""
+    assert failure(await bench.work("unencodable")) == (500, True)
+    assert await _one_way_error(bench, "unencodable") is None
+    assert await _one_way_error(bench, "unfinished") is not None
+
+
 async def handler_knows_the_caller(bench):
     assert await bench.work("caller") == {"result": "lisbon"}
 

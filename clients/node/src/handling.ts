@@ -1,4 +1,5 @@
 // Runs a handler, and turns whatever it does into a response.
+import { types } from "node:util";
 import { RetryLater, ServiceError } from "./errors.js";
 import { decode, encode, type PayloadFields } from "./payload.js";
 
@@ -29,6 +30,7 @@ interface Fields extends PayloadFields {
   src_name?: string;
   attempt?: number;
   key?: string;
+  one_way?: boolean;
 }
 
 export async function handle(entry: Buffer, handler: Handler, onError: (error: unknown) => void): Promise<Handled> {
@@ -42,7 +44,8 @@ export async function handle(entry: Buffer, handler: Handler, onError: (error: u
     address = { ref, dst: src, now: 0 };
     const bytes = () => Buffer.from(fields.dat, "base64");
     const result = await handler(decode(fields), { caller: src_name ?? src, uid: ref, attempt, key, bytes });
-    return { response: encode(address, result) };
+    const isDiscarded = fields.one_way && !types.isGeneratorObject(result); // a generator has not run yet
+    return { response: encode(address, isDiscarded ? undefined : result) };
   } catch (error) {
     if (error instanceof RetryLater) return { response: failure(503, error.message), retry: error };
     if (error instanceof ServiceError) return { response: failure(error.code, error.message) };

@@ -92,7 +92,7 @@ final class Worker
             $fields = Entry::decode($request);
             $address = ['ref' => $fields['ref'], 'dst' => $fields['src']];
             $result = $handler(Entry::payload($fields), $this->job($lease, $fields));
-            $response = Entry::encode($address, $result);
+            $response = Entry::encode($address, empty($fields['one_way']) ? $result : new Payload());
         } catch (RetryLater $retry) {
             $response = Entry::encodeError($address, RmbError::UNAVAILABLE, $retry->getMessage());
             return $this->deliver(fn () => $lease->retry($request, $response, $retry->delay));

@@ -71,6 +71,10 @@ async function work(job, { caller, attempt }) {
       return new Payload(job.value);
     case "bytes":
       return Buffer.from(job.value, "base64");
+    case "unencodable":
+      return { id: 1n };
+    case "unfinished":
+      return (function* () {})();
     case "caller":
       return caller;
     case "fail":

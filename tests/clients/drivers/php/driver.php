@@ -70,6 +70,7 @@ function work(Payload $payload, Job $job): mixed
         'text' => new Payload($task->value, 'text/plain'),
         'bytes' => new Payload(base64_decode($task->value)),
         'empty' => new Payload(),
+        'unencodable' => "\xff",
         'caller' => $job->caller,
         'fail' => throw new ServiceError(422, $task->value),
         'crash' => throw new LogicException('crashed'),

@@ -94,6 +94,10 @@ async def work(request):
             return b64decode(job["value"])
         case "empty":
             return None
+        case "unencodable":
+            return object()
+        case "unfinished":
+            return (part for part in "ab")
         case "caller":
             return request.source_name
         case "fail":

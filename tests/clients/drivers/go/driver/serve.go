@@ -42,6 +42,8 @@ func work(ctx context.Context, request *rmb.Request) (any, error) {
 		return base64.StdEncoding.DecodeString(job.Value.(string))
 	case "empty":
 		return nil, nil
+	case "unencodable":
+		return func() {}, nil
 	case "caller":
 		return request.Caller, nil
 	case "fail":

@@ -1,9 +1,12 @@
 package rmbpeer;
 
+import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.CompletionStage;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Future;
 import org.json.JSONObject;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -11,6 +14,8 @@ import org.slf4j.LoggerFactory;
 /** What a handler made of a request. {@code retry} is null unless it wants another attempt. */
 record Response(String entry, RetryLaterException retry) {
   private static final Logger LOG = LoggerFactory.getLogger(RmbWorker.class);
+  private static final List<String> REACTIVE =
+      List.of("reactor.", "io.reactivex.", "io.smallrye.mutiny.");
 
   static Response of(Handler handler, byte[] request) {
     var response = new JSONObject();
@@ -19,7 +24,8 @@ record Response(String entry, RetryLaterException retry) {
       response.put("ref", message.get("ref"));
       response.put("dst", message.get("src"));
       Object result = run(handler, Request.from(message));
-      return new Response(Payload.of(result).addTo(response).toString(0), null);
+      boolean isDiscarded = message.optBoolean("one_way") && !isDeferred(result);
+      return new Response(Payload.of(isDiscarded ? null : result).addTo(response).toString(0), null);
     } catch (RetryLaterException retry) {
       return new Response(failure(response, RmbException.UNAVAILABLE, retry.getMessage()), retry);
     } catch (ServiceException error) {
@@ -39,6 +45,13 @@ record Response(String entry, RetryLaterException retry) {
     } catch (CompletionException | ExecutionException wrapper) { // the handler waited for a future
       throw Objects.requireNonNullElse(wrapper.getCause(), wrapper);
     }
+  }
+
+  /** The work of a future or a reactive type may never be done, so it must not finish a message. */
+  private static boolean isDeferred(Object result) {
+    return result instanceof Future
+        || result instanceof CompletionStage
+        || result != null && REACTIVE.stream().anyMatch(result.getClass().getName()::startsWith);
   }
 
   private static String failure(JSONObject response, int code, String message) {

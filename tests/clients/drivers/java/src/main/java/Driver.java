@@ -137,6 +137,8 @@ public class Driver {
       case "json" -> job.opt("value");
       case "bytes" -> Base64.getDecoder().decode(job.getString("value"));
       case "empty" -> null;
+      case "unencodable" -> new Object();
+      case "unfinished" -> new java.util.concurrent.CompletableFuture<>();
       case "caller" -> request.caller();
       case "fail" -> throw new ServiceException(422, job.getString("value"));
       case "retry" -> {
