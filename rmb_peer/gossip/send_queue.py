@@ -1,7 +1,8 @@
 """The queue of encoded gossip messages that wait to be sent to one gateway."""
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable
+from itertools import chain
 from typing import NamedTuple
 
 from rmb_peer.gossip.core.messages import MessageId, TopicId
@@ -29,7 +30,9 @@ class Queued(NamedTuple):
 
 
 class SendQueue:
-    """A FIFO queue of the gossip messages that wait to be sent to one peer.
+    """The gossip messages that wait to be sent to one peer, in a FIFO queue per topic.
+
+    Topics are served round-robin, so that a burst in one does not delay the others.
 
     Attributes:
         size_bytes: the total uncompressed size of the queued messages.
@@ -37,7 +40,7 @@ class SendQueue:
 
     def __init__(self) -> None:
         self.size_bytes = self._urgent_count = 0
-        self._messages: deque[Queued] = deque()
+        self._topics: OrderedDict[TopicId, deque[Queued]] = OrderedDict()
         self._payloads: set[tuple[TopicId, MessageId | None]] = set()
 
     def add(self, message: Queued) -> None:
@@ -46,20 +49,26 @@ class SendQueue:
             if (message.topic, message.payload_id) in self._payloads:
                 return
             self._payloads.add((message.topic, message.payload_id))
-        self._messages.append(message)
+        self._append(message)
         self.size_bytes += message.size_bytes
         self._urgent_count += message.urgent
 
     def take(self, bytes_max: int) -> list[Queued]:
-        """Remove and return the oldest messages: as many as fit into `bytes_max`, and at least one if there is any."""
+        """Remove and return the next messages: as many as fit into `bytes_max`, and at least one if there is any."""
         taken: list[Queued] = []
-        while self._messages and (not taken or self._messages[0].size_bytes <= bytes_max):
-            taken.append(self._messages.popleft())
+        while self._topics:
+            topic, messages = next(iter(self._topics.items()))
+            if taken and messages[0].size_bytes > bytes_max:
+                break
+            taken.append(messages.popleft())
             bytes_max -= taken[-1].size_bytes
+            self._topics.move_to_end(topic)
+            if not messages:
+                del self._topics[topic]
         return self._removed(taken)
 
     def take_urgent(self, bytes_max: int) -> list[Queued]:
-        """Remove and return the messages marked `urgent`, oldest first, up to a total of `bytes_max`.
+        """Remove and return the messages marked `urgent`, in order per topic, up to a total of `bytes_max`.
 
         Urgent messages may overtake payloads that wait for a slow link.
         """
@@ -75,11 +84,14 @@ class SendQueue:
         """Remove the messages of one topic, or of all, except urgent ones. Return how many were removed."""
         return len(self._extract(lambda message: not message.urgent and topic in (None, message.topic)))
 
+    def _append(self, message: Queued) -> None:
+        self._topics.setdefault(message.topic, deque()).append(message)
+
     def _extract(self, is_wanted: Callable[[Queued], bool]) -> list[Queued]:
-        messages, self._messages = self._messages, deque()
+        topics, self._topics = self._topics, OrderedDict()
         taken: list[Queued] = []
-        for each in messages:
-            (taken if is_wanted(each) else self._messages).append(each)
+        for each in chain.from_iterable(topics.values()):
+            (taken.append if is_wanted(each) else self._append)(each)
         return self._removed(taken)
 
     def _removed(self, messages: list[Queued]) -> list[Queued]:

@@ -116,6 +116,18 @@ async def test_payloads_wait_for_the_link_and_are_sent_once():
     assert b.came == sent
 
 
+async def test_topics_take_turns_on_a_busy_link():
+    a, b = await introduced()
+    await a.send(*(burst := payloads(50)))
+    await a.send(*(alarms := payloads(2, topic_id("alarms"))))
+    await a.deliver(b)
+    while b.wire:
+        await b.deliver(a)
+        await a.deliver(b)
+    assert [each for each in b.came[:12] if each.topic != NEWS] == alarms
+    assert [each for each in b.came if each.topic == NEWS] == burst
+
+
 async def test_payloads_for_a_former_neighbor_are_dropped_and_counted():
     a, b = await introduced()
     await a.send(*payloads(30))
