@@ -1,4 +1,4 @@
-"""Heartbeat scheduling. An idle cluster in which all members respond sends heartbeats less often."""
+"""Heartbeat scheduling. An idle cluster in which all connected members respond sends heartbeats less often."""
 
 from collections.abc import Iterable
 
@@ -35,7 +35,7 @@ class HeartbeatTimer:
         return self._last_s + (self._beat_s * REST_BEATS if rests else self.interval_s)
 
     def beat(self, now_s: float, asked: Iterable[str], round_trip_s: float = 0.0) -> None:
-        """Record that heartbeats were sent to the members in `asked` at monotonic time `now_s`.
+        """Record a heartbeat at monotonic time `now_s`, to which the members in `asked` must respond.
 
         The interval that ends now counts as idle only if every member answered the previous heartbeat.
 
@@ -51,7 +51,7 @@ class HeartbeatTimer:
         """Record that `member` has answered the latest heartbeat, is healthy and has committed as much of the log as
         this member.
 
-        Heartbeats slow down only while that is true of all members.
+        Heartbeats slow down only while that is true of all members in `asked`.
         """
         self._silent.discard(member)
 

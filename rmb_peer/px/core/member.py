@@ -266,7 +266,9 @@ class Member:
         if not self._out.is_idle() or election.leader != followed:
             self._rhythm.stir()
         asked = [member for member in dict.fromkeys((*self.replica.voters(), *self.replica.links)) if member != self.me]
-        self._rhythm.beat(self.replica.now_s, asked, min(map(round_trips.least_s, election.heard), default=0.0))
+        has_leader = election.reaches and election.leader.member in (self.me, *self.replica.links)
+        awaited = self.replica.links if has_leader else asked  # a voter that reconnects restores the normal rate
+        self._rhythm.beat(self.replica.now_s, awaited, min(map(round_trips.least_s, election.heard), default=0.0))
         round_trips.asked(election.round, self.replica.now_s)
         missing = self.rejoin.missing()
         for member in asked:

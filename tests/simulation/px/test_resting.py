@@ -2,6 +2,7 @@
 
 import pytest
 
+from rmb_peer.px.core.events import Unlinked
 from rmb_peer.px.core.heartbeat import CALM_BEATS, REST_BEATS
 from tests.simulation.px.cluster import Cluster
 
@@ -34,6 +35,19 @@ def test_nobody_rests_while_a_member_is_silent(cluster):
         cluster.beat()
         assert beats_to_wait(cluster) == [1, 1]
     assert any(node.member.leads for node in cluster.nodes)
+
+
+@pytest.mark.parametrize(("gone", "beats"), [("a", REST_BEATS), ("c", REST_BEATS), ("ab", 1), ("ac", 1)])
+def test_a_majority_with_a_leader_rests_while_others_are_disconnected(cluster, gone, beats):
+    for absent in [cluster[name] for name in gone]:
+        cluster.nodes.remove(absent)
+        for node in cluster.nodes:
+            node.handle(Unlinked(absent.member.me))
+    cluster.beat(3 * CALM_BEATS)
+    assert set(beats_to_wait(cluster)) == {beats}
+    cluster.submit("b" if gone != "ab" else "c", "one")
+    cluster.settle()
+    assert {node.member.replica.state.number for node in cluster.nodes} == {len(cluster.nodes) - 1}
 
 
 def test_one_who_is_awake_replaces_the_leader_while_the_other_rests(cluster):
