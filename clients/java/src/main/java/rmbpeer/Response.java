@@ -25,7 +25,8 @@ record Response(String entry, RetryLaterException retry) {
       response.put("dst", message.get("src"));
       Object result = run(handler, Request.from(message));
       boolean isDiscarded = message.optBoolean("one_way") && !isDeferred(result);
-      return new Response(Payload.of(isDiscarded ? null : result).addTo(response).toString(0), null);
+      Payload payload = Payload.of(isDiscarded ? null : result);
+      return new Response(payload.addTo(response).toString(0), null);
     } catch (RetryLaterException retry) {
       return new Response(failure(response, RmbException.UNAVAILABLE, retry.getMessage()), retry);
     } catch (ServiceException error) {
