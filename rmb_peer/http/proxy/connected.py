@@ -40,7 +40,7 @@ class ServiceConnections:
 
     Attributes:
         count: the number of exchanges that run on a connection.
-        uploading: for each site, the body bytes of the requests in messages that have no response yet.
+        uploading: for each site, the body bytes of its running requests.
         interruption: the code and reason that are logged for a cancelled exchange.
     """
 
@@ -76,7 +76,7 @@ class ServiceConnections:
 
     @contextmanager
     def upload(self, route: Route, size: int) -> Iterator[None]:
-        """Count a request body that travels in a message."""
+        """Count the body of a running request."""
         self.uploading[route.site] += size
         try:
             yield

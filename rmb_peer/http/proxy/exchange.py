@@ -56,9 +56,8 @@ from rmb_peer.sdk.payloads import Payload
 SMALL_BODY_BYTES = 256 * 1024
 """A request body up to this size is sent as one message, which saves a round trip, unless it is slow."""
 
-UPLOADING_BYTES_MAX = 512 * 1024
 CROWDED_BODY_BYTES = 64 * 1024
-"""Once so many body bytes wait in messages for one site, 17 s at 250 kbit/s, only bodies up to this size join them."""
+"""The same limit if the uploads to one site exceed `SMALL_BODY_BYTES` together, because they share its link."""
 
 COLLECT_S = 1.0
 """Seconds that a request body with a length may take before it travels on a connection."""
@@ -117,15 +116,16 @@ class Exchange:
         if connection is None and self._may_expire_as_message():
             length = len(self._body)
             connection = await self.services.open_optional(client, self.route, WHOLE_PROTOCOL)
-        if connection is None:
-            return await self._in_messages(client, message)
-        return await self._on_connection(connection, replace(message, length=length if self.request.body_exists else 0))
+        with self.services.upload(self.route, length or len(self._body)):
+            if connection is None:
+                return await self._in_messages(client, message)
+            message = replace(message, length=length if self.request.body_exists else 0)
+            return await self._on_connection(connection, message)
 
     def _may_expire_as_message(self) -> bool:
-        """Return whether a thin link may need too long for the body, together with those that are already waiting."""
+        """Return whether a thin link may need too long for the body, beside the other uploads to its site."""
         size = len(self._body)
-        is_crowded = self.services.uploading[self.route.site] + size > UPLOADING_BYTES_MAX
-        return size > (CROWDED_BODY_BYTES if is_crowded else SMALL_BODY_BYTES)
+        return size > CROWDED_BODY_BYTES and self.services.uploading[self.route.site] + size > SMALL_BODY_BYTES
 
     async def _open(self, client: Client, message: HttpRequest, size: int) -> Connection | None:
         """Return a connection, or `None` if the service has none and the request fits into a message."""
@@ -162,10 +162,9 @@ class Exchange:
             payload = Payload(head + self._body, SCHEMA)
             is_large = len(self._body) > UNORDERED_BYTES_MIN
             call = Call(route.site, route.command, payload, tag=connections.tags, unordered=is_large)
-            with self.services.upload(route, len(self._body)):
-                self._body.clear()
-                parts = await stack.enter_async_context(client.stream_call(call, timeout_s=self.limits.timeout_s))
-                first = await _next_part(parts, self.limits.timeout_s)
+            self._body.clear()
+            parts = await stack.enter_async_context(client.stream_call(call, timeout_s=self.limits.timeout_s))
+            first = await _next_part(parts, self.limits.timeout_s)
             with _expecting_http():
                 if first is None or first.schema != SCHEMA:
                     raise BadHttpMessage(f"its schema is not {SCHEMA}")

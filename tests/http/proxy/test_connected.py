@@ -122,9 +122,13 @@ async def test_a_buffered_upload_reaches_the_server_at_once(setup, monkeypatch, 
             await until(lambda: not setup.service._connected.tasks)
 
 
-async def test_uploads_beside_many_others_use_connections(setup, monkeypatch):
-    """On a thin link, the last of their messages would expire."""
-    monkeypatch.setattr("rmb_peer.http.service.LATE_BUSY_S", NEVER_S)
+@pytest.mark.parametrize(
+    ("first", "second", "uses_connection"),
+    [(190_000, 72_144, False), (190_000, 72_145, True), (300_000, 65_536, False), (300_000, 65_537, True)],
+)
+async def test_an_upload_beside_others_uses_a_connection(setup, monkeypatch, first, second, uses_connection):
+    """On a thin link, its message would expire, whether the others are messages or on connections."""
+    monkeypatch.setattr("rmb_peer.http.proxy.exchange.COLLECT_S", NEVER_S)
     await start(setup)
     released = asyncio.Event()
 
@@ -132,16 +136,16 @@ async def test_uploads_beside_many_others_use_connections(setup, monkeypatch):
         await released.wait()
         await response()(reader, writer)
 
-    setup.server.scripts = [hold] * 4
+    setup.server.scripts = [hold]
     services = setup.proxy._services
+    held = asyncio.create_task(setup.fetch("POST", data=DATA[:first]))
+    await until(lambda: setup.server.requests)
     with patch.object(services, "open_optional", wraps=services.open_optional) as spy:
-        uploads = [asyncio.create_task(setup.fetch("POST", data=DATA[:240_000])) for _ in range(3)]
-        uploads.append(asyncio.create_task(setup.fetch("POST", data=DATA[:10])))
-        await until(lambda: spy.called and services.uploading.total() == 480_010)
-        released.set()
-        assert [status for status, _, _ in await asyncio.gather(*uploads)] == [200] * 4
-    assert carried(setup, "received") // 240_000 == 1
-    assert not services.uploading
+        assert (await setup.fetch("POST", data=DATA[:second]))[0] == 200
+    released.set()
+    assert (await held)[0] == 200
+    assert spy.called is uses_connection
+    await until(lambda: not services.uploading)
 
 
 @pytest.mark.parametrize(
