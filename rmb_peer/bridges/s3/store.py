@@ -33,7 +33,8 @@ LAST_CHARACTER = "\U0010ffff"
 
 _BAD_LOGIN = ("InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "InvalidToken", "TokenRefreshRequired")
 _FULL = ("QuotaExceeded", "XMinioAdminBucketQuotaExceeded", "XMinioStorageFull")
-_OUTAGE = ("", "500", "502", "503", "504", "InternalError", "ServiceUnavailable", "SlowDown", "SlowDownWrite")
+_OUTAGE = ("", "InternalError", "RequestTimeout", "RequestTimeTooSkewed")
+_OUTAGE_STATUSES = (408, 429, 500, 502, 503, 504)
 _LOST_UPLOAD = ("InvalidPart", "ConditionalRequestConflict")
 _RECENT_S = 2  # the second of the upload, and a margin for rounding and for the response to begin
 _PLACE_MAX = 200  # characters of bucket and key in an error message
@@ -45,10 +46,11 @@ class StoreError(Exception):
     """A failed S3 request; the message gives the reason.
 
     Attributes:
-        code: the error code in the server's response, if there was one.
+        code, status: the error code and HTTP status of the server's response, if there was one.
     """
 
     code = ""
+    status = 0
 
     @property
     def is_full(self) -> bool:
@@ -63,7 +65,8 @@ class StoreError(Exception):
     @property
     def is_outage(self) -> bool:
         """Whether the server, the bucket or the login has failed, so that the request itself was not judged."""
-        return self.code in (*_BAD_LOGIN, *_OUTAGE, "NoSuchBucket")
+        is_unavailable = self.status in _OUTAGE_STATUSES and not self.is_full
+        return is_unavailable or self.code in (*_BAD_LOGIN, *_OUTAGE, "NoSuchBucket")
 
 
 class ObjectGone(StoreError):
@@ -207,6 +210,7 @@ class S3Store:
         except ClientError as error:
             failure = _to_store_error(error.response, bucket, key)
             failure.code = str(error.response.get("Error", {}).get("Code", ""))
+            failure.status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0)
         except NoCredentialsError:
             failure = LoginRejected("found no credentials for S3: set an access key and a secret key, or a profile")
         except (HTTPClientError, EndpointConnectionError) as error:

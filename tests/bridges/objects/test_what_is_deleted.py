@@ -69,7 +69,9 @@ async def test_the_old_backup_stays_until_the_new_one_has_arrived(pair, is_delet
     assert await sync(a, b) == {"backup": backup, "later": b"1"}
 
 
-@pytest.mark.parametrize(("status", "code"), [(503, "ServiceUnavailable"), (403, "ExpiredToken")])
+@pytest.mark.parametrize(
+    ("status", "code"), [(503, "XMinioServerNotInitialized"), (400, "RequestTimeout"), (403, "ExpiredToken")]
+)
 async def test_the_old_backup_outlasts_an_outage_of_the_target(pair, status, code):
     a, b = pair
     await sync(a, b)
