@@ -77,6 +77,7 @@ async def test_idle_connections_make_way_and_busy_ones_are_limited(setup):
 
 async def test_large_bodies_share_a_budget(setup, monkeypatch):
     monkeypatch.setattr(limits, "SHARED_BYTES", 2**19)
+    monkeypatch.setattr("rmb_peer.http.proxy.exchange.SMALL_BODY_BYTES", 2**21)  # a connection frees what it has sent
     await setup.start()
     setup.server.scripts = [events := Events()]
     holder, _ = await setup.connect("POST", f"Content-Length: {2**20}\r\n\r\n" + "x" * 2**20)
