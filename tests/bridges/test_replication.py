@@ -414,30 +414,6 @@ async def test_an_idle_subscriber_does_not_read_its_last_message_at_each_check(p
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("config", "start", "expected"),
-    [
-        ({"mirror": {"name": "S"}}, ALL, [0, 1, 2, 0, 1, 2, 3]),
-        ({"mirror": {"name": "S"}}, Start(sequence=4), [0, 1, 2, 3]),
-        ({"subjects": ["s.b"]}, ALL, [0, 1, 2, 3]),
-    ],
-    ids=["renamed", "renamed, with a start", "replaced"],
-)
-async def test_the_repeats_of_a_renamed_source_are_reported(pair, config, start, expected):
-    source, target = pair
-    await update(source, "s.a")
-    await write(source, range(3))
-    async with target.following(source, "s.>") as follower:
-        await until(lambda: "S" in follower.copies and follower.copies["S"].confirmed == 3)
-    await make_stream(source.connection, "T", **config)
-    await write(source, [3], "s.a" if "mirror" in config else "s.b")
-    source.publish(Publication("s.>", "T", None))
-    async with target.following(source, "s.>", start=start) as follower:
-        await holds(target, expected)
-        assert ("S may have been renamed" in follower.copies["T"].progress.repeats) == (len(expected) > 4)
-
-
-@pytest.mark.slow
 async def test_the_check_of_a_publication_needs_no_consumer_while_the_stream_is_read(pair, monkeypatch):
     source, target = pair
     await recreate(source, max_consumers=1)

@@ -87,6 +87,11 @@ class StreamCopy:
         return self.blocked is not None or bool(self.progress.lost)
 
     @property
+    def is_new(self) -> bool:
+        """Whether this subscription has never had a position in the stream."""
+        return not (self._record.is_entered or self.progress.is_used)
+
+    @property
     def loss(self) -> str:
         """The error text saying that the local NATS stream has lost copied messages, and what the operator can do."""
         return (
@@ -253,6 +258,13 @@ class StreamCopy:
         self.progress.is_restored = False
         self._lacks_record = False
         self._saved = ""
+
+    async def continue_from(self, former: "StreamCopy") -> None:
+        """Take over the progress that was saved under this stream's former name."""
+        await former.load()  # finds the copies after its last save, and notices a restored target
+        self.progress = replace(former.progress, skipped=[], skipped_total=0)  # or the status would list them twice
+        self._warn("the source stream was renamed; continuing at the saved position", former=former._stream)
+        await self.save()
 
     def note_rename(self, former: str) -> None:
         """Report that this stream may hold the messages of the stream `former`, which is no longer offered."""

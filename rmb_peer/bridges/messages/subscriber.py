@@ -22,6 +22,7 @@ from rmb_peer.bridges.absence import Absence, error_text, summary_of
 from rmb_peer.bridges.configuration.subscription import Subscription
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step
+from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.reply_checks import action_for, checked_step
 from rmb_peer.bridges.core.requests import FILTERS_MAX, MESSAGES, WAIT_S_MAX, MessagesRequest, Reply, share_digest
 from rmb_peer.bridges.core.start import ALL, NEW
@@ -434,8 +435,7 @@ class Follower:
             if name not in self.copies and len(self.copies) >= STREAMS_MAX:
                 error = f"more than {STREAMS_MAX} streams match, and the rest is not read: use narrower subjects"
             elif name not in self._tasks:
-                copy = StreamCopy(self.subscription, name, self._target, self._positions, self.counts, self._wall_clock)
-                self.copies.setdefault(name, copy)
+                self.copies.setdefault(name, self._new_copy(name))
                 if is_kv_stream(name) or is_object_stream(name):
                     earlier = partial(earlier_keys, self._positions, self.subscription.twins[0])
                     self.key_checks[name] = KeyChecks(
@@ -444,6 +444,9 @@ class Follower:
                 self._errors = {name: "not asked yet"} | self._errors
                 self._tasks[name] = asyncio.create_task(self._follow(name, outage))
         return error
+
+    def _new_copy(self, stream: str) -> StreamCopy:
+        return StreamCopy(self.subscription, stream, self._target, self._positions, self.counts, self._wall_clock)
 
     async def _stop(self, names: set[str]) -> None:
         """Stop copying the remote streams `names`.
@@ -475,6 +478,7 @@ class Follower:
                 await self.copies[stream].load(partial(self._sample, stream))
                 try:
                     if outage is None:
+                        await self._continue_renamed(stream)
                         await self._read_author(stream, backoff)
                 except _PEER_ERRORS as error:
                     outage = error
@@ -513,10 +517,31 @@ class Follower:
         self.waiting.pop(stream, None)
         self._list_removed(copy, made)
 
+    async def _withdrawn(self) -> list[tuple[str, Progress]]:
+        """Return the saved progress in the streams that the publisher no longer offers, the latest first."""
+        saved = await saved_streams(self._positions, self.subscription)
+        withdrawn = [(name, progress) for name, progress in saved.items() if name not in self._tasks]
+        return sorted(withdrawn, key=lambda entry: -entry[1].position.time_ns)
+
+    async def _continue_renamed(self, stream: str) -> None:
+        """Continue at a withdrawn stream's position if a new stream has a message with that sequence and timestamp."""
+        copy = self.copies[stream]
+        # Copies are signed with their stream's name, so a mirror could not serve the earlier ones under the new name.
+        if not copy.is_new or self.subscription.readers != frozenset():
+            return
+        question = replace(self._first_request(stream, Position()), start_time_ns=0, wait_s=0, bytes_max=1)
+        for name, progress in await self._withdrawn():
+            at = progress.position
+            question = replace(question, start_sequence=at.sequence + 1)
+            found = Reply.from_bytes(await self._ask_author(question.to_bytes()))
+            if found.moved and at.time_ns and (found.through, found.through_time_ns) == (at.sequence, at.time_ns):
+                await copy.continue_from(self._new_copy(name))
+                return
+
     async def _report_rename(self, copy: StreamCopy, first_ns: int) -> None:
         """Report if a new stream begins before the position in a withdrawn one. A rename keeps the timestamps."""
-        for name, progress in (await saved_streams(self._positions, self.subscription)).items():
-            if name not in self._tasks and first_ns <= progress.reached.time_ns:
+        for name, progress in await self._withdrawn():
+            if first_ns <= progress.reached.time_ns:
                 copy.note_rename(name)
 
     def _list_removed(self, copy: StreamCopy, made: Step) -> None:
