@@ -100,27 +100,32 @@ class Exchange:
         if self._hops_left() == 0:
             return WholeResponse(headers={"Server": "rmb-peer"})
         message = self._message(token)
-        length = self.request.content_length
-        limit = self.limits.body_bytes
-        self._check_size(length or 0)
-        is_repeatable = message.target.partition("?")[0] == "/"  # `serve` may have to follow a redirect with the body
-        is_better = (length or 0) > SMALL_BODY_BYTES and self.services.is_supported(self.route) and not is_repeatable
-        connection = None
-        if message.upgrade or (length or 0) > limit or is_better:
-            connection = await self._open(client, message, length or 0)
-        if connection is None and self.request.body_exists:
-            # Collecting gives a chunked body a Content-Length, which many services need.
-            connection = await self._collect_or_open(client, prefers_whole=is_repeatable or length is None)
-        if connection is None and len(self._body) > limit:
-            connection = await self._open(client, message, len(self._body))
-        if connection is None and self._may_expire_as_message():
-            length = len(self._body)
-            connection = await self.services.open_optional(client, self.route, WHOLE_PROTOCOL)
+        connection, length = await self._choose_transport(client, message)
         with self.services.upload(self.route, length or len(self._body)):
             if connection is None:
                 return await self._in_messages(client, message)
             message = replace(message, length=length if self.request.body_exists else 0)
             return await self._on_connection(connection, message)
+
+    async def _choose_transport(self, client: Client, message: HttpRequest) -> tuple[Connection | None, int | None]:
+        """Return a connection, or `None` for a message with the collected body, and the body's length if known."""
+        length = self.request.content_length
+        size, limit = length or 0, self.limits.body_bytes
+        self._check_size(size)
+        is_repeatable = message.target.partition("?")[0] == "/"  # `serve` may have to follow a redirect with the body
+        is_better = size > SMALL_BODY_BYTES and self.services.is_supported(self.route) and not is_repeatable
+        connection = await self._open(client, message, size) if message.upgrade or size > limit or is_better else None
+        if connection is None and self.request.body_exists:
+            # Collecting gives a chunked body a Content-Length, which many services need.
+            connection = await self._collect_or_open(client, prefers_whole=is_repeatable or length is None)
+        if connection is not None:
+            return connection, length
+        collected = len(self._body)
+        if collected > limit:
+            return await self._open(client, message, collected), length
+        if self._may_expire_as_message():
+            return await self.services.open_optional(client, self.route, WHOLE_PROTOCOL), collected
+        return None, collected
 
     def _may_expire_as_message(self) -> bool:
         """Return whether a thin link may need too long for the body, beside the other uploads to its site."""
