@@ -204,7 +204,7 @@ class Command:
                     value = self.handler(request)
                 else:
                     thread = self._start_thread(request)
-                    value = await asyncio.wrap_future(thread)
+                    value = await _ungrouped(asyncio.wrap_future(thread), retry_on)
                 if inspect.isawaitable(value) or isinstance(value, AsyncIterator):
                     await self._django.queue_check()
                 if inspect.isawaitable(value):  # also from an async function under a plain decorator

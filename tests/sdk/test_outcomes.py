@@ -52,11 +52,13 @@ async def test_a_one_way_result_is_not_inspected(redis_url, redis):
         (ExceptionGroup("", [OSError(), KeyError()]), (500, "the service failed: ExceptionGroup")),
     ],
 )
-async def test_only_named_exceptions_are_retried(raised, error):
+@pytest.mark.parametrize("is_async", [True, False])
+async def test_only_named_exceptions_are_retried(raised, error, is_async):
     async def fail(_):
         raise raised
 
-    result = await Command("x", fail, retry_on=(OSError,)).answer(replace(REQUEST))
+    handler = fail if is_async else lambda request: asyncio.run(fail(request))
+    result = await Command("x", handler, retry_on=(OSError,)).answer(replace(REQUEST))
     assert (result.error, result.retry is not None) == (error, error[0] == 503)
 
 
