@@ -31,7 +31,7 @@ async def handler_returns_json_bytes_or_nothing(bench):
     assert await bench.work("empty") == {"result": None}
 
 
-async def _one_way_error(bench, do):
+async def one_way_error(bench, do):
     request = {"cmd": "work", "dst": "porto", "json": {"do": do}, "ret": do, "exp": 0, "keep": NEVER_S}
     durability = {"one_way": True, "receipt": "finished"}
     await bench.lisbon.redis.lpush("msgbus.system.local", json.dumps(request | durability))
@@ -42,8 +42,8 @@ async def _one_way_error(bench, do):
 async def one_way_handler_can_return_anything_but_unfinished_work(bench):
     """The driver of a language without futures or generators crashes instead."""
     assert failure(await bench.work("unencodable")) == (500, True)
-    assert await _one_way_error(bench, "unencodable") is None
-    assert await _one_way_error(bench, "unfinished") is not None
+    assert await one_way_error(bench, "unencodable") is None
+    assert await one_way_error(bench, "unfinished") is not None
 
 
 async def handler_knows_the_caller(bench):

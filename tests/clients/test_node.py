@@ -6,7 +6,9 @@ import re
 import pytest
 
 from tests.clients.behaviours import BEHAVIOURS
+from tests.clients.calling import failure
 from tests.clients.languages import Language
+from tests.clients.serving import one_way_error
 from tests.support.ports import server_port
 from tests.support.processes import ROOT
 from tests.support.services import valkey
@@ -89,3 +91,11 @@ async def test_an_invalid_keep_is_named(bench):
     send = "new (require('rmb-peer').Client)().send('porto', 'unserved', 1, { keepSeconds: NaN })"
     terminal = await bench.start(f'node -e "assert.rejects({send}, /keepSeconds/)"')
     assert await terminal.end() == 0, str(terminal)
+
+
+async def test_an_observable_is_neither_a_result_nor_finished_work(bench):
+    await bench.serve()
+    await bench.open(bench.lisbon.url)
+    assert await one_way_error(bench, "observable") is not None
+    assert failure(await bench.work("observable")) == (500, True)
+    assert await one_way_error(bench, "subscriber") is None

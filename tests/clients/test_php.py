@@ -69,3 +69,9 @@ async def test_a_signal_during_a_failing_query_stops_a_console_command(bench):
         request = {"cmd": "query", "dst": "lisbon", "json": port, "keep": 3600}
         await bench.lisbon.redis.lpush("msgbus.system.local", json.dumps(request))
         assert await worker.end() == 0 and "RedisException" in worker.output, str(worker)
+
+
+async def test_a_generator_is_not_sent_as_an_empty_object(bench):
+    send = '(new RmbPeer\\Client())->send("porto", "unserved", (fn () => yield 1)());'
+    program = await bench.start(f"""php -r 'require "vendor/autoload.php"; {send}'""")
+    assert await program.end() != 0 and "iterator_to_array" in program.output, str(program)

@@ -1,7 +1,7 @@
 // Runs a handler, and turns whatever it does into a response.
 import { types } from "node:util";
 import { RetryLater, ServiceError } from "./errors.js";
-import { decode, encode, type PayloadFields } from "./payload.js";
+import { decode, encode, isObservable, type PayloadFields } from "./payload.js";
 
 const MESSAGE_CHARACTERS_MAX = 4096;
 
@@ -44,7 +44,8 @@ export async function handle(entry: Buffer, handler: Handler, onError: (error: u
     address = { ref, dst: src, now: 0 };
     const bytes = () => Buffer.from(fields.dat, "base64");
     const result = await handler(decode(fields), { caller: src_name ?? src, uid: ref, attempt, key, bytes });
-    const isDiscarded = fields.one_way && !types.isGeneratorObject(result); // a generator has not run yet
+    const hasNotRun = types.isGeneratorObject(result) || isObservable(result);
+    const isDiscarded = fields.one_way && !hasNotRun;
     return { response: encode(address, isDiscarded ? undefined : result) };
   } catch (error) {
     if (error instanceof RetryLater) return { response: failure(503, error.message), retry: error };

@@ -49,6 +49,12 @@ export function decode(fields: PayloadFields, format?: Format): unknown {
   }
 }
 
+/** Recognises an Observable of RxJS. `subscribe` alone could be a method of a saved entity. */
+export function isObservable(value: unknown): boolean {
+  const methods = Object(value) as Record<string, unknown>;
+  return typeof methods.subscribe === "function" && typeof methods.pipe === "function";
+}
+
 function withField(fields: object, text: string): string {
   return `${JSON.stringify(fields).slice(0, -1)},${text}}`;
 }
@@ -60,6 +66,7 @@ function formatOf(type?: string | null): Format {
 
 function jsonOf(value: unknown): string {
   try {
+    if (isObservable(value)) throw new TypeError("it is an Observable: await its lastValueFrom()");
     const text = JSON.stringify(value) as string | undefined;
     if (text === undefined) throw new TypeError(`it is a ${typeof value}`);
     const kind = text === "{}" && (value as Record<symbol, string | undefined>)[Symbol.toStringTag]; // such as a Map, a Blob or a Promise

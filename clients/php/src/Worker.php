@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace RmbPeer;
 
 use Closure;
+use Generator;
 use LogicException;
 use RmbPeer\Internal\Connection;
 use RmbPeer\Internal\Deadline;
@@ -92,7 +93,8 @@ final class Worker
             $fields = Entry::decode($request);
             $address = ['ref' => $fields['ref'], 'dst' => $fields['src']];
             $result = $handler(Entry::payload($fields), $this->job($lease, $fields));
-            $response = Entry::encode($address, empty($fields['one_way']) ? $result : new Payload());
+            $isDiscarded = !empty($fields['one_way']) && !$result instanceof Generator; // which has not run yet
+            $response = Entry::encode($address, $isDiscarded ? new Payload() : $result);
         } catch (RetryLater $retry) {
             $response = Entry::encodeError($address, RmbError::UNAVAILABLE, $retry->getMessage());
             return $this->deliver(fn () => $lease->retry($request, $response, $retry->delay));

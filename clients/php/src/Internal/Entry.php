@@ -4,6 +4,8 @@ declare(strict_types=1);
 
 namespace RmbPeer\Internal;
 
+use Generator;
+use InvalidArgumentException;
 use RmbPeer\Payload;
 use RmbPeer\RmbError;
 
@@ -15,6 +17,9 @@ final class Entry
 
     public static function encode(array $fields, mixed $payload): string
     {
+        if ($payload instanceof Generator) {
+            throw new InvalidArgumentException('a generator would be empty as JSON: use iterator_to_array()');
+        }
         $body = $payload instanceof Payload
             ? ['ver' => 1, 'now' => 0, 'dat' => base64_encode($payload->bytes), 'shm' => $payload->contentType]
             : ['json' => $payload];

@@ -3,6 +3,7 @@ import { existsSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client, Payload, RetryLater, RmbError, serve, ServiceError } from "rmb-peer";
+import { map, of } from "rxjs";
 
 let client;
 
@@ -75,6 +76,10 @@ async function work(job, { caller, attempt }) {
       return { id: 1n };
     case "unfinished":
       return (function* () {})();
+    case "observable":
+      return of(1).pipe(map(String));
+    case "subscriber":
+      return { subscribe() {} };
     case "caller":
       return caller;
     case "fail":

@@ -71,6 +71,7 @@ function work(Payload $payload, Job $job): mixed
         'bytes' => new Payload(base64_decode($task->value)),
         'empty' => new Payload(),
         'unencodable' => "\xff",
+        'unfinished' => (fn () => yield)(),
         'caller' => $job->caller,
         'fail' => throw new ServiceError(422, $task->value),
         'crash' => throw new LogicException('crashed'),
