@@ -110,7 +110,8 @@ class Exchange:
     async def _choose_transport(self, client: Client, message: HttpRequest) -> tuple[Connection | None, int | None]:
         """Return a connection, or `None` for a message with the collected body, and the body's length if known."""
         length = self.request.content_length
-        size, limit = length or 0, self.limits.body_bytes
+        size = length or 0
+        limit = self.limits.body_bytes
         self._check_size(size)
         is_repeatable = message.target.partition("?")[0] == "/"  # `serve` may have to follow a redirect with the body
         is_better = size > SMALL_BODY_BYTES and self.services.is_supported(self.route) and not is_repeatable
