@@ -346,7 +346,8 @@ async def _run(what: LockOptions, path: str, held: Lock, lease: Lease, notes: St
         return EXIT_NOT_FOUND
     if why or program.expired:
         held.revision = 0  # nothing to release
-        raise LinkError(f"lock {what.name} is lost: {why or _NOT_RENEWED}; the command was stopped")
+        outcome = "parts of the command may still run" if program.may_have_survivors else "the command was stopped"
+        raise LinkError(f"lock {what.name} is lost: {why or _NOT_RENEWED}; {outcome}")
     if program.has_killed_children:
         notes.say(f"children of the command were killed {what.grace_s:g}s after it ended: allow more with --grace")
     if program.error:

@@ -15,6 +15,9 @@ from rmb_peer.runtime.processes.program import REAP_S_MAX, kill_group
 _ALWAYS_FORWARDED = (signal.SIGINT, signal.SIGTERM)
 """Forwarded even if they were ignored at the start. SIGHUP is not among them, so that `nohup` works."""
 
+_SUDO_KILL_S = 2.0
+"""Seconds that `sudo` waits before it kills a command that has timed out."""
+
 
 def pass_on_ctrl_c(code: int) -> None:
     """End by SIGINT if `code` reports that signal and this process is in the foreground of a terminal.
@@ -36,6 +39,7 @@ class Supervised:
         error: why the program could not be started; otherwise empty.
         expired: whether the program was killed because the deadline had passed.
         has_killed_children: whether descendants were killed because they outlived an interrupted program by `grace_s`.
+        may_have_survivors: whether the wait for another user's processes was given up.
     """
 
     ended: asyncio.Task[int]
@@ -43,6 +47,8 @@ class Supervised:
     def __init__(self, grace_s: float) -> None:
         self._grace_s = grace_s
         self.has_killed_children = False
+        self.may_have_survivors = False
+        self._has_foreign = False
         self.error = ""
         self.expired = False
         self._pid: int | None = None
@@ -80,6 +86,9 @@ class Supervised:
                 with suppress(OSError):
                     self._channel.shutdown(socket.SHUT_WR)
                 await asyncio.wait({self.ended}, timeout=REAP_S_MAX)
+                if self._has_foreign:
+                    await asyncio.wait({self.ended}, timeout=_SUDO_KILL_S)
+                    self.may_have_survivors = not self.ended.done()
                 if not self.ended.done():  # the supervisor is stopped, or waits for a process that it may not kill
                     self.signal(signal.SIGKILL)
                     with suppress(ProcessLookupError):
@@ -134,6 +143,8 @@ class Supervised:
                 self.signal(number)
         elif kind == "error":
             self.error = value
+        elif kind == "foreign":
+            self._has_foreign = True
         elif kind == "killed":
             self.has_killed_children = True
         else:

@@ -5,8 +5,9 @@ arguments are a socket's descriptor, the first deadline, the seconds for which c
 program, the program's path and its command line.
 
 On the socket, `remaphore` sends deadlines in monotonic seconds, one per line. When the latest has passed or the socket
-closes, the program and its descendants are killed. The supervisor sends the lines `pid N`, `error TEXT`, `expired`
-and `killed` (children). It exits with the program's exit code, as a shell would report it.
+closes, the program and its descendants are killed. The supervisor sends the lines `pid N`, `error TEXT`, `expired`,
+`killed` (children) and `foreign` (it waits for another user's processes). It exits with the program's exit code, as a
+shell would report it.
 
 The program leads a process group, which the supervisor joins so that it sees every signal to that group.
 """
@@ -97,6 +98,8 @@ class _Supervisor:
         self._interrupted_by: set[int] = set()
         self._wants_terminal = False
         self._resume_until_s = 0.0
+        self._alarmed: set[int] = set()
+        self._reported_outcome = ""
 
     def start(self, path: str, command: list[str]) -> None:
         handled = [*self._terminating, *STOPPING, signal.SIGCHLD]
@@ -165,8 +168,7 @@ class _Supervisor:
                 self._resume_until_s = time.monotonic() + _RESUME_S
             elif number in STOPPING and not self._wants_terminal and not self._lend_terminal():
                 self._wants_terminal = True
-                with suppress(OSError):
-                    os.write(_STDERR, b"remaphore: the command holds the lock and waits for the terminal: use `fg`\n")
+                _say("the command holds the lock and waits for the terminal: use `fg`")
         self._reap()
 
     def _lend_terminal(self) -> bool:
@@ -193,7 +195,7 @@ class _Supervisor:
     def _end_all(self) -> None:
         """End the program's process group and descendants, and wait until none is left."""
         kill_s = time.monotonic() + self._grace_s
-        is_overdue = False
+        has_killed_overdue = False
         if self._is_held():
             # Many services take a second SIGTERM as the order to stop at once.
             self._signal_all(signal.SIGTERM, skips_group=signal.SIGTERM in self._interrupted_by)
@@ -201,18 +203,42 @@ class _Supervisor:
         while self._reap() or self._signal_group(0):
             is_overdue = time.monotonic() >= kill_s
             if is_overdue or not self._is_held():
-                self._signal_all(signal.SIGKILL)
+                has_killed_overdue |= self._kill_all() and is_overdue
             self._wait(_POLL_S)
-        if is_overdue:
+        if has_killed_overdue:
             self._report("killed")
 
+    def _kill_all(self) -> bool:
+        """Kill what this user may kill. Return false if only `sudo` and other users' processes are left.
+
+        `sudo` is spared, because only it can end its command. SIGALRM is its timeout: it then sends the command SIGHUP
+        and SIGTERM, and SIGKILL two seconds later.
+        """
+        names = {pid: name for pid, _, name in _descendants()}
+        foreign = [pid for pid in names if _is_foreign(pid)]
+        if not foreign:
+            self._signal_all(signal.SIGKILL)
+            return not self._reported_outcome  # otherwise, only an exiting `sudo` can be left
+        own = [pid for pid, name in names.items() if name != b"sudo" and pid not in foreign]
+        _signal_each(own, signal.SIGKILL)
+        outcome = "the lock stays held until they end"
+        if not self._is_held():
+            outcome = "those that sudo does not end may run beside the next holder. Use `sudo remaphore lock`"
+            sudos = [pid for pid, name in names.items() if name == b"sudo" and pid not in self._alarmed]
+            _signal_each(sudos, signal.SIGALRM)
+            _signal_each(sudos, signal.SIGCONT)
+            self._alarmed.update(sudos)
+        if outcome != self._reported_outcome:
+            self._reported_outcome = outcome
+            self._report("foreign")
+            _say(f"cannot kill another user's processes ({', '.join(map(str, foreign))}): {outcome}")
+        return bool(own)
+
     def _signal_all(self, number: int, *, skips_group: bool = False) -> None:
-        outside = _descendants_outside(self._pid)
+        outside = [pid for pid, group, _ in _descendants() if group != self._pid]
         if not skips_group:
             self._signal_group(number)
-        for pid in outside:
-            with suppress(ProcessLookupError, PermissionError):
-                os.kill(pid, number)
+        _signal_each(outside, number)
 
     def _signal_group(self, number: int) -> bool:
         with suppress(ProcessLookupError, PermissionError):  # macOS gives EPERM for zombies
@@ -235,18 +261,40 @@ def _execute(path: str, command: list[str]) -> None:
         os.execv("/bin/sh", ["sh", path, *command[1:]])  # noqa: S606
 
 
-def _descendants_outside(group: int) -> list[int]:
-    """Return the descendants of this process that are not in the process group `group`. Only Linux lists them."""
-    children: dict[int, list[tuple[int, int]]] = {}
+def _say(text: str) -> None:
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})  # for `stty tostop`
+    with suppress(OSError):
+        os.write(_STDERR, f"remaphore: {text}\n".encode())
+    signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+def _signal_each(pids: list[int], number: int) -> None:
+    for pid in pids:
+        with suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, number)
+
+
+def _is_foreign(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except OSError as error:
+        return isinstance(error, PermissionError)
+    return False
+
+
+def _descendants() -> list[tuple[int, int, bytes]]:
+    """Return the id, process group and name of each descendant, parents first. Only Linux lists them."""
+    children: dict[int, list[tuple[int, int, bytes]]] = {}
     with suppress(OSError):
         for name in filter(str.isdigit, os.listdir("/proc")):  # noqa: PTH208 - pathlib is slow to import
             with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:  # noqa: PTH123
-                _, parent, its_group = file.read().rpartition(b")")[2].split()[:3]
-                children.setdefault(int(parent), []).append((int(name), int(its_group)))
+                program, _, fields = file.read().partition(b"(")[2].rpartition(b")")
+                _, parent, group = fields.split()[:3]
+                children.setdefault(int(parent), []).append((int(name), int(group), program))
     found = children.pop(os.getpid(), [])
-    for pid, _ in found:
+    for pid, _, _ in found:
         found += children.pop(pid, [])
-    return [pid for pid, its_group in found if its_group != group]
+    return found
 
 
 def _prctl(option: int, value: int) -> None:
