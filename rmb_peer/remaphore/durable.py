@@ -6,12 +6,15 @@ ended.
 """
 
 import asyncio
+import base64
 import json
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
+from fnmatch import fnmatchcase
+from http import HTTPStatus
 from typing import TypeVar
 
 import nats.errors
@@ -224,6 +227,7 @@ class DurableMessages:
         self._has = bucket
         self._kept_ns = int((bucket.config.max_age or 0) * NS_PER_S) or FOR_EVER_NS
         self._wanted_ns = wanted_ns
+        self._read_revision = 0
 
     @property
     def retention_ns(self) -> int:
@@ -376,6 +380,32 @@ class DurableMessages:
             return False
         return True
 
+    async def read_next(self, on_subject: str, uuid: bytes, handle: Callable[[bytes, int], None]) -> bool:
+        """Pass the next message that `follow` has yet to deliver to `handle`, and return whether there was one.
+
+        The arguments are those of `follow`, which will deliver the message again.
+
+        Raises:
+            Denied: the permission is missing, or the server is too old for this request.
+            LinkError, Lost: see `ask`.
+        """
+        pattern = f"$KV.{self._has.name}.{subjects.kept_filter(on_subject, uuid)}"
+        request = json.dumps({"seq": self._read_revision + 1, "next_by_subj": pattern}).encode()
+        asking = self._connection.client.request(f"$JS.API.STREAM.MSG.GET.KV_{self._has.name}", request, JETSTREAM_S)
+        # Claims are read with the same permission, unless the bucket allows direct reads.
+        reply = await (ask_if_permitted if self._has.config.allow_direct else ask)(self._connection, asking)
+        response = json.loads(reply.data)
+        if error := response.get("error"):
+            if error["code"] == HTTPStatus.NOT_FOUND:
+                return False
+            kind = Denied if error["code"] == HTTPStatus.BAD_REQUEST else LinkError
+            raise kind(f"JetStream: {error.get('description')}")
+        entry = response["message"]
+        self._read_revision = max(self._read_revision, entry["seq"])
+        if entry.get("data") and fnmatchcase(entry["subject"], pattern):  # an old server may ignore the pattern
+            handle(base64.b64decode(entry["data"]), int(datetime.fromisoformat(entry["time"]).timestamp() * NS_PER_S))
+        return True
+
     async def follow(
         self, on_subject: str, uuid: bytes, handle: Callable[[bytes, int], None], caught_up: asyncio.Event
     ) -> None:
@@ -397,5 +427,7 @@ class DurableMessages:
             entry = await self._connection.or_lost(anext(watcher))
             if entry is None:
                 caught_up.set()
-            elif entry.operation is None and entry.value and entry.created is not None:
+                continue
+            self._read_revision = max(self._read_revision, entry.revision or 0)
+            if entry.operation is None and entry.value and entry.created is not None:
                 handle(entry.value, int(entry.created.timestamp() * NS_PER_S))

@@ -53,6 +53,8 @@ class Listener:
         self._intake = intake
         self._notes = notes
         self._retention_ns = retention_ns
+        self._server_behind_ns = 0
+        self._may_read_next = True
         self._up = asyncio.Event()
         self._connection: Connection | None = None
         self.ready = asyncio.Event()
@@ -104,16 +106,9 @@ class Listener:
 
     async def _follow(self, connection: Connection, wanted_ns: int) -> asyncio.Future[None]:
         kept = self.kept = await DurableMessages.open(connection, self._settings, wanted_ns)
-        behind_ns = await kept.server_behind_ns()
+        self._server_behind_ns = await kept.server_behind_ns()
         caught_up = asyncio.Event()
-        following = asyncio.ensure_future(
-            kept.follow(
-                self._subject,
-                self._passing.uuid,
-                lambda encoded, stored_ns: self._intake.kept(encoded, stored_ns, kept.retention_ns, behind_ns),
-                caught_up,
-            )
-        )
+        following = asyncio.ensure_future(kept.follow(self._subject, self._passing.uuid, self._on_stored, caught_up))
         reached = asyncio.ensure_future(caught_up.wait())
         try:
             await asyncio.wait({following, reached}, return_when=asyncio.FIRST_COMPLETED)
@@ -125,6 +120,33 @@ class Listener:
         if following.done():
             following.result()
         return following
+
+    def _on_stored(self, encoded: bytes, stored_ns: int) -> None:
+        assert self.kept is not None
+        self._intake.kept(encoded, stored_ns, self.kept.retention_ns, self._server_behind_ns)
+
+    async def catch_up(self, stop: asyncio.Event) -> bool:
+        """Fetch one stored message that has not arrived yet. Return true if there is none, or if NATS refuses to tell.
+
+        The bucket's watcher can stall while the connection stays up, for example behind a leaf node.
+        """
+        if not self.is_connected:
+            await is_set_within(stop, AGAIN_S)
+            return False
+        assert self.kept is not None
+        try:
+            return not (
+                self._may_read_next and await self.kept.read_next(self._subject, self._passing.uuid, self._on_stored)
+            )
+        except Denied as error:
+            self._may_read_next = False
+            self._notes.log(f"New messages may overtake stored ones after an outage: {error}")
+        except Lost:
+            await is_set_within(stop, AGAIN_S)  # `run` reports it
+        except LinkError as error:
+            self._notes.log(f"Waiting for NATS: {error}")
+            await self.reconnect()
+        return False
 
     @property
     def is_connected(self) -> bool:

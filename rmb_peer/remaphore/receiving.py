@@ -86,10 +86,9 @@ class Receiver:
         self._notes = notes
         self._command = [os.fsencode(word) for word in what.command]
         self._claimant = Claimant(what.settings.destination, what.subject, what.passing, self._command, notes)
-        self._waiting: deque[tuple[bytes, bool]] = deque()
-        """Each message's wire bytes, and whether it is live."""
+        self._live: deque[bytes] = deque()
+        self._stored: deque[bytes] = deque()
         self._has_waiting = asyncio.Event()
-        self._live_count = 0
         self._live_bytes = 0
         self._reply_tasks: TaskSet[asyncio.Task[None]] = TaskSet()
         # Without a name, `once` waits for a signal, which every later run must see too.
@@ -106,29 +105,29 @@ class Receiver:
         self.listener = Listener(what.settings, dialer, what.subject, what.passing, intake, notes, what.retention_ns)
 
     def _accept(self, message: Message, encoded: bytes) -> None:
-        if self._live_count >= WAITING_MAX or self._live_bytes + len(encoded) > WAITING_BYTES_MAX:
+        if len(self._live) >= WAITING_MAX or self._live_bytes + len(encoded) > WAITING_BYTES_MAX:
             raise Refused("too many messages wait for the command, this one is dropped")
-        self._live_count += 1
         self._live_bytes += len(encoded)
-        self._waiting.append((encoded, True))
+        self._live.append(encoded)
         self._has_waiting.set()
 
     def _accept_stored(self, message: Message, encoded: bytes) -> None:
         """Queue a stored message. Drop expired ones from a long queue, which a stuck command would let grow forever."""
         assert self.listener.kept is not None
         oldest_ns = time.time_ns() - self.listener.kept.retention_ns - self._what.settings.allow_skew_ns
-        while len(self._waiting) >= WAITING_MAX and wire.parse(self._waiting[0][0]).time_ns < oldest_ns:
-            self._take()
+        while len(self._stored) >= WAITING_MAX and wire.parse(self._stored[0]).time_ns < oldest_ns:
+            self._stored.popleft()
             self._notes.log("Message error: a message expired while it waited for the command, and is dropped")
-        self._waiting.append((encoded, False))
+        self._stored.append(encoded)
         self._has_waiting.set()
 
     def _take(self) -> bytes:
-        encoded, is_live = self._waiting.popleft()
-        if is_live:
-            self._live_count -= 1
+        """Remove and return the first live or the first stored message, whichever was sent earlier."""
+        queue = min(filter(None, (self._stored, self._live)), key=lambda each: wire.parse(each[0]).time_ns)
+        encoded = queue.popleft()
+        if queue is self._live:
             self._live_bytes -= len(encoded)
-        if not self._waiting:
+        if not (self._stored or self._live):
             self._has_waiting.clear()
         return encoded
 
@@ -156,7 +155,7 @@ class Receiver:
 
     async def _drop_claimed(self) -> None:
         """Remove the stored messages that earlier runs have claimed from the queue, without a round trip for each."""
-        stored = [encoded for encoded, is_live in self._waiting if not is_live]
+        stored = list(self._stored)
         while stored and not self.stop.is_set():
             batch, stored = stored[:CLAIMS_PER_READ], stored[CLAIMS_PER_READ:]
             marks = await asyncio.gather(*map(self._own_claim, batch))
@@ -164,9 +163,9 @@ class Receiver:
             for encoded, mark in zip(batch, marks, strict=True):
                 if mark is not None and mark != SKIPPED:
                     self._claimant.report_skip(mark)
-                    claimed.add((encoded, False))
-            self._waiting = deque(entry for entry in self._waiting if entry not in claimed)
-            if not self._waiting:
+                    claimed.add(encoded)
+            self._stored = deque(encoded for encoded in self._stored if encoded not in claimed)
+            if not (self._stored or self._live):
                 self._has_waiting.clear()
 
     async def _own_claim(self, encoded: bytes) -> bytes | None:
@@ -182,8 +181,11 @@ class Receiver:
         finally:
             arrived.cancel()
             stopped.cancel()
-        if not self._waiting:
+        if not (self._stored or self._live):
             return None
+        while self._claims and not self._stored and not self.stop.is_set():  # a live message may have overtaken some
+            if await self.listener.catch_up(self.stop):
+                break
         encoded = self._take()
         return wire.parse(encoded), encoded
 

@@ -55,10 +55,12 @@ class Site:
     def ran(self):
         return (self.nodes.folder / "ran").read_text().split()
 
-    async def send(self, *payloads, wants_reply=False):
+    async def send(self, *payloads, wants_reply=False, retention_ns=0):
         for payload in payloads:
             draft = MessageDraft(b"b", b"deploy", payload.encode(), wants_reply, b"id")
-            outgoing = sending.Outgoing(self.nodes.settings("a"), self.nodes.identities["a"], draft, "remaphore.all", 0)
+            outgoing = sending.Outgoing(
+                self.nodes.settings("a"), self.nodes.identities["a"], draft, "remaphore.all", retention_ns
+            )
             await sending.send(outgoing, Dialer([self.url], ""), PATIENCE_NS, self.notes)
 
     async def receive_one(
@@ -249,6 +251,53 @@ async def test_used_messages_cost_no_attempt_to_claim_them(site, monkeypatch, na
     await site.receive_one(name=name)
     assert site.ran() == ["1", "2", "3", "4"]
     assert len({call.args[1].rpartition(".")[2] for call in create.await_args_list}) == 1
+
+
+@pytest.mark.parametrize("name", ["shop", ""])
+async def test_a_live_message_does_not_overtake_stored_ones_at_the_start(site, monkeypatch, name):
+    await site.send("1")
+    watch = KeyValue.watch
+
+    async def late(*arguments, **options):
+        await site.send("2")
+        return await watch(*arguments, **options)
+
+    monkeypatch.setattr(KeyValue, "watch", late)
+    await site.receive_one(name=name)
+    assert site.ran() == ["1"]
+
+
+@pytest.mark.parametrize("retention_ns", [0, None])
+async def test_a_live_message_does_not_overtake_those_that_a_stalled_watcher_missed(site, monkeypatch, retention_ns):
+    """As behind a leaf node whose uplink was cut: the connection stays, but the server has dropped the consumer."""
+    receiver = await (await site.nodes.start("b", "--durable", "-v", "deploy", str(site.script))).ready()
+    try:
+        async with await nats_library.connect(site.url) as client:
+            (consumer,) = await client.jetstream().consumers_info(f"KV_{BUCKET}")
+            await client.jetstream().delete_consumer(f"KV_{BUCKET}", consumer.name)
+        with monkeypatch.context() as cut:
+            cut.setattr(Connection, "publish", AsyncMock())
+            await site.send("1", "2")
+        await site.send("3", retention_ns=retention_ns)
+        await until(lambda: "3" in site.ran())
+        assert site.ran() == ["1", "2", "3"]
+    finally:
+        await receiver.kill()
+
+
+async def test_a_receiver_that_may_only_read_keys_directly_still_gets_live_messages(tmp_path):
+    user = '{user: u, password: p, permissions: {publish: {deny: "$JS.API.STREAM.MSG.GET.>"}}}'
+    async with nats(tmp_path, f"authorization {{users: [{user}]}}\nno_auth_user: u") as server:
+        site = Site(tmp_path, server.url)
+        async with await nats_library.connect(site.url) as client:
+            await client.jetstream().create_key_value(bucket=BUCKET, direct=True)
+        receiver = await (await site.nodes.start("b", "--durable", "-v", "deploy", str(site.script))).ready()
+        try:
+            await site.send("1", "2", retention_ns=None)
+            await until(lambda: site.ran() == ["1", "2"])
+        finally:
+            await receiver.kill()
+    assert receiver.err.count("may overtake") == 1
 
 
 async def test_getting_a_name_repeats_nothing_and_another_host_is_reported(site, monkeypatch):
