@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 from rmb_peer.remaphore import execute
 from rmb_peer.remaphore.claimant import SKIPPED, Claimant, named_scope
@@ -169,9 +170,17 @@ class Receiver:
                 self._has_waiting.clear()
 
     async def _own_claim(self, encoded: bytes) -> bytes | None:
-        assert self.listener.kept is not None
-        scope = self._named_scope or self._claimant.scopes(wire.parse(encoded).verb)[0]
-        return await self.listener.kept.read_claim(scope, encoded)
+        """Return this receiver's claim, if any. One from before it had a name is recorded under that name too."""
+        kept = self.listener.kept
+        assert kept is not None
+        message = wire.parse(encoded)
+        scope = self._named_scope or self._claimant.scopes(message.verb)[0]
+        mark = await kept.read_claim(scope, encoded)
+        if mark is None and self._named_scope:
+            mark = await self._unnamed_claim(message, encoded, kept.read_claim)
+            if mark not in (None, SKIPPED):
+                await kept.claim(scope, encoded, self._claimant.new_mark(with_host=True))
+        return mark
 
     async def _next(self) -> tuple[Message, bytes] | None:
         arrived = asyncio.ensure_future(self._has_waiting.wait())
@@ -235,18 +244,20 @@ class Receiver:
 
     async def _claim_by_name(self, scope: bytes, message: Message, encoded: bytes, mark: bytes) -> bool:
         """Like `_claim`. What the command handled before it had a name is claimed too, so that it can be edited."""
-        earlier = await self._unnamed_claim(message, encoded)
+        earlier = await self._unnamed_claim(message, encoded, partial(self._record, DurableMessages.read_claim))
         rival = await self._record(DurableMessages.rival_claim, scope, encoded, mark)
         if skipped := rival or earlier:
             self._claimant.report_skip(skipped)
         return rival is None and earlier is None
 
-    async def _unnamed_claim(self, message: Message, encoded: bytes) -> bytes | None:
+    async def _unnamed_claim(
+        self, message: Message, encoded: bytes, read: Callable[[bytes, bytes], Awaitable[bytes | None]]
+    ) -> bytes | None:
         """Return the mark with which this command has claimed a message before it had a name, if it has."""
         if self._what.once or message.time_ns > self._started_ns:
             return None  # such a claim is another receiver's
         for scope in self._claimant.scopes(message.verb):
-            mark = await self._record(DurableMessages.read_claim, scope, encoded)
+            mark = await read(scope, encoded)
             if mark is not None and (mark != SKIPPED or self._claimant.has_relative_path()):
                 return mark
         return None

@@ -300,6 +300,16 @@ async def test_a_receiver_that_may_only_read_keys_directly_still_gets_live_messa
     assert receiver.err.count("may overtake") == 1
 
 
+async def test_a_new_name_takes_over_the_used_messages_at_the_start(site, monkeypatch):
+    await site.send("1", "2", "3")
+    for _ in range(2):
+        await site.receive_one()
+    handle = AsyncMock(side_effect=StoppedAfterOne._handle_once)
+    monkeypatch.setattr(StoppedAfterOne, "_handle_once", lambda *arguments: handle(*arguments))
+    await site.receive_one(name="shop")
+    assert (site.ran(), handle.await_count) == (["1", "2", "3"], 1)
+
+
 async def test_getting_a_name_repeats_nothing_and_another_host_is_reported(site, monkeypatch):
     await site.send("1", "2", "3")
     await site.receive_one()
