@@ -392,9 +392,7 @@ class BucketFollower:
         try:
             yield
         except (NotFetched, StoreError, OSError) as error:
-            self.failures.failed(
-                str(error), *objects, is_rejected=isinstance(error, StoreError) and not error.is_outage
-            )
+            self.failures.failed(str(error), *objects, is_rejected=isinstance(error, StoreError) and error.is_rejection)
         except Superseded:
             self.failures.superseded(*objects)
             self._wake()
@@ -481,7 +479,7 @@ class BucketFollower:
             if outboard and self.subscription.wants_sidecars(one.size):
                 await self._store.put(self.subscription.local, outboard_key(key), outboard)
         except StoreError as error:
-            self.failures.failed(str(error), one, is_rejected=not error.is_outage)
+            self.failures.failed(str(error), one, is_rejected=error.is_rejection)
             self.failures.postpone(one, error)
             return None
         self.rate.add(time.monotonic(), len(content))

@@ -68,6 +68,14 @@ class StoreError(Exception):
         is_unavailable = self.status in _OUTAGE_STATUSES and not self.is_full
         return is_unavailable or self.code in (*_BAD_LOGIN, *_OUTAGE, "NoSuchBucket")
 
+    @property
+    def is_rejection(self) -> bool:
+        """Whether the S3 server itself has judged the request, and rejected it.
+
+        A proxy's page and a response to HEAD name no reason: their `code` is only the HTTP status.
+        """
+        return not self.is_outage and self.code != str(self.status)
+
 
 class ObjectGone(StoreError):
     """The S3 object, upload or part was not found. Only `S3Store.confirm_absence` proves that an object is gone."""

@@ -13,7 +13,7 @@ from rmb_peer.bridges.objects import server as server_module
 from tests.bridges.objects import test_verifying
 from tests.bridges.objects.test_verifying import OBJECTS
 from tests.support.objects import NETWORK, becomes
-from tests.support.s3 import contents, intercept, rejection
+from tests.support.s3 import contents, intercept, rejection, response
 from tests.support.waiting import until
 
 pytestmark = test_verifying.pytestmark
@@ -70,18 +70,32 @@ async def test_the_old_backup_stays_until_the_new_one_has_arrived(pair, is_delet
 
 
 @pytest.mark.parametrize(
-    ("status", "code"), [(503, "XMinioServerNotInitialized"), (400, "RequestTimeout"), (403, "ExpiredToken")]
+    ("method", "status", "code"),
+    [
+        ("PUT", 503, "XMinioServerNotInitialized"),
+        ("PUT", 400, "RequestTimeout"),
+        ("PUT", 403, "ExpiredToken"),
+        pytest.param("PUT", 404, "", id="proxy without its server"),
+        pytest.param("PUT", 413, "", id="proxy with a size limit"),
+        pytest.param("HEAD", 403, "", id="rejected login"),
+    ],
 )
-async def test_the_old_backup_outlasts_an_outage_of_the_target(pair, status, code):
+async def test_the_old_backup_outlasts_an_outage_of_the_target(pair, method, status, code):
     a, b = pair
     await sync(a, b)
     await a.store.put("out", "backup", b"new")
     await empty(a.store)
     is_down = True
-    intercept(b.store, lambda sent: rejection(status, code) if is_down and sent.method == "PUT" else None)
+
+    def fail(sent):
+        if is_down and sent.method == method and sent.url.endswith("/backup"):
+            return rejection(status, code) if code else response(status)
+        return None
+
+    intercept(b.store, fail)
     async with a.publishing("out") as publisher:
         await until(lambda: publisher.bucket.totals() == (1, 3))
-        async with b.following(a, "out", "into") as follower:
+        async with b.following(a, "out", "into", overwrite=method == "PUT") as follower:
             await until(lambda: follower.counts["failed"] > 1)
             assert await contents(b.store, "into") == OBJECTS
             await until(lambda: "deletions wait" in follower.last_error)
