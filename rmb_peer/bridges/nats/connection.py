@@ -4,6 +4,7 @@ import asyncio
 import json
 import logging
 import random
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from itertools import cycle
@@ -40,6 +41,9 @@ PINGS_OUT_MAX = 2
 
 NO_STREAM = 10059
 """JetStream's error code for a stream that does not exist."""
+
+CHECK_LIMIT_EVERY_S = 5.0
+"""Minimum seconds between the extra connections that read `max_payload` while messages exceed it."""
 
 NO_MESSAGE = 10037
 """JetStream's error code for a message that does not exist."""
@@ -89,6 +93,7 @@ class NatsConnection:
         self.up = asyncio.Event()
         self.last_error = "not connected yet"
         self._last_client = Client()
+        self._check_limit_s = 0.0
         self.budget = Budget()
         self._files_digest = b""
 
@@ -106,6 +111,24 @@ class NatsConnection:
     def max_payload(self) -> int:
         """The largest message that the server accepts from this user, including headers, as last announced."""
         return self._last_client.max_payload
+
+    async def check_max_payload(self) -> None:
+        """Reconnect and raise `NatsUnavailable` if the limit has grown, which NATS tells only new connections."""
+        if time.monotonic() < self._check_limit_s:
+            return
+        self._check_limit_s = time.monotonic() + CHECK_LIMIT_EVERY_S
+        probe = Client()
+        try:
+            await self._connect(probe, None)
+            await probe.flush()  # an account's limit follows the login
+        except CONNECT_ERRORS:
+            return
+        finally:
+            await asyncio.shield(probe.close_within(CONNECT_S_MAX))
+        if probe.max_payload > self.max_payload:
+            self.last_error = "reconnecting, because max_payload was raised"
+            self._lost.set()
+            raise NatsUnavailable(self.last_error)
 
     def publish_subject(self, subject: str) -> str:
         """Return the subject on which to publish a message that is meant for `subject`.

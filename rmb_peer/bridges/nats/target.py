@@ -341,6 +341,8 @@ class Target(TargetReader):
             may_fail = is_new or len(block) > BLOCK_BYTES_MAX
             may_fail = may_fail or stream.limits.may_reject(size_bytes, len(batch.messages) + 1, batch_bytes)
             message = _Message(record, subject, block, stream.name, may_fail)
+            if size_bytes > self.connection.max_payload:
+                await self.connection.check_max_payload()
             if failure := self._certain_rejection(message, size_bytes, stream.limits):
                 return failure
             # A key's value may overtake another only where a retry can see that, and an object's chunk never.

@@ -1,16 +1,21 @@
 """Storing records in a real JetStream: in order, once, and what to say when that does not work."""
 
 import asyncio
+import os
+import signal
+from contextlib import suppress
 
 import pytest
 from nacl.signing import SigningKey
 
 from rmb_peer.bridges.core.records import Record, encode, from_stored
 from rmb_peer.bridges.core.signatures import Verifier, sign
+from rmb_peer.bridges.nats.connection import NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.nats.target import NotStored, StreamPosition, Target
 from tests.support.nats import connected, make_stream, nats_server
+from tests.support.waiting import until
 
 KEY = SigningKey(bytes(range(32)))
 AUTHOR = bytes(KEY.verify_key)
@@ -83,6 +88,28 @@ async def test_the_payload_limit_of_an_account_applies(tmp_path):
         with pytest.raises(NotStored, match="accepts 2000"):
             await store(Target(nats), [signed(1, payload=bytes(2000))])
         assert await store(Target(nats), [signed(2)]) == [(2, StreamPosition("PLANT", 1))]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "limit", ["limits { max_payload: 2000 } } }", "} }\nmax_payload: 2000"], ids=["account", "server"]
+)
+async def test_a_payload_limit_that_a_reload_has_raised_applies(tmp_path, monkeypatch, limit):
+    async def is_stored():
+        with suppress(NotStored, NatsUnavailable):
+            return await store(Target(nats), [signed(1, payload=bytes(2000))])
+
+    monkeypatch.setattr("rmb_peer.bridges.nats.connection.CHECK_LIMIT_EVERY_S", 0)
+    settings = "accounts { A { jetstream: enabled, users: [{user: u, password: p}], " + limit
+    async with nats_server(tmp_path, settings) as server, connected(NatsLogin((server.url,), "u", "p")) as nats:
+        await make_stream(nats, "PLANT", "plant.>")
+        client = await nats.client()
+        assert not await is_stored()
+        assert nats.is_current(client), "an unchanged limit must not interrupt other subscriptions"
+        config = server.folder / "nats.conf"
+        config.write_text(config.read_text().replace("max_payload: 2000", "max_payload: 9000"))
+        os.kill(server.pid, signal.SIGHUP)
+        await until(is_stored)
 
 
 async def test_a_full_stream_stops_at_the_place(nats):
