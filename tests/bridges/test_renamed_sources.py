@@ -9,7 +9,7 @@ from rmb_peer.bridges.messages.stream_record import StreamRecord
 from tests.bridges import test_replication
 from tests.bridges.test_replication import holds, recreate, update, write
 from tests.support.nats import make_stream
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, until
 
 pytestmark = pytest.mark.slow
 pair = test_replication.pair
@@ -46,6 +46,17 @@ async def test_copying_continues_after_each_rename(copied, start):
             await confirmed(follower, name, number + 1)
             await holds(target, range(number + 1))
             assert not follower.copies[name].progress.repeats
+
+
+async def test_a_running_subscriber_does_not_wait_for_its_next_listing(copied, monkeypatch):
+    source, target = copied
+    monkeypatch.setattr("rmb_peer.bridges.messages.subscriber.LOOK_FOR_STREAMS_EVERY_S", NEVER_S)
+    async with target.following(source, "s.>") as follower:
+        await confirmed(follower, "S", 3)
+        await rename(source)
+        await confirmed(follower, "T", 3)
+        await write(source, [3])
+        await holds(target, range(4))
 
 
 async def test_copies_after_the_last_save_are_not_repeated(copied, monkeypatch):

@@ -28,7 +28,7 @@ from rmb_peer.bridges.core.requests import FILTERS_MAX, MESSAGES, WAIT_S_MAX, Me
 from rmb_peer.bridges.core.start import ALL, NEW
 from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream
 from rmb_peer.bridges.core.subjects import is_stream_name, uncovered
-from rmb_peer.bridges.errors import NotReadable
+from rmb_peer.bridges.errors import NotPublished, NotReadable
 from rmb_peer.bridges.identity.earlier_keys import earlier_keys
 from rmb_peer.bridges.kv.key_checks import KeyChecks
 from rmb_peer.bridges.messages.mirror_reader import MirrorReader, error_of_all
@@ -48,7 +48,7 @@ from rmb_peer.bridges.state.positions import Positions
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import BadRequest, DestinationSuspended, NoAnswer, RmbError
-from rmb_peer.runtime.concurrency.tasks import end_tasks, finish
+from rmb_peer.runtime.concurrency.tasks import end_tasks, finish, is_set_within
 from rmb_peer.runtime.logs import event, get_logger
 
 UNDER_WAY = 2
@@ -205,6 +205,7 @@ class Follower:
         self.key_checks: dict[str, KeyChecks] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._changing = asyncio.Lock()
+        self._is_listing_stale = asyncio.Event()
         self._checked: dict[str, tuple[object, float]] = {}
         self._gave_up: set[str] = set()
         self._windows = {} if windows is None else windows
@@ -300,9 +301,9 @@ class Follower:
                 self._report(_LISTING, self._start(names))
                 self.only_mirrored = uncovered(await self._mirrored(), listing.share) if self._is_part(listing) else []
                 for _ in range(METERED_LOOK_FACTOR if self._metered else 1):
-                    await asyncio.sleep(LOOK_FOR_STREAMS_EVERY_S)
-                    if self._errors:  # the publisher may have withdrawn the stream
-                        break
+                    if await is_set_within(self._is_listing_stale, LOOK_FOR_STREAMS_EVERY_S) or self._errors:
+                        break  # the publisher may have withdrawn a stream
+                self._is_listing_stale.clear()
         finally:
             tasks, self._tasks = self._tasks, {}
             await end_tasks([watching, *tasks.values()])
@@ -482,6 +483,8 @@ class Follower:
                         await self._read_author(stream, backoff)
                 except _PEER_ERRORS as error:
                     outage = error
+                    if isinstance(error, RmbError) and error.code == NotPublished.code:
+                        self._is_listing_stale.set()
                 if outage is not None:
                     await self._read_during_outage(stream, outage)
             except _Held as held:
