@@ -1,7 +1,9 @@
 """The Unix socket through which operator commands reach a running bridge: one line of JSON in each direction."""
 
 import asyncio
+import errno
 import logging
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -11,6 +13,7 @@ import orjson
 
 from rmb_peer.bridges.restarts import unexpected
 from rmb_peer.protocol.errors import BadRequest, OtherError
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.network.unix_socket import socket_address
 
@@ -18,6 +21,9 @@ SOCKET = "bridge.sock"
 """File name of the control socket in the data directory."""
 
 RESPONSE_BYTES_MAX = 64 * 1024 * 1024
+
+CHECK_EVERY_S = 5.0
+"""Seconds between checks that a bridge still listens on the control socket."""
 
 Handler = Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]
 """Callback that executes an operator command.
@@ -38,6 +44,7 @@ async def serve_commands(data: Path, handle: Handler) -> AsyncIterator[None]:
 
     If the data directory is not writable, log a warning and run without the socket.
     """
+    server: asyncio.Server | None = None
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
@@ -47,23 +54,44 @@ async def serve_commands(data: Path, handle: Handler) -> AsyncIterator[None]:
         finally:
             writer.close()
 
-    server = None
-    try:
-        await asyncio.to_thread(data.mkdir, parents=True, exist_ok=True, mode=0o700)
+    async def listen() -> None:
+        nonlocal server
+        if server is not None:
+            server.close()
         with socket_address(data / SOCKET) as address:
             server = await asyncio.start_unix_server(serve, address, start_serving=False)
         (data / SOCKET).chmod(0o600)
         await server.start_serving()
+
+    async def keep_listening() -> None:
+        """Take the path back from a second bridge that has used this directory and ended."""
+        while True:
+            await asyncio.sleep(CHECK_EVERY_S)
+            with suppress(OSError):
+                if not _has_listener(data / SOCKET):
+                    await listen()
+
+    try:
+        await asyncio.to_thread(data.mkdir, parents=True, exist_ok=True, mode=0o700)
+        await listen()
     except OSError as error:
         text = "cannot open the control socket, so operator commands such as `bridge skip` will fail"
         event(_LOG, logging.WARNING, text, path=str(data / SOCKET), reason=error.strerror)
+    keeping = asyncio.create_task(keep_listening())
     try:
         yield
     finally:
+        await end_tasks([keeping])
         if server is not None:
             server.close()
             with suppress(OSError):
                 (data / SOCKET).unlink()
+
+
+def _has_listener(path: Path) -> bool:
+    with socket.socket(socket.AF_UNIX) as probe, socket_address(path) as address:
+        probe.setblocking(False)
+        return probe.connect_ex(address) not in (errno.ENOENT, errno.ECONNREFUSED)
 
 
 def reaches_all_users(data: Path) -> bool:
@@ -76,7 +104,8 @@ def reaches_all_users(data: Path) -> bool:
 
 async def _execute(reader: asyncio.StreamReader, handle: Handler) -> dict[str, Any]:
     try:
-        return await handle(orjson.loads(await reader.readline()))
+        line = await reader.readline()
+        return await handle(orjson.loads(line)) if line else {}  # `_has_listener` sends nothing
     except BadRequest as error:
         return {"error": str(error), "rejected": True}
     except Exception as error:  # noqa: BLE001 - reported to the operator; the bridge keeps running
