@@ -473,6 +473,7 @@ class Bridge:
             "twin": None if self.twin is None else self.twin.id,
             "author": self.author.hex(),
             "relay": None if is_waiting else self._carrier is not None and self._carrier.has_relay,
+            "relay_error": "" if self._carrier is None else self._carrier.relay_error,
             "nats": "" if nats is None or not self.settings.needs_nats else nats.last_error,
             "positions_error": positions_error,
             **streams,

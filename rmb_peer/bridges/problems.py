@@ -22,8 +22,10 @@ def listed_problems(status: dict[str, Any]) -> list[Problem]:
 def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
     """Yield the problems with connections, storage, site names, publications and subscriptions."""
     if status["relay"] is False:  # None: no relay is needed
-        yield Problem("relay_disconnected", Severity.CRITICAL, "no relay is connected", _SEE_LOG)
-    if cause := status["nats"]:
+        text = ": ".join(filter(None, ("no relay is connected", short(status.get("relay_error", "")))))
+        yield Problem("relay_disconnected", Severity.CRITICAL, text, _SEE_LOG)
+    awaits_registry = status.get("relay_error") and status["twin"] is None  # NATS is connected after that
+    if (cause := status["nats"]) and not awaits_registry:
         yield Problem("nats_disconnected", Severity.CRITICAL, cause, "check the NATS server and the login")
     if cause := status.get("positions_error"):
         yield Problem("positions_unsaved", Severity.ERROR, cause, "check Redis or the data directory")

@@ -260,6 +260,7 @@ async def test_an_idle_bridge_saves_its_status_only_for_readers_without_its_sock
         async with running(settings, 1) as bridge:
             await until(lambda: (settings.data / SOCKET).exists() and not bridge.status()["problems"])
             if reachable == "no socket":
+                monkeypatch.setattr("rmb_peer.bridges.control._has_listener", lambda path: True)  # keeps it missing
                 (settings.data / SOCKET).unlink()
             settings.data.chmod(0o750 if reachable == "not for the group" else 0o700)
             monkeypatch.setattr(bridge, "name_problems", lambda: rounds.append(0) or [])
@@ -271,6 +272,28 @@ async def test_an_idle_bridge_saves_its_status_only_for_readers_without_its_sock
         assert await asyncio.to_thread(running_status, settings) is None
     finally:
         await relay.end()
+
+
+@pytest.mark.slow
+async def test_the_status_says_why_no_relay_is_connected(tmp_path):
+    def causes():
+        return {one["code"]: one["cause"] for one in bridge.status()["problems"]}
+
+    relay = await RelayProcess.start(tmp_path / "relay")
+    address = relay.url.partition("//")[2]
+    settings = BridgeSettings(relays=(relay.url,), register=True, data=tmp_path / "bridge")
+    async with running(settings, 1) as bridge:
+        try:
+            await until(lambda: not causes())
+        finally:
+            await relay.end()
+        await until(lambda: address in causes().get("relay_disconnected", ""))
+    nats = NatsLogin((f"127.0.0.1:{CLOSED}",))
+    async with running(
+        replace(settings, data=tmp_path / "new", nats=nats, publish=(Publication("a", "A"),)), 2
+    ) as bridge:
+        await until(lambda: address in causes()["relay_disconnected"])
+        assert "nats_disconnected" not in causes(), "NATS has not been tried yet"
 
 
 def test_every_code_is_tested_and_documented():

@@ -26,6 +26,7 @@ class NodeBridgeTransport:
     paths: Paths | None = None
     has_relay: bool | None = None
     owes_responses = False  # a peer notices a closed direct link at once
+    relay_error = ""
 
     def __init__(self, nodes: Mapping[bytes, Sequence[str]], answer: Handler, socket: Socket) -> None:
         """Create the transport; `connect` starts its links.

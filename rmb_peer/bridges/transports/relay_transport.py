@@ -91,6 +91,7 @@ class RelayBridgeTransport:
         self._plan = plan_relays(self._cache, identity, relay_policy(settings))
         self._endpoint: Endpoint | None = None
         self._own_lookup: asyncio.Task[Twin] | None = None
+        self._lookup_error = ""
         self._admission = admission or Admission(lambda: settings)
         self._search_again_s: dict[bytes, float] = {}
         self._running_requests = 0
@@ -171,8 +172,10 @@ class RelayBridgeTransport:
                 await self._stored.keep(self._identity.account, twin)
                 if twin is not None:
                     return twin
-                event(_LOG, logging.WARNING, "the registry knows no twin with this identity: run its gateway once")
+                self._lookup_error = "the registry knows no twin with this identity: run its gateway once"
+                event(_LOG, logging.WARNING, self._lookup_error)
             except RegistryUnavailable as error:
+                self._lookup_error = str(error)
                 event(_LOG, logging.WARNING, "waiting for the registry of twins", reason=str(error))
             await asyncio.sleep(backoff.next_s())
 
@@ -180,6 +183,14 @@ class RelayBridgeTransport:
     def has_relay(self) -> bool:
         """Whether at least one relay is connected."""
         return self._endpoint is not None and self._endpoint.pool.anyone_connected.is_set()
+
+    @property
+    def relay_error(self) -> str:
+        """Why no relay is connected; empty if one is, or if no attempt has failed yet."""
+        if self._endpoint is None:
+            return self._lookup_error
+        links = () if self.has_relay else self._endpoint.pool.status()
+        return "; ".join(f"{link.url}: {link.last_error[1]}" for link in links if link.last_error)
 
     @property
     def owes_responses(self) -> bool:

@@ -99,6 +99,11 @@ class BridgeTransport(Protocol):
         ...
 
     @property
+    def relay_error(self) -> str:
+        """Why no relay is connected; empty if one is, or if no attempt has failed yet."""
+        ...
+
+    @property
     def owes_responses(self) -> bool:
         """Whether a peer would wait for its timeout if the bridge stopped now."""
         ...
