@@ -124,7 +124,10 @@ async def request(
             try:
                 async with asyncio.timeout_at(limit_s) as limit:
                     connection = await dialer.dial()
+                    was_published = sending.published
                     await _subscribe_and_publish(sending, connection, answers, outgoing.settings)
+                    if was_published:
+                        notes.log("Connected again")
                     limit.reschedule(deadlines.end_s)
                     await _wait(connection, answers)
             except Lost as error:

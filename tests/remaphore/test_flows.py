@@ -386,6 +386,7 @@ async def test_a_server_that_is_killed_and_comes_back(tmp_path: Path) -> None:
         await requester.says("Connection lost")
         sender = await nodes.start(A, "-s", "-t", "30s", "-u", "after")
         await server._spawn()
+        await requester.says("Connected again")  # or it could miss the reply
         await responder.says("Connected again")
         await receiver.says("Connected again")
         assert (await sender.end()).code == 0
