@@ -422,7 +422,11 @@ class DurableMessages:
             LinkError, Lost: see `ask`.
         """
         watching = self._bucket.watch(subjects.kept_filter(on_subject, uuid), inactive_threshold=WATCHER_IDLE_S)
-        watcher = await ask(self._connection, watching)
+        try:
+            watcher = await ask(self._connection, watching)
+        except Unanswered as error:  # the response waits behind all stored messages
+            advice = "if the link is too slow for the stored messages, send with a shorter --retention"
+            raise Unanswered(f"{error}: {advice}") from None
         while True:
             entry = await self._connection.or_lost(anext(watcher))
             if entry is None:

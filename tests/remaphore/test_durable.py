@@ -300,6 +300,12 @@ async def test_a_receiver_that_may_only_read_keys_directly_still_gets_live_messa
     assert receiver.err.count("may overtake") == 1
 
 
+async def test_a_backlog_that_is_too_large_for_the_link_is_named(site, monkeypatch):
+    monkeypatch.setattr(JetStreamManager, "consumer_info", AsyncMock(side_effect=nats_library.errors.TimeoutError))
+    with pytest.raises(LinkError, match="--retention"):
+        await site.receive_one()
+
+
 async def test_a_new_name_takes_over_the_used_messages_at_the_start(site, monkeypatch):
     await site.send("1", "2", "3")
     for _ in range(2):
