@@ -76,6 +76,17 @@ async def test_copies_after_the_last_save_are_not_repeated(copied, monkeypatch):
         await holds(target, range(6))
 
 
+@pytest.mark.parametrize("lost", [0, 2])
+async def test_messages_that_expired_around_a_rename_are_listed(copied, lost):
+    source, target = copied
+    await write(source, range(3, 4 + lost))
+    await rename(source)
+    await source.connection.api("STREAM.PURGE.T", {"keep": 1})
+    async with target.following(source, "s.>") as follower:
+        await holds(target, [0, 1, 2, 3 + lost])
+        assert follower.skipped()["total"] == lost
+
+
 async def test_another_stream_with_the_same_sequences_is_copied_whole(copied):
     source, target = copied
     await update(source, "s.a")

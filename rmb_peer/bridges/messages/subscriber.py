@@ -541,6 +541,12 @@ class Follower:
                 await copy.continue_from(self._new_copy(name))
                 return
 
+    async def _list_missed_at_rename(self, copy: StreamCopy, expired_through: int) -> None:
+        """List a possible gap if a new stream has dropped the message that could prove a rename, and later ones."""
+        for name, progress in (await self._withdrawn())[:1]:
+            if (after := progress.reached.sequence) < expired_through:
+                copy.list_missed(after + 1, expired_through - after, f"(if this stream was named {name}) expired")
+
     async def _report_rename(self, copy: StreamCopy, first_ns: int) -> None:
         """Report if a new stream begins before the position in a withdrawn one. A rename keeps the timestamps."""
         for name, progress in await self._withdrawn():
@@ -619,6 +625,8 @@ class Follower:
                     return
                 progress.is_chained = False
                 copy.hops = 1
+                if made.missed and copy.is_new and not keys:
+                    await self._list_missed_at_rename(copy, made.start.sequence + made.missed)
                 copy.pass_expired(made)
                 self.pending[stream] = pending + len(made.records)
                 try:
