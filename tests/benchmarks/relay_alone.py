@@ -4,6 +4,7 @@ What counts is the relay's processor time per envelope; its inverse is how many 
 shares the machine, does not falsify it.
 """
 
+import asyncio
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -17,6 +18,7 @@ from tests.benchmarks.helper import Helper, helper
 from tests.benchmarks.machine import children, cpu_s
 from tests.support.hosted_registry import signer
 from tests.support.programs import RelayProgram, running
+from tests.support.waiting import PATIENCE_S
 
 DOMAIN = "relay.bench"
 MAILBOX_RUN = 5000
@@ -54,7 +56,8 @@ class Subject:
 
     async def collect(self, envelopes: int) -> Carried:
         """Let the twin that was away fetch all that waits for it, and go again."""
-        return await self._measured(envelopes, {"collect": envelopes})
+        async with asyncio.timeout(PATIENCE_S):  # the relay may have rejected some
+            return await self._measured(envelopes, {"collect": envelopes})
 
     async def _measured(self, envelopes: int, told: dict[str, Any]) -> Carried:
         server_s, store_s = self._cpu_s()

@@ -46,7 +46,7 @@ async def mailbox(stack: AsyncExitStack, folder: Path, settings: Settings) -> Se
     """One relay, with a mailbox that is filled and emptied."""
     room = str(2 * (max(settings.curve_mailbox) + APPENDED))
     relay = await stack.enter_async_context(
-        lone_relay(folder / "mailbox", "--retain-count", room, "--stored-count-per-twin", room)
+        lone_relay(folder / "mailbox", "--retain-count", room, "--stored-count-per-twin", room, "--sender-share", "100")
     )
     subject = await stack.enter_async_context(carried(relay, BUSY))
     return [
