@@ -140,6 +140,7 @@ class RedisPresence:
         self._check_soon = asyncio.Event()
         self._subscribed = asyncio.Event()
         self._closing = asyncio.Event()
+        self._registering = asyncio.Lock()
         self._now_s = asyncio.get_running_loop().time
         self._updates: Batcher[_Update, int] = batcher_for(
             store,
@@ -256,7 +257,8 @@ class RedisPresence:
         try:
             async with asyncio.timeout(CLOSE_S_MAX):
                 await self._updates.idle()
-                await self._members.leave()
+                async with self._registering:
+                    await self._members.leave()
         except (*STORE_ERRORS, TimeoutError) as error:
             event(
                 _LOG,
@@ -343,7 +345,10 @@ class RedisPresence:
                 pass
             self._beat_soon.clear()
             try:
-                beat = await self._members.beat()
+                async with self._registering:
+                    if self._closing.is_set():  # a heartbeat would register this process again
+                        return
+                    beat = await self._members.beat()
             except STORE_ERRORS as error:
                 event(_LOG, logging.DEBUG, "cannot send a heartbeat", reason=type(error).__name__)
                 continue

@@ -14,6 +14,7 @@ from websockets.asyncio.client import ClientConnection
 from websockets.exceptions import ConnectionClosed
 
 from relay.app import RelayApp
+from relay.delivery.members import Members
 from relay.federation.inbound.settings import InboundSettings
 from relay.mailboxes.retention import Retention
 from rmb_peer.protocol.link.outcomes import OutcomeCode
@@ -355,8 +356,16 @@ async def test_the_entry_comes_back_after_the_store_forgot_it(tmp_path: Path) ->
         await until(lambda: entries_of(relays, 9, 1))
 
 
-async def test_a_connection_is_closed_in_order(tmp_path: Path) -> None:
-    """A relay that stops takes its sessions and itself out; another one is alone at once."""
+async def test_a_connection_is_closed_in_order(tmp_path: Path, monkeypatch) -> None:
+    """A relay that stops takes its sessions and itself out, even if a heartbeat is due."""
+    leave = Members.leave
+
+    async def leave_slowly(members):
+        await leave(members)
+        for _ in range(20):
+            await members._store.publish("relay.processes", "joining")  # makes every process send a heartbeat
+
+    monkeypatch.setattr(Members, "leave", leave_slowly)
     async with many_relays(tmp_path, 1, 9) as relays, RelayAppBeside(relays) as other:
         await relays.know_each_other()
         with pytest.raises(ConnectionClosed):
