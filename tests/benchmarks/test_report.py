@@ -179,7 +179,8 @@ def test_our_page_has_a_place() -> None:
 
 def test_the_page_is_what_the_report_writes() -> None:
     """Every table between the markers has the title and the heads that the report gives it."""
-    written = PAGE.read_text().partition(BEGIN)[2].partition(END)[0]
+    markers = BEGIN, BEGIN.replace(" -->", " --place curves -->")
+    written = "".join(PAGE.read_text().partition(marker)[2].partition(END)[0] for marker in markers)
     heads = {
         shape.title: f"| {' | '.join([shape.first, *(head for head, _ in shape.columns)])} |"
         for shape in SHAPES.values()
