@@ -31,7 +31,7 @@ def test_errors_come_back(rmb_service):
     with pytest.raises(RemoteError, match="cannot divide by 0"):
         rmb_service(service).call("calc.divide", [1, 0])
     with pytest.raises(NoAnswer):
-        rmb_service(service).call("late", timeout_s=0.2)
+        rmb_service(service).call("late", timeout_s=3)  # a shorter lifetime can end before the request is sent
 
 
 def test_a_program_answers_and_hears_nothing_of_earlier_tests(rmb_service):
@@ -50,7 +50,7 @@ def test_a_service_that_ended_says_so(rmb_service):
     with pytest.raises(ServiceFailed, match="exit code 3"):
         while True:
             try:
-                ended.call("late", timeout_s=0.1)
+                ended.call("late", timeout_s=3)
             except (NoAnswer, RelayError):  # so short a lifetime can end at the relay
                 pass
 
