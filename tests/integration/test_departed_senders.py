@@ -20,7 +20,9 @@ LIST = "msgbus.stock.set"
 async def test_waiting_requests_become_dead_letters(tmp_path):
     async def has(waiting, dead):
         await until(lambda: hub.redis.llen(LIST), equals=waiting)
-        assert await hub.redis.xlen(DEAD) == dead
+        # If the partnership ends before the guest gets its error, that response is recorded too.
+        letters = [fields for _, fields in await hub.redis.xrange(DEAD) if fields[b"group"] != b"durable-response"]
+        assert len(letters) == dead
 
     async def retry():
         return (await run_peer("dead", "retry", "--all", "--redis", hub.store.url)).code
