@@ -8,7 +8,7 @@ for i = 2, #KEYS, 3 do
   local first = at + 2
   at = first + number
   local box, problem = open(KEYS[i], KEYS[i + 1], name, true)
-  local found = redis.pcall('XRANGE', KEYS[i], ARGV[first], ARGV[at - 1], 'COUNT', number)
+  local found = number == 0 and {} or redis.pcall('XRANGE', KEYS[i], ARGV[first], ARGV[at - 1], 'COUNT', number)
   if not box or found['err'] then
     results[#results + 1] = '!' .. string.gsub(problem or found['err'], '%s', '\t')
   else

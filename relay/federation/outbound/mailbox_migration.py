@@ -274,7 +274,9 @@ class MailboxMigrator:
                     break
                 if not found:
                     await asyncio.sleep(_PAUSE_S)
-        except (MailboxFailed, *STORE_ERRORS) as error:
+        except MailboxFailed as error:
+            raise OutboxFailed(str(error)) from error
+        except STORE_ERRORS as error:
             raise OutboxFailed(f"Redis does not respond ({type(error).__name__})") from error
         finally:
             await lease.release()

@@ -51,6 +51,15 @@ async def test_a_mailbox_written_by_another_relay_is_read(tmp_path: Path) -> Non
         assert [entry.data for entry in page.entries] == [b"theirs", b"ours"]
 
 
+async def test_removing_no_entries_is_no_error(tmp_path):
+    async with valkey(tmp_path) as (server, client), redis_mailboxes(server.url) as boxes:
+        await boxes.append(A, b"stays", 300)
+        delivered = await boxes.append(B, b"goes", 300)
+        assert await boxes.remove(A, []) == []
+        await asyncio.gather(boxes.delete(A, []), boxes.delete(B, [delivered.id]))
+        assert (await contents(client, A), await contents(client, B)) == ([b"stays"], [])
+
+
 async def test_the_expiry_that_another_relay_sets_is_no_end_of_ours(tmp_path: Path) -> None:
     """Relays of other makes give a mailbox an hour (spec rmb 6.7); the next append gives it what it needs."""
     async with valkey(tmp_path) as (server, client), redis_mailboxes(server.url) as boxes:

@@ -7,6 +7,7 @@ import pytest
 
 from relay.federation.outbound import session_search
 from relay.store.keys import lease_key
+from relay.store.lease import Lease
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import relay_error
 from tests.support.federation import Node, nodes
@@ -218,6 +219,25 @@ async def test_two_processes(tmp_path: Path) -> None:
             async with second.client(7) as sender, new.client(9) as receiver:
                 await send(sender, request(7, 9, "last"))
                 assert [(await receive(receiver)).uid for _ in range(251)] == [*uids, "last"]
+
+
+@pytest.mark.slow
+async def test_a_mailbox_that_another_process_empties_just_before_the_lease(tmp_path, monkeypatch):
+    take = Lease.take
+
+    async def take_after_the_other(lease):
+        if lease.name == "mail:9":
+            monkeypatch.setattr(Lease, "take", take)
+            await old.app.federation.moved_mail.leave(old.directory.twins[9])
+        return await take(lease)
+
+    async with nodes(tmp_path, 2) as [old, new], old.another_process() as second:
+        uids = await fill(old, 3)
+        old.directory.add(9, relays=(new.name,))
+        monkeypatch.setattr(Lease, "take", take_after_the_other)
+        await second.app.federation.moved_mail.leave(old.directory.twins[9])
+        async with new.client(9) as receiver:
+            assert [(await receive(receiver)).uid for _ in uids] == uids
 
 
 @pytest.mark.slow
