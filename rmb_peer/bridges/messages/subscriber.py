@@ -22,7 +22,6 @@ from rmb_peer.bridges.absence import Absence, error_text, summary_of
 from rmb_peer.bridges.configuration.subscription import Subscription
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step
-from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.reply_checks import action_for, checked_step
 from rmb_peer.bridges.core.requests import FILTERS_MAX, MESSAGES, WAIT_S_MAX, MessagesRequest, Reply, share_digest
 from rmb_peer.bridges.core.start import ALL, NEW
@@ -33,6 +32,7 @@ from rmb_peer.bridges.identity.earlier_keys import earlier_keys
 from rmb_peer.bridges.kv.key_checks import KeyChecks
 from rmb_peer.bridges.messages.mirror_reader import MirrorReader, error_of_all
 from rmb_peer.bridges.messages.receive_window import UNKNOWN_BYTES, ReceiveWindow
+from rmb_peer.bridges.messages.renames import Renames
 from rmb_peer.bridges.messages.request_pipeline import RequestPipeline
 from rmb_peer.bridges.messages.shared_jobs import Reached, own_jobs
 from rmb_peer.bridges.messages.signing_work import in_thread_unless_small
@@ -204,6 +204,7 @@ class Follower:
         self.others_reached: Reached = lambda subject, stream: 0
         self.key_checks: dict[str, KeyChecks] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._renames = Renames(subscription, positions, lambda name: name in self._tasks, self._ask_author)
         self._changing = asyncio.Lock()
         self._is_listing_stale = asyncio.Event()
         self._checked: dict[str, tuple[object, float]] = {}
@@ -501,7 +502,7 @@ class Follower:
         """Store a response, or raise `_Held`, which ends the requests: they would use up the peer's receive window."""
         copy = self.copies[stream]
         if made.records and not (copy.progress.written or copy.progress.repeats):
-            await self._report_rename(copy, made.records[0].timestamp_ns)
+            await self._renames.report_repeats(copy, made.records[0].timestamp_ns)
         try:
             records = await own_jobs(made.records, self.subscription, self._target, self.others_reached)
             await _store(copy, replace(made, records=records), signatures, from_author=from_author)
@@ -520,38 +521,10 @@ class Follower:
         self.waiting.pop(stream, None)
         self._list_removed(copy, made)
 
-    async def _withdrawn(self) -> list[tuple[str, Progress]]:
-        """Return the saved progress in the streams that the publisher no longer offers, the latest first."""
-        saved = await saved_streams(self._positions, self.subscription)
-        withdrawn = [(name, progress) for name, progress in saved.items() if name not in self._tasks]
-        return sorted(withdrawn, key=lambda entry: -entry[1].position.time_ns)
-
     async def _continue_renamed(self, stream: str) -> None:
-        """Continue at a withdrawn stream's position if a new stream has a message with that sequence and timestamp."""
         copy = self.copies[stream]
-        # Copies are signed with their stream's name, so a mirror could not serve the earlier ones under the new name.
-        if not copy.is_new or self.subscription.readers != frozenset():
-            return
-        question = replace(self._first_request(stream, Position()), start_time_ns=0, wait_s=0, bytes_max=1)
-        for name, progress in await self._withdrawn():
-            at = progress.position
-            question = replace(question, start_sequence=at.sequence + 1)
-            found = Reply.from_bytes(await self._ask_author(question.to_bytes()))
-            if found.moved and at.time_ns and (found.through, found.through_time_ns) == (at.sequence, at.time_ns):
-                await copy.continue_from(self._new_copy(name))
-                return
-
-    async def _list_missed_at_rename(self, copy: StreamCopy, expired_through: int) -> None:
-        """List a possible gap if a new stream has dropped the message that could prove a rename, and later ones."""
-        for name, progress in (await self._withdrawn())[:1]:
-            if (after := progress.reached.sequence) < expired_through:
-                copy.list_missed(after + 1, expired_through - after, f"(if this stream was named {name}) expired")
-
-    async def _report_rename(self, copy: StreamCopy, first_ns: int) -> None:
-        """Report if a new stream begins before the position in a withdrawn one. A rename keeps the timestamps."""
-        for name, progress in await self._withdrawn():
-            if first_ns <= progress.reached.time_ns:
-                copy.note_rename(name)
+        if copy.is_new and (name := await self._renames.former_name(self._first_request(stream, Position()))):
+            await copy.continue_from(self._new_copy(name))
 
     def _list_removed(self, copy: StreamCopy, made: Step) -> None:
         if made.removed:
@@ -626,7 +599,7 @@ class Follower:
                 progress.is_chained = False
                 copy.hops = 1
                 if made.missed and copy.is_new and not keys:
-                    await self._list_missed_at_rename(copy, made.start.sequence + made.missed)
+                    await self._renames.list_missed(copy, made.start.sequence + made.missed)
                 copy.pass_expired(made)
                 self.pending[stream] = pending + len(made.records)
                 try:
