@@ -55,6 +55,19 @@ async def test_waiting_requests_become_dead_letters(tmp_path):
         await has(waiting=0, dead=2)
 
 
+async def test_a_removal_does_not_scan_the_stored_directory(tmp_path):
+    async with partner_networks(tmp_path) as (acme, _), AsyncExitStack() as stack:
+        ours = Network(acme, tmp_path, stack)
+        hub = await ours.site("hub", "--allow", "*:*")
+        faro = await ours.site("faro")
+        await faro.push(hub.twin, cmd="stock.set", exp=600)
+        await until(lambda: hub.redis.llen(LIST))
+        async with hub.redis.monitor() as monitor:
+            await run(ours, "remove", "faro")
+            while not (command := (await monitor.next_command())["command"]).startswith(f"XADD {DEAD} "):
+                assert not (command.startswith("HSCAN") and " void " in command)
+
+
 async def test_a_sender_that_missed_its_unsharing_gets_an_error(tmp_path):
     async with partner_networks(tmp_path) as (acme, globex), AsyncExitStack() as stack:
         ours = Network(acme, tmp_path, stack)

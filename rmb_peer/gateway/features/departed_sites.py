@@ -43,14 +43,17 @@ class DepartedSites:
         endpoint.gate.watch(self._on_twin)
         queues.rollbacks.listeners.append(self._on_rollback)
         self._void = None
+        self._void_changes = 0
+        self._none_void_at: int | None = None
         if (view := registry.network()) is not None and (known := registry.known_twins()) is not None:
             from rmb_peer.registry.network.void_sites import VoidSites
 
             self._void = VoidSites(known, view.key)
-            view.void_listeners.append(lambda twins, names: self._is_due.set())
+            view.void_listeners.append(lambda twins, names: self._on_void_change())
 
     async def run(self) -> None:
         """Follow the departures until cancelled."""
+        self._on_void_change()
         while True:
             self._is_due.clear()
             try:
@@ -62,7 +65,7 @@ class DepartedSites:
                 await self._is_due.wait()
 
     async def _search(self) -> None:
-        void = {} if self._void is None else await self._void.read()
+        void = await self._read_void()
         due = {twin for twin, is_due in void.items() if is_due}
         guests = self._endpoint.guests
         twins = (*self._endpoint.gate.exclusions.current, *(guests.known if guests else ()))
@@ -84,6 +87,15 @@ class DepartedSites:
                 pass
         if self._void is not None:
             await self._void.note(due, is_due=False)
+
+    async def _read_void(self) -> dict[int, bool]:
+        """Return `VoidSites.read`. That scans the whole stored directory, so the usual empty result is remembered."""
+        changes = self._void_changes
+        if self._void is None or self._none_void_at == changes:
+            return {}
+        if not (void := await self._void.read()):
+            self._none_void_at = changes
+        return void
 
     def _reason(self, twin: int) -> str | None:
         endpoint = self._endpoint
@@ -107,6 +119,10 @@ class DepartedSites:
 
     def _on_rollback(self) -> None:
         self._searched.clear()
+        self._on_void_change()
+
+    def _on_void_change(self) -> None:
+        self._void_changes += 1
         self._is_due.set()
 
     def _on_moved(self, place: str, twin: int, size_bytes: int) -> None:
