@@ -384,13 +384,12 @@ async def test_a_server_that_is_killed_and_comes_back(tmp_path: Path) -> None:
         await responder.says("Incoming message")
         await server.kill()
         await requester.says("Connection lost")
-        sender = await nodes.start(A, "-s", "-t", "30s", "-u", "after")
+        sender = await nodes.start(A, "-s", "-t", "30s", "-u", "during")  # "after" could end the receiver too early
         await server._spawn()
         await requester.says("Connected again")  # or it could miss the reply
         await responder.says("Connected again")
         await receiver.says("Connected again")
         assert (await sender.end()).code == 0
-        # The sender may have been faster than the receiver; the last word is sent when all are back.
         assert (await nodes.run(A, "-s", "-u", "after")).code == 0
         assert (await receiver.end()).code == 0
         client = await nats_library.connect(server.url, allow_reconnect=False)
