@@ -23,6 +23,7 @@ from nats.js import JetStreamContext
 from nats.js.api import KeyValueConfig, StreamConfig
 from nats.js.kv import KeyValue
 
+from rmb_peer.remaphore.backlog import BACKLOG_S_MAX
 from rmb_peer.remaphore.core import durations, subjects
 from rmb_peer.remaphore.core.durations import NS_PER_S
 from rmb_peer.remaphore.core.settings import Settings
@@ -421,9 +422,12 @@ class DurableMessages:
         Raises:
             LinkError, Lost: see `ask`.
         """
-        watching = self._bucket.watch(subjects.kept_filter(on_subject, uuid), inactive_threshold=WATCHER_IDLE_S)
+        client = self._connection.client
+        name = self._has.name
+        patient = KeyValue(name, f"KV_{name}", f"$KV.{name}.", client.jetstream(timeout=BACKLOG_S_MAX), direct=False)
+        watching = patient.watch(subjects.kept_filter(on_subject, uuid), inactive_threshold=WATCHER_IDLE_S)
         try:
-            watcher = await ask(self._connection, watching)
+            watcher = await ask(self._connection, client.behind_backlog(watching, 2 * JETSTREAM_S))  # two requests
         except Unanswered as error:  # the response waits behind all stored messages
             advice = "if the link is too slow for the stored messages, send with a shorter --retention"
             raise Unanswered(f"{error}: {advice}") from None

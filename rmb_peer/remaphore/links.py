@@ -14,12 +14,13 @@ from urllib.parse import urlsplit
 import nats.errors
 from nats.aio.msg import Msg
 
+from rmb_peer.remaphore.backlog import BacklogClient
 from rmb_peer.remaphore.config_file import read_file
 from rmb_peer.remaphore.core import credentials
 from rmb_peer.remaphore.core.configuration import BadConfig
 from rmb_peer.remaphore.core.subjects import redacted
 from rmb_peer.runtime.nats_causes import NatsCause, nats_cause
-from rmb_peer.transport.nats_client import CONNECT_ERRORS, UrlLoginClient, cancellable, wait_for_call
+from rmb_peer.transport.nats_client import CONNECT_ERRORS, cancellable, wait_for_call
 from rmb_peer.transport.tcp import answering_address
 
 T = TypeVar("T")
@@ -73,7 +74,7 @@ class Connection:
     def __init__(self, url: str) -> None:
         self.url = redacted(url)
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.client = UrlLoginClient()
+        self.client = BacklogClient()
         self._denied: list[str] = []
         self._last_error = ""
 

@@ -159,8 +159,11 @@ class Listener:
         return None if self._connection is None else self._connection.max_payload
 
     async def reconnect(self) -> None:
-        """Close the current connection, so that `run` opens the bucket again, perhaps on another server."""
-        if self._connection is not None:
+        """Close the current connection, so that `run` opens the bucket again, perhaps on another server.
+
+        A connection stays while stored messages are arriving, because a new one would receive them all again.
+        """
+        if self._connection is not None and not self._connection.client.is_in_backlog:
             await self._connection.close()
 
     async def confirmed(self, stop: asyncio.Event, call: Callable[..., Awaitable[T]], *arguments: bytes) -> T:

@@ -50,8 +50,8 @@ REPLY_ENVELOPE_BYTES_MAX = 192
 They need at most 185 (spec remaphore 2).
 """
 
-CLAIMS_PER_READ = 256
-"""How many claims a receiver reads concurrently at its start. The value is an estimate."""
+CLAIMS_PER_READ = 64
+"""How many claims a receiver reads concurrently at its start. On a thin link, more would time out."""
 
 CLOCK_ANSWER = b"0,clock"
 

@@ -1,0 +1,55 @@
+"""At the start of a `--durable` receiver, JetStream's response waits behind all stored messages."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+from nats.js.client import JetStreamContext
+from nats.js.kv import KeyValue
+
+from rmb_peer.remaphore import durable, links
+from tests.remaphore.test_durable import site as site
+from tests.support.tcp_proxy import TcpProxy
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+class ThinLink(TcpProxy):
+    """Carries 5 kB a second to the client."""
+
+    async def to_client(self, data, connection):
+        for start in range(0, len(data), 500):
+            connection.client.write(data[start : start + 500])
+            await asyncio.sleep(0.1)
+        return b""
+
+
+@pytest.mark.parametrize("is_overtaken", [False, True])
+async def test_stored_messages_may_take_longer_than_a_response_or_a_pong(site, monkeypatch, is_overtaken):
+    """If the consumer's state overtakes the messages, the receiver starts early, and its claims wait instead."""
+    consumer_info = JetStreamContext.PushSubscription.consumer_info
+
+    async def in_chosen_order(subscription):
+        if is_overtaken:
+            return SimpleNamespace(num_pending=0)
+        await until(lambda: subscription.delivered)
+        return await consumer_info(subscription)
+
+    monkeypatch.setattr(JetStreamContext.PushSubscription, "consumer_info", in_chosen_order)
+    await site.send(*(f"{number:03000}" for number in range(25)))
+    async with ThinLink(int(site.url.rpartition(":")[2])) as link:
+        site.url = f"nats://127.0.0.1:{link.port}"
+        await site.receive_one()
+    assert list(map(int, site.ran())) == [0]
+    assert not [line for line in site.log if "Connection lost" in str(line)]
+
+
+async def test_a_silent_server_still_times_out(site, monkeypatch):
+    async def unanswered(*arguments, **options):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(KeyValue, "watch", unanswered)
+    monkeypatch.setattr(durable, "JETSTREAM_S", 1)
+    with pytest.raises(links.Unanswered):
+        await site.receive_one()
