@@ -50,8 +50,11 @@ REPLY_ENVELOPE_BYTES_MAX = 192
 They need at most 185 (spec remaphore 2).
 """
 
-CLAIMS_PER_READ = 64
-"""How many claims a receiver reads concurrently at its start. On a thin link, more would time out."""
+CLAIMS_PER_READ = 256
+"""The most claims that a receiver reads concurrently at its start. The value is an estimate."""
+_FIRST_CLAIMS = 16
+_QUICK_READ_S = 1.5
+"""A read of claims that is quicker than this doubles the next one. On a thin link, a large one would time out."""
 
 CLOCK_ANSWER = b"0,clock"
 
@@ -157,9 +160,13 @@ class Receiver:
     async def _drop_claimed(self) -> None:
         """Remove the stored messages that earlier runs have claimed from the queue, without a round trip for each."""
         stored = list(self._stored)
+        count = min(_FIRST_CLAIMS, CLAIMS_PER_READ)
         while stored and not self.stop.is_set():
-            batch, stored = stored[:CLAIMS_PER_READ], stored[CLAIMS_PER_READ:]
+            batch, stored = stored[:count], stored[count:]
+            started_s = time.monotonic()
             marks = await asyncio.gather(*map(self._own_claim, batch))
+            if time.monotonic() - started_s < _QUICK_READ_S:
+                count = min(2 * count, CLAIMS_PER_READ)
             claimed = set()
             for encoded, mark in zip(batch, marks, strict=True):
                 if mark is not None and mark != SKIPPED:

@@ -53,3 +53,26 @@ async def test_a_silent_server_still_times_out(site, monkeypatch):
     monkeypatch.setattr(durable, "JETSTREAM_S", 1)
     with pytest.raises(links.Unanswered):
         await site.receive_one()
+
+
+async def test_claims_are_read_in_batches_that_the_link_carries_in_time(site, monkeypatch):
+    await site.send(*map(str, range(60)))
+    await site.receive_one(name="job")
+    read_claim = durable.DurableMessages.read_claim
+    link = asyncio.Lock()
+    waiting = []
+    most = 0
+
+    async def ten_a_second(*arguments):
+        nonlocal most
+        waiting.append(arguments)
+        most = max(most, len(waiting))
+        async with link:
+            await asyncio.sleep(0.1)
+        waiting.remove(arguments)
+        return await read_claim(*arguments)
+
+    monkeypatch.setattr(durable.DurableMessages, "read_claim", ten_a_second)
+    await site.receive_one(name="job", once=True)
+    assert site.ran() == ["0", "1"]
+    assert most < 10 * durable.JETSTREAM_S
