@@ -33,8 +33,13 @@ class BacklogClient(UrlLoginClient):
         """Whether a stored message has just arrived that was not the last one."""
         return self._has_more and time.monotonic() < self._backlog_at_s + _PAUSE_S_MAX
 
+    @property
+    def has_seen_backlog(self) -> bool:
+        """Whether a backlog has begun on this connection, which shows that JetStream works."""
+        return self._backlog_at_s > -math.inf
+
     async def behind_backlog(self, call: Awaitable[T], timeout_s: float) -> T:
-        """Await a call. Raise nats-py's `TimeoutError` after `timeout_s` without a stored message."""
+        """Await a call. Raise nats-py's `TimeoutError` after `timeout_s` without a message of a backlog."""
         expiry = asyncio.create_task(self._expire(timeout_s))
         try:
             finished = await wait_for_call(call, expiry)
@@ -51,7 +56,9 @@ class BacklogClient(UrlLoginClient):
 
     async def _process_msg(self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes) -> None:
         if reply.startswith(b"$JS.ACK."):
+            had_more = self._has_more
             self._has_more = not reply.endswith(b".0")  # the number of messages that follow
-            self._backlog_at_s = time.monotonic()
-            self._pings_outstanding = 0
+            if had_more or self._has_more:
+                self._backlog_at_s = time.monotonic()
+                self._pings_outstanding = 0
         await super()._process_msg(sid, subject, reply, data, headers)

@@ -28,7 +28,7 @@ from rmb_peer.remaphore.core import durations, subjects
 from rmb_peer.remaphore.core.durations import NS_PER_S
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.core.wire import Message
-from rmb_peer.remaphore.links import Connection, Denied, LinkError, Unanswered
+from rmb_peer.remaphore.links import Connection, Denied, LinkError, Lost, Unanswered
 from rmb_peer.runtime.nats_causes import NatsCause, nats_cause
 
 DEFAULT_RETENTION_NS = 24 * 3600 * NS_PER_S
@@ -430,7 +430,8 @@ class DurableMessages:
             watcher = await ask(self._connection, client.behind_backlog(watching, 2 * JETSTREAM_S))  # two requests
         except Unanswered as error:  # the response waits behind all stored messages
             advice = "if the link is too slow for the stored messages, send with a shorter --retention"
-            raise Unanswered(f"{error}: {advice}") from None
+            kind = Lost if client.has_seen_backlog else Unanswered
+            raise kind(f"{error}: {advice}") from None
         while True:
             entry = await self._connection.or_lost(anext(watcher))
             if entry is None:

@@ -154,6 +154,13 @@ class Listener:
         return self._connection is not None and not self._connection.lost.done()
 
     @property
+    def why_not_ready(self) -> str:
+        """The text for a timeout before `ready` is set."""
+        if self.kept is None:
+            return self._dialer.with_failure("no server was reached in time")
+        return self._dialer.with_failure("the stored messages did not arrive in time: allow more time with -t")
+
+    @property
     def max_payload(self) -> int | None:
         """The maximum message size that the server accepts; `None` while disconnected."""
         return None if self._connection is None else self._connection.max_payload

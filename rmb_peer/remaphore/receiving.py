@@ -24,7 +24,7 @@ from rmb_peer.remaphore.core.wire import Message
 from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.durable import DurableMessages, T
 from rmb_peer.remaphore.intake import Intake
-from rmb_peer.remaphore.links import FLUSH_S, Dialer, LinkError, Lost
+from rmb_peer.remaphore.links import FLUSH_S, Dialer, LinkError, Lost, Unanswered
 from rmb_peer.remaphore.listening import AGAIN_S, Listener, until_ready
 from rmb_peer.remaphore.timeouts import RunDeadlines
 from rmb_peer.runtime.concurrency.tasks import TaskSet, is_set_within
@@ -52,6 +52,8 @@ They need at most 185 (spec remaphore 2).
 
 CLAIMS_PER_READ = 256
 """The most claims that a receiver reads concurrently at its start. The value is an estimate."""
+_CLAIM_S_MAX = 10.0
+"""Seconds that a named run for one message has to claim a stored one, even after its timeout."""
 _FIRST_CLAIMS = 16
 _QUICK_READ_S = 1.5
 """A read of claims that is quicker than this doubles the next one. On a thin link, a large one would time out."""
@@ -98,6 +100,7 @@ class Receiver:
         # Without a name, `once` waits for a signal, which every later run must see too.
         self._claims = what.retention_ns is not None and (bool(what.name) or not what.once)
         self._named_scope = named_scope(what.settings.destination, what.name) if what.name else None
+        self.has_unused = False
         self._started_ns = time.time_ns()
         self.handled = 0
         self.has_killed_claimed = False
@@ -150,6 +153,7 @@ class Receiver:
                 with suppress(LinkError, Lost):  # each remaining message is checked when it is claimed
                     await self._drop_claimed()
         finally:
+            self.has_unused = bool(self._stored)
             self.backlog_checked.set()
         while not (self.stop.is_set() or (self._what.once and self.handled)):
             taken = await self._next()
@@ -161,10 +165,15 @@ class Receiver:
         """Remove the stored messages that earlier runs have claimed from the queue, without a round trip for each."""
         stored = list(self._stored)
         count = min(_FIRST_CLAIMS, CLAIMS_PER_READ)
-        while stored and not self.stop.is_set():
-            batch, stored = stored[:count], stored[count:]
+        while stored and count and not self.stop.is_set():
+            batch = stored[:count]
             started_s = time.monotonic()
-            marks = await asyncio.gather(*map(self._own_claim, batch))
+            try:
+                marks = await asyncio.gather(*map(self._own_claim, batch))
+            except Unanswered:
+                count //= 4
+                continue
+            del stored[:count]
             if time.monotonic() - started_s < _QUICK_READ_S:
                 count = min(2 * count, CLAIMS_PER_READ)
             claimed = set()
@@ -394,11 +403,13 @@ async def receive(what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> 
     working = asyncio.ensure_future(receiver.work())
     try:
         if not await until_ready(receiver.listener, listening, deadlines.connect_s):
-            notes.say(dialer.with_failure("no server was reached in time"))
+            notes.say(receiver.listener.why_not_ready)
             return 1
         if what.name:  # otherwise a short timeout could end every run before the first unused message
             await receiver.backlog_checked.wait()
         left_s = deadlines.left_s(is_named=bool(what.name))
+        if left_s is not None and what.name and what.once and receiver.has_unused:
+            left_s = max(left_s, _CLAIM_S_MAX)
         await asyncio.wait({listening, working}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
         if listening.done() and not working.done():
             listening.result()

@@ -120,7 +120,7 @@ async def wait(what: WaitOptions, dialer: Dialer, notes: StderrWriter) -> int:
     counting = asyncio.ensure_future(barrier.run())
     try:
         if not await until_ready(barrier.listener, listening, deadlines.connect_s):
-            notes.say(dialer.with_failure("no server was reached in time"))
+            notes.say(barrier.listener.why_not_ready)
             return 1
         left_s = deadlines.left_s(is_named=bool(what.name))
         await asyncio.wait({counting, listening}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)

@@ -3,11 +3,12 @@
 import asyncio
 from types import SimpleNamespace
 
+import nats.errors
 import pytest
 from nats.js.client import JetStreamContext
 from nats.js.kv import KeyValue
 
-from rmb_peer.remaphore import durable, links
+from rmb_peer.remaphore import durable, links, timeouts
 from tests.remaphore.test_durable import site as site
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import until
@@ -76,3 +77,46 @@ async def test_claims_are_read_in_batches_that_the_link_carries_in_time(site, mo
     await site.receive_one(name="job", once=True)
     assert site.ran() == ["0", "1"]
     assert most < 10 * durable.JETSTREAM_S
+
+
+async def test_a_download_that_stalls_starts_again(site, monkeypatch):
+    await site.send("1", "2")
+    watch = KeyValue.watch
+
+    async def stalls(*arguments, **options):
+        monkeypatch.setattr(KeyValue, "watch", watch)
+        await anext(await watch(*arguments, **options))
+        raise nats.errors.TimeoutError
+
+    monkeypatch.setattr(KeyValue, "watch", stalls)
+    await site.receive_one()
+    assert site.ran() == ["1"]
+
+
+async def test_a_timeout_during_the_download_says_so(site, monkeypatch):
+    monkeypatch.setattr(durable.DurableMessages, "follow", lambda *_: asyncio.Event().wait())
+    await site.receive_one(timeout_ns=10 * 10**9, exit_code=1)
+    assert "stored messages did not arrive in time" in str(site.log)
+
+
+async def test_a_named_run_reaches_its_message_despite_slow_claims(site, monkeypatch):
+    """The timeout has passed, a read of claims times out, and each claim takes longer than the usual extra time."""
+    await site.send(*"12345")
+    for _ in range(4):
+        await site.receive_one(name="job", once=True)
+    read_claim = durable.DurableMessages.read_claim
+    create = KeyValue.create
+
+    async def times_out(*arguments):
+        monkeypatch.setattr(durable.DurableMessages, "read_claim", read_claim)
+        raise links.Unanswered("nats: timeout")
+
+    async def slow(*arguments):
+        await asyncio.sleep(3)
+        return await create(*arguments)
+
+    monkeypatch.setattr(durable.DurableMessages, "read_claim", times_out)
+    monkeypatch.setattr(KeyValue, "create", slow)
+    monkeypatch.setattr(timeouts.RunDeadlines, "connect_s", None)
+    await site.receive_one(name="job", once=True, timeout_ns=1)
+    assert site.ran() == list("12345")
