@@ -27,7 +27,7 @@ def main(argv: list[str] | None = None) -> int:
     """
     arguments = sys.argv[1:] if argv is None else argv
     name, rest = (arguments[0], arguments[1:]) if arguments and arguments[0] in COMMANDS else ("run", arguments)
-    if argv is None:
+    if argv is None and name != "exec":  # its program would inherit these
         leave_process_1()
         write_no_core_dumps()
         exit_quickly()

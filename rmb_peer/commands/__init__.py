@@ -10,6 +10,7 @@ GROUPS = {
     "set up and run a site": {
         "run": "run the gateway (the default command)",
         "join": "accept an invitation to a relay and set up a gateway for it",
+        "exec": "run a program with the site's Redis in RMB_REDIS",
         "app": "give an application a Redis URL with its own login, or revoke it",
         "dev": "start a whole network on this machine and send a message through it",
         "service": "run a gateway, relay or other program as a systemd service",

@@ -167,7 +167,7 @@ def _tables_note(file: Path | None, redis: Any) -> str:
 
 def add_place_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags that `place_of` reads."""
-    add_redis_flag(parser)
+    add_redis_flag(parser, is_administrative=True)
     parser.add_argument(
         "--data",
         type=path_type,

@@ -47,7 +47,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--requeue", metavar="ID", help="retry a request that `status` reports as stranded; a running one runs twice"
     )
-    add_store_flags(parser)
+    add_store_flags(parser, is_administrative=True)
     return parser
 
 

@@ -219,9 +219,11 @@ def select_config(flags: dict[str, Any], mnemonic: str | None) -> None:
     Raises:
         BadRequest: the file in that directory is invalid.
     """
+    from rmb_peer.commands.shared.application_url import drop_application_url
     from rmb_peer.commands.shared.secret import SECRET_VARIABLE
     from rmb_peer.commands.shared.site import gateway_config
 
+    drop_application_url(flags.get("config"))
     if mnemonic is not None or (variable(SECRET_VARIABLE) and named_config(flags.get("config")) is None):
         flags.setdefault("mnemonic_file", None)
     flags["config"] = gateway_config(flags | {"mnemonic": mnemonic})

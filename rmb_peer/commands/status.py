@@ -60,7 +60,7 @@ def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer status`."""
     parser = make_parser(PROG, "Show the status of the gateway on this Redis.", _EPILOG)
     parser.add_argument("--check", action="store_true", help=f"exit with {EXIT_UNHEALTHY} unless the site is healthy")
-    add_store_flags(parser)
+    add_store_flags(parser, is_administrative=True)
     return parser
 
 

@@ -223,6 +223,9 @@ STATUS = "rmb:status"
 State that changes at runtime is in `STATUS_LIVE`.
 """
 
+GATEWAY_TRACES = (UID_KEY, OUTBOX, STATUS)
+"""An rmb-peer gateway has written one of these keys by the time that it has taken a request."""
+
 KEEP_OVERDUE_FIELD = "keep_overdue"
 """The field of `STATUS` that is 1 if the gateway runs with `--keep-overdue`. The janitors of services read it too."""
 

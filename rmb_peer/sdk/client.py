@@ -38,6 +38,7 @@ from rmb_peer.sdk.discovery import PEERS_EXTRA_S, list_commands, list_members, l
 from rmb_peer.sdk.durable import NOT_SUPPORTED, UNCONFIRMED, DurableMessage, Receipt
 from rmb_peer.sdk.errors import CallError, NoAnswer, StoreUnavailable
 from rmb_peer.sdk.gateway_wait import store_client, time_left_s, wait_for_start
+from rmb_peer.sdk.guessed_redis import warn_if_unused
 from rmb_peer.sdk.last_seen import TimeoutExplainer
 from rmb_peer.sdk.other_gateway import NO_NAMES, OtherGatewayCheck
 from rmb_peer.sdk.pending_calls import EMPTY, BaseLoopClient, Caller, PendingCall
@@ -212,6 +213,7 @@ class Client(Caller):
         return await self._loop_client().wait_for_start(timeout_s) if self._waits else 0.0
 
     async def _own_twin(self) -> bytes | None:
+        warn_if_unused(self._url)
         redis = StoreClient(self._address)
         try:
             own_twin = await redis.call(("HGET", keys.STATUS, "twin"))
@@ -257,6 +259,7 @@ class Client(Caller):
         """
         from rmb_peer.sdk.topics import Topic
 
+        warn_if_unused(self._url)
         return Topic(
             self._url,
             self._address,
@@ -280,6 +283,7 @@ class Client(Caller):
         """
         from rmb_peer.sdk.order import Order
 
+        warn_if_unused(self._url)
         return Order(self._url, self._address, group, wait_for_gateway=self._waits)
 
     async def close(self) -> None:
@@ -308,6 +312,7 @@ class Client(Caller):
         loop = asyncio.get_running_loop()
         client = self._loop_clients.get(loop)
         if client is None:
+            warn_if_unused(self._url)
             for other in list(self._loop_clients):
                 if other.is_closed():
                     self._loop_clients.pop(other, None)

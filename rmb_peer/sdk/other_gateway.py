@@ -16,9 +16,6 @@ CHECK_S = 1.0
 
 NO_NAMES = f"the request {TAKEN_BY_OTHER}; other gateways do not know site names: use the twin id"
 
-_OWN_KEYS = (keys.UID_KEY, keys.OUTBOX, keys.STATUS)
-"""An rmb-peer gateway has written one of these keys by the time that it has taken a request."""
-
 
 class OtherGatewayCheck:
     """A client's check of which gateway takes its requests.
@@ -35,7 +32,7 @@ class OtherGatewayCheck:
         """Return whether the requests pushed so far were all taken, although no rmb-peer gateway has run."""
         with exceptions.suppress_away():  # for example, this Redis user may not read the gateway's keys
             async with asyncio.timeout(CHECK_S):
-                commands = [("EXISTS", keys.LOCAL_REQUESTS), ("EXISTS", *_OWN_KEYS)]  # in this order
+                commands = [("EXISTS", keys.LOCAL_REQUESTS), ("EXISTS", *keys.GATEWAY_TRACES)]  # in this order
                 waiting, own = await self._redis.call_many(commands)
             self.is_needed = not own
             return not waiting and not own

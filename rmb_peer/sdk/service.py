@@ -40,6 +40,7 @@ from rmb_peer.runtime.processes.signals import watch_signals
 from rmb_peer.sdk import green
 from rmb_peer.sdk.child_signals import reset_signals_in_children
 from rmb_peer.sdk.errors import BAD_REQUEST, EXPIRED, STOPPED
+from rmb_peer.sdk.guessed_redis import warn_if_unused
 from rmb_peer.sdk.handling import Command, Commands, F, Handler, NotStarted, Request, RetryOn
 from rmb_peer.sdk.interpreter_exit import are_pools_closed, finished_at_exit
 from rmb_peer.sdk.leasing import Later, LeaseHeartbeat, LeaseResult, Slot
@@ -260,6 +261,7 @@ class Service:
             await self._serve_commands()
 
     async def _serve_commands(self) -> None:
+        warn_if_unused(self._url)
         redis = open_redis(self._url)
         self._loop = asyncio.get_running_loop()
         for command in self._commands:

@@ -4,7 +4,7 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Self
-from urllib.parse import unquote
+from urllib.parse import unquote, urlsplit
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues.database.redis_url import REDIS_VARIABLE, default_redis
@@ -47,6 +47,22 @@ class EmbeddedUrl(str):
         return url
 
 
+class GuessedUrl(str):
+    """The default URL, for a program to which no argument, variable or site has given one.
+
+    Attributes:
+        is_checked: `warn_if_unused` has seen it.
+    """
+
+    is_checked = False
+
+    @property
+    def address(self) -> tuple[str, int]:
+        """The host and the port."""
+        parts = urlsplit(self)
+        return str(parts.hostname), int(parts.port or 0)
+
+
 def site_redis(redis_url: str | None = None, config: str | Path | None = None, replicas: int | None = None) -> str:
     """Return the URL of the gateway's Redis; an `EmbeddedUrl` if the gateway starts that Redis itself.
 
@@ -63,10 +79,28 @@ def site_redis(redis_url: str | None = None, config: str | Path | None = None, r
 def redis_and_site(redis_url: str | None, config: str | Path | None, replicas: int | None) -> tuple[str, Path | None]:
     """Return the result of `site_redis`, and the site's configuration file if that has decided it."""
     given = redis_url or variable(REDIS_VARIABLE)
-    if replicas is None and not has_replicas(redis_url or "") and (text := variable(REPLICAS_VARIABLE)) is not None:
-        replicas = read_replicas(text)
+    if replicas is None and not has_replicas(redis_url or ""):
+        replicas = _replicas_of_environment()
     if given and not is_embedded(given) and not config:
         return with_replicas(given, replicas), None
+    return _select(given, config, replicas)
+
+
+def configured_redis(site: Path) -> str | None:
+    """Return the URL of the Redis that a site's file names, whatever `RMB_REDIS` says; `None` if it names none.
+
+    Raises:
+        ValueError, BadRequest: the configuration cannot be used.
+    """
+    return _select(None, site, _replicas_of_environment())[0] if read_config_file(site).get("redis") else None
+
+
+def _replicas_of_environment() -> int | None:
+    text = variable(REPLICAS_VARIABLE)
+    return None if text is None else read_replicas(text)
+
+
+def _select(given: str | None, config: str | Path | None, replicas: int | None) -> tuple[str, Path | None]:
     try:
         named = named_config(config)
         path = named or nearby_config()
@@ -81,7 +115,7 @@ def redis_and_site(redis_url: str | None, config: str | Path | None, replicas: i
     setting = with_replicas(setting, replicas)
     source = None if given else path
     if not is_embedded(setting):
-        return setting, source
+        return setting if given or path else GuessedUrl(setting), source
     is_site = named or not given or (given == own and not os.path.lexists(DATA_DEFAULT))
     data = _text(settings, "data", path) if is_site else None
     return EmbeddedUrl.of(setting, DATA_DEFAULT if data is None else file_path(data)), source

@@ -100,6 +100,7 @@ PARSED = {
     "order listen": ("jobs", "waits for a px member"),
     "keys verify": ("", "reads standard input"),
     "service install": ("", "changes this machine"),
+    "exec": ("-- true", "replaces its process; see test_exec.py"),
 }
 
 BY_NAME = {

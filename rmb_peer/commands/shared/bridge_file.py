@@ -12,6 +12,7 @@ from rmb_peer.bridges.configuration.named_settings import NamedSettings, with_id
 from rmb_peer.bridges.configuration.rules import Rules
 from rmb_peer.bridges.configuration.settings import BridgeSettings
 from rmb_peer.commands.run import from_environment
+from rmb_peer.commands.shared.application_url import drop_application_url
 from rmb_peer.commands.shared.secret import read_secret
 from rmb_peer.gateway.configuration.config import access_rules
 from rmb_peer.gateway.configuration.settings import read_groups, read_site_names
@@ -41,6 +42,7 @@ class BridgeFile:
 
     def __init__(self, path: Path, flags: Mapping[str, Any] | None = None) -> None:
         """Create the reader. `flags` are the parsed arguments of `rmb-peer bridge`, by name."""
+        drop_application_url(path)
         self._path = path
         self._flags = {name: value for name, value in (flags or {}).items() if value is not None and value is not False}
         self._live = LiveGroups()

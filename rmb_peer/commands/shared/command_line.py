@@ -13,7 +13,6 @@ from typing import Never
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.queues.database.redis_url import REDIS_DEFAULT, REDIS_VARIABLE
 from rmb_peer.runtime.configuration.arguments import DiscreetParser, SuggestingParser
-from rmb_peer.runtime.configuration.setting_values import variable
 from rmb_peer.runtime.configuration.settings import flag_type
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.runtime.display.tables import print_table as print_table
@@ -88,10 +87,11 @@ def add_config_flag(parser: ArgumentParser, complete: Callable[[Namespace], None
         parser.completions = (*parser.completions, complete_or_exit)
 
 
-def add_redis_flag(parser: ArgumentParser, *, replicas: bool = False) -> None:
+def add_redis_flag(parser: ArgumentParser, *, replicas: bool = False, is_administrative: bool = False) -> None:
     """Add `-r/--redis` (spec rmb 8.1) and `--config`. After parsing, `redis` is the URL that they select.
 
-    `replicas` also adds `--redis-replicas`, for a command that sends or receives messages.
+    `replicas` also adds `--redis-replicas`, for a command that sends or receives messages. `is_administrative` is for a
+    command that an application's login may not run; see `drop_application_url`.
     """
     parser.add_argument(
         "-r",
@@ -102,10 +102,10 @@ def add_redis_flag(parser: ArgumentParser, *, replicas: bool = False) -> None:
     )
     if replicas:
         parser.add_argument("--redis-replicas", type=flag_type(read_replicas), metavar="N", help=REPLICAS_HELP)
-    add_config_flag(parser, lambda arguments: select_redis(parser.prog, arguments))
+    add_config_flag(parser, lambda arguments: select_redis(parser.prog, arguments, is_administrative))
 
 
-def select_redis(prog: str, arguments: Namespace) -> None:
+def select_redis(prog: str, arguments: Namespace, is_administrative: bool = False) -> None:
     """Set `redis` to the URL that the flags select, and `is_redis_guessed` if no flag, variable or site gave it.
 
     `site_file` is the site's configuration file, if that gave it.
@@ -113,10 +113,13 @@ def select_redis(prog: str, arguments: Namespace) -> None:
     Raises:
         ValueError, BadRequest: the site's settings are unusable, or name the database of another site.
     """
-    from rmb_peer.sdk.site_redis import redis_and_site
+    from rmb_peer.commands.shared.application_url import drop_application_url
+    from rmb_peer.sdk.site_redis import GuessedUrl, redis_and_site
 
+    if is_administrative:
+        drop_application_url(arguments.config)
     url, site = redis_and_site(arguments.redis, arguments.config, getattr(arguments, "redis_replicas", None))
-    arguments.is_redis_guessed = not (site or arguments.redis or variable(REDIS_VARIABLE))
+    arguments.is_redis_guessed = isinstance(url, GuessedUrl)
     arguments.redis = url
     arguments.site_file = site
     if site and not isinstance(getattr(arguments, "data", None), Path):  # --data DIR replaces the site's Redis

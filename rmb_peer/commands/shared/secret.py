@@ -14,7 +14,7 @@ from pathlib import Path
 from rmb_peer.protocol.errors import BadSecret
 from rmb_peer.runtime.configuration.setting_values import secret_text
 from rmb_peer.runtime.configuration.settings import path_type
-from rmb_peer.runtime.configuration.site_files import CONFIG_NAME
+from rmb_peer.runtime.configuration.site_files import CONFIG_NAME, advice_on_site_above
 from rmb_peer.runtime.files.directory_owner import reading_settings
 from rmb_peer.runtime.files.output_files import check_file_name, create_file
 from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
@@ -26,6 +26,7 @@ SECRET_VARIABLE = "RMB_MNEMONIC"  # noqa: S105 - the name of a variable, not wha
 SECRET_BYTES_MAX = 4096
 """Maximum size of a mnemonic file. A 24-word mnemonic has under 220 bytes, so a larger file is the wrong one."""
 
+_NO_SITE = "With an invitation, run `rmb-peer join` instead"
 _LOG = get_logger("secret")
 
 
@@ -68,11 +69,13 @@ def read_secret(mnemonic: str | None, mnemonic_file: Path | None) -> str:
     secret = secret_text(os.environ.get(SECRET_VARIABLE, ""))
     if secret:  # compose files use an empty value for "not set"
         return secret
+    advice = advice_on_site_above()
     if sys.stdin is not None and sys.stdin.isatty():
+        print(advice or _NO_SITE, file=sys.stderr)
         return _not_empty(_prompt(), "the prompt")
     raise BadSecret(
         f"no mnemonic: give --mnemonic-file FILE, or set {SECRET_VARIABLE}, or start on a terminal to be prompted; "
-        "`rmb-peer keys new` creates one"
+        f"`rmb-peer keys new` creates one. {advice or _NO_SITE}"
     )
 
 

@@ -14,10 +14,10 @@ EXIT_NO_STORE = 5
 """Exit code for a Redis that cannot be used; no other outcome has this code."""
 
 
-def add_store_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the `--redis` and `--json` flags."""
+def add_store_flags(parser: argparse.ArgumentParser, *, is_administrative: bool = False) -> None:
+    """Add the `--json` flag, and those of `add_redis_flag`."""
     parser.add_argument("--json", action="store_true", help="print only JSON on standard output")
-    add_redis_flag(parser)
+    add_redis_flag(parser, is_administrative=is_administrative)
 
 
 def with_store(prog: str, url: str, work: "Callable[[StoreReader], int]") -> int:
@@ -28,10 +28,12 @@ def with_store(prog: str, url: str, work: "Callable[[StoreReader], int]") -> int
     from redis.exceptions import RedisError
 
     from rmb_peer.inspection.store_reader import StoreReader
+    from rmb_peer.sdk.guessed_redis import warn_if_unused
     from rmb_peer.store.connection import ANSWER_S_MAX
     from rmb_peer.store.errors import reason_of
     from rmb_peer.store.library import open_synchronous_redis
 
+    warn_if_unused(url)
     try:
         redis = open_synchronous_redis(url, answer_s_max=ANSWER_S_MAX)
     except ValueError as error:

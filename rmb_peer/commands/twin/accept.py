@@ -45,7 +45,7 @@ def add_accept(parser: argparse.ArgumentParser) -> None:
 
 def add_store_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags that say where the pins are, and `--json`."""
-    add_redis_flag(parser)
+    add_redis_flag(parser, is_administrative=True)
     parser.add_argument(
         "--data", metavar="FOLDER", type=Path, help="data directory of a bridge or client without Redis"
     )

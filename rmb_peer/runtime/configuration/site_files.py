@@ -3,6 +3,7 @@
 import logging
 import os
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.configuration.setting_values import file_path, plain, variable
 from rmb_peer.runtime.configuration.settings import CONFIG_BYTES_MAX, read_toml
 from rmb_peer.runtime.configuration.tunnel_tables import KINDS, Table, tables_of
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.files.directory_owner import check_chosen_data
 from rmb_peer.runtime.files.ownership import foreign_control
 from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
@@ -49,8 +51,8 @@ def named_config(given: str | Path | None = None) -> Path | None:
     return config_file(path) if path else None
 
 
-def nearby_config() -> Path | None:
-    """Return `./gateway.toml` or else `./rmb-gateway/gateway.toml`, if it names a mnemonic file; otherwise None.
+def nearby_config(directory: Path = Path()) -> Path | None:
+    """Return `gateway.toml` or else `rmb-gateway/gateway.toml` in `directory`, if it names a mnemonic file; else None.
 
     A site that is unreadable, or that another user can change, is ignored with a warning: in a shared directory such
     as /tmp, it could send this user's messages to another Redis.
@@ -58,7 +60,7 @@ def nearby_config() -> Path | None:
     Raises:
         BadRequest: the file is invalid.
     """
-    for path in (Path(CONFIG_NAME), DIRECTORY_DEFAULT / CONFIG_NAME):
+    for path in (directory / CONFIG_NAME, directory / DIRECTORY_DEFAULT / CONFIG_NAME):
         if not os.path.isfile(path):  # noqa: PTH113 - never raises
             continue
         if reason := foreign_site(path) if os.access(path, os.R_OK) else "it is unreadable":
@@ -68,6 +70,25 @@ def nearby_config() -> Path | None:
         elif {"mnemonic-file", "mnemonic_file"} & read_config_file(path).keys():
             return path.absolute()
     return None
+
+
+def config_above() -> Path | None:
+    """Return the result of `nearby_config` for the nearest parent of the working directory that has one.
+
+    Raises:
+        BadRequest: the file is invalid.
+    """
+    with suppress(FileNotFoundError):  # the working directory was deleted
+        return next(filter(None, map(nearby_config, Path.cwd().parents)), None)
+    return None
+
+
+def advice_on_site_above() -> str:
+    """Return a sentence on how to use the site in a parent directory; an empty string if there is none."""
+    with suppress(BadRequest):
+        if site := config_above():
+            return printable(f"To use the site {site.parent}, put `rmb-peer exec --` before the command")
+    return ""
 
 
 def foreign_site(file: Path) -> str:
