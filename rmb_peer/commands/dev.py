@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, make_parser, print_table
 from rmb_peer.commands.shared.payload_text import one_line, printable
 from rmb_peer.protocol.signatures import KEY_TYPES
+from rmb_peer.protocol.site_names import check_site_name
+from rmb_peer.runtime.configuration.settings import flag_type
 from rmb_peer.runtime.files.directory_owner import running_as_owner
 from rmb_peer.runtime.processes.signal_copies import without_copies
 
@@ -28,6 +30,7 @@ PROG = "rmb-peer dev"
 _EPILOG = """\
 examples:
   rmb-peer dev                     start, show, keep running until Ctrl-C
+  rmb-peer dev --sites office,shop a named network with the site directories ./office and ./shop
   rmb-peer dev --once              send one message, show its path, stop
   rmb-peer dev --keep ./net        keep data and identities for the next time
   rmb-peer dev --json >net.json &  addresses and examples for a script
@@ -37,6 +40,9 @@ examples:
 Everything listens on 127.0.0.1 only, on free ports. Two Redis servers (Valkey), a relay with a twin registry, two
 gateways with fresh identities, and an echo service on side B are started as separate processes. A Redis that dies
 is restarted; if any other process dies, the whole network stops.
+
+--sites starts only a relay, with its data in ./rmb-dev-relay, and one gateway for each name. The directories stay, and
+the next run continues with them. You can stop a gateway, and start it by hand: rmb-peer --config office.
 
 --json: one object: folder, parts (name, pid, address, twin, purpose), pages (URL by part), examples (shell text by
 tool), ms, steps (ms, part, what), again_ms (a second message), answer, problem (null if the payload was echoed);
@@ -53,6 +59,20 @@ exit codes:
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer dev`."""
     parser = make_parser(PROG, "Start a whole network on this machine and send a message through it.", _EPILOG)
+    parser.add_argument(
+        "--sites",
+        type=flag_type(_site_names),
+        metavar="NAME,NAME",
+        help="start a named network with a directory for each site, below the current one; takes only --off",
+    )
+    parser.add_argument(
+        "--off",
+        type=flag_type(_site_names),
+        action="extend",
+        default=[],
+        metavar="NAME",
+        help="create this site of --sites, but do not start its gateway; repeatable",
+    )
     parser.add_argument("--once", action="store_true", help="stop after the message came back")
     parser.add_argument(
         "-k",
@@ -80,12 +100,21 @@ def build_parser() -> argparse.ArgumentParser:
     return parser
 
 
+def _site_names(text: str) -> list[str]:
+    return list(dict.fromkeys(check_site_name(name.strip()) for name in text.split(",")))
+
+
 def main(argv: list[str]) -> int:
     """Run `rmb-peer dev` and return its exit code; the help lists the codes."""
     parser = build_parser()
     arguments = parser.parse_args(argv)
     if arguments.partners and (arguments.keep or arguments.bridges or arguments.key_type != KEY_TYPES[0]):
         parser.error("--partners cannot be combined with --keep, --bridges or --key-type")
+    if unknown := [name for name in arguments.off if name not in (arguments.sites or ())]:
+        parser.error(f"--off {unknown[0]}: list that site in --sites too")
+    others = (arguments.once, arguments.keep, arguments.bridges, arguments.partners, arguments.json)
+    if arguments.sites and (any(others) or arguments.key_type != KEY_TYPES[0]):
+        parser.error("--sites can be combined only with --off")
     if arguments.keep is not None:
         with running_as_owner(arguments.keep, ("gateway-*",)) as owner:
             pass  # only checks the owner's rights
@@ -114,7 +143,7 @@ class _Dev:
     async def run(self) -> int:
         from rmb_peer.commands.demo.part import PartFailed
         from rmb_peer.embedded.valkey import EmbeddedServerFailed
-        from rmb_peer.protocol.errors import BadSecret
+        from rmb_peer.protocol.errors import BadRequest, BadSecret
         from rmb_peer.runtime.processes.hangups import Terminal
         from rmb_peer.runtime.processes.signals import STOPPING
 
@@ -124,18 +153,44 @@ class _Dev:
             loop.add_signal_handler(number, without_copies(number, self._signalled))
         loop.add_signal_handler(signal.SIGHUP, lambda: self._signalled() if terminal.gone else None)
         try:
+            if self._arguments.sites:
+                return await self._run_sites()
             with self._folder() as folder:
                 async with AsyncExitStack() as stack:
                     code = await self._run(stack, Path(folder))
                     self._quiet = True  # hide log lines during shutdown
                     return code
-        except (PartFailed, EmbeddedServerFailed, BadSecret) as error:
+        except (PartFailed, EmbeddedServerFailed, BadRequest, BadSecret) as error:
             complain(PROG, str(error))
         except BrokenPipeError:
             raise  # a closed standard output, not a data directory error
         except OSError as error:
             complain(PROG, f"cannot use the data directory: {error}")
         return EXIT_FAILED
+
+    async def _run_sites(self) -> int:
+        from rmb_peer.commands.demo.sites import SiteNetwork
+        from rmb_peer.runtime.concurrency.tasks import end_tasks
+
+        async def serve(sites: SiteNetwork) -> None:
+            self._quiet = True  # the relay warns that it is new, or has moved
+            await sites.start()
+            self._quiet = self._stop.is_set()
+            self._print("\n".join(sites.summary()))
+            await sites.watch(self._print)
+
+        self._print("starting ...")
+        async with AsyncExitStack() as stack:
+            sites = SiteNetwork(stack, self._network, self._arguments.sites, self._arguments.off)
+            serving = asyncio.create_task(serve(sites))
+            stopped = asyncio.create_task(self._stop.wait())
+            stack.push_async_callback(end_tasks, [stopped])
+            await asyncio.wait({serving, stopped}, return_when=asyncio.FIRST_COMPLETED)
+            self._quiet = True
+            if serving.done():
+                await serving
+            await end_tasks([serving])
+        return EXIT_OK
 
     async def _run(self, stack: AsyncExitStack, folder: Path) -> int:
         from rmb_peer.commands.demo.network import start_network

@@ -5,12 +5,13 @@ import contextlib
 import os
 import signal
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self
 
 from rmb_peer.commands.demo.log_lines import LineCutter, LogLine
 from rmb_peer.commands.shared.secret import SECRET_VARIABLE
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.processes.interpreter import PYTHON, with_own_packages
 from rmb_peer.runtime.processes.program import end_with_parent
 
@@ -45,6 +46,11 @@ class Part:
         self._last_lines: deque[str] = deque(maxlen=LAST_LINES)
         self._waiting: dict[str, asyncio.Future[LogLine]] = {}
         self._reader = asyncio.create_task(self._read())
+
+    @property
+    def exit_code(self) -> int | None:
+        """The child's exit code, or `None` while it runs."""
+        return self._process.returncode
 
     @classmethod
     async def start(
@@ -165,6 +171,15 @@ async def output_of(arguments: Sequence[str], folder: Path, timeout_s: float, te
     if process.returncode:
         raise PartFailed(f"`{name}` ended with exit code {process.returncode}: {errors.decode(errors='replace')}")
     return out.decode()
+
+
+async def together(jobs: Iterable[Coroutine[Any, Any, object]]) -> None:
+    """Run jobs at once. The first failure cancels the others and is raised as it is, not in a group."""
+    tasks = [asyncio.create_task(job) for job in jobs]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        await end_tasks(tasks)
 
 
 def _environment(base: Mapping[str, str], secret: str | None) -> dict[str, str]:

@@ -9,7 +9,6 @@ import asyncio
 import json
 import shlex
 import time
-from collections.abc import Coroutine, Iterable
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -25,8 +24,7 @@ from rmb_peer.commands.demo.network import (
     start_store,
     until_serving,
 )
-from rmb_peer.commands.demo.part import PartFailed, output_of
-from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.commands.demo.part import PartFailed, output_of, together
 
 
 class _Side(NamedTuple):
@@ -72,12 +70,12 @@ async def start_partners(stack: AsyncExitStack, network: Network, folder: Path, 
     async def found(side: _Side) -> None:
         sites[side] = await _found(stack, network, folder, side)
 
-    await _together(map(found, _SIDES))
+    await together(map(found, _SIDES))
     invitation = await _operate(folder, _B, "partner", "invite", _A.network)
     await _operate(folder, _A, "partner", "join", "-", text=invitation)
-    await _together((_share(folder, _A, _B), _share(folder, _B, _A)))
+    await together((_share(folder, _A, _B), _share(folder, _B, _A)))
     service = await add_echo(stack, network, folder)
-    await _together(_start_gateway(stack, network, folder, side, sites[side], pages) for side in _SIDES)
+    await together(_start_gateway(stack, network, folder, side, sites[side], pages) for side in _SIDES)
     network.parts.sort(key=lambda part: (_KINDS.index(part.name.partition("-")[0]), part.name))
     network.pages = dict(sorted(network.pages.items()))
     network.twins = [sites[side]["twin"] for side in _SIDES]
@@ -135,12 +133,3 @@ async def _start_gateway(
 
 async def _operate(folder: Path, side: _Side, *words: str, text: str = "") -> str:
     return await output_of(["relay", *words, "--data", str(folder / side.relay)], folder, READY_S_MAX, text)
-
-
-async def _together(jobs: Iterable[Coroutine[Any, Any, object]]) -> None:
-    """Run jobs at once. The first failure cancels the others and is raised as it is, not in a group."""
-    tasks = [asyncio.create_task(job) for job in jobs]
-    try:
-        await asyncio.gather(*tasks)
-    finally:
-        await end_tasks(tasks)
