@@ -51,11 +51,13 @@ from rmb_peer.registry.errors import RegistryRefused
 from rmb_peer.runtime.configuration.quantities import read_integer, read_whole_duration
 from rmb_peer.runtime.configuration.relay_values import relay_url
 from rmb_peer.runtime.configuration.settings import Several, flag_type, list_type
+from rmb_peer.runtime.files.secret_output import add_output_flag, print_secret
 from rmb_peer.runtime.former_names import keep_former_names
 
 keep_former_names(__name__)
 
 NAME = "invite"
+PROG = f"rmb-relay {NAME}"
 _PATH_WARNING = (
     "warning: some requests of this site will fail, because the relay of a named network cannot run under a path. "
     "Give the relay a host name or port of its own, and make a new invitation"
@@ -77,6 +79,7 @@ _EPILOG = f"""\
 examples:
   rmb-relay invite --for workshop --expires 7d        print an invitation; guests run: rmb-peer join INVITATION
   rmb-relay invite --for lisbon --once                for one site, which gets the name lisbon
+  rmb-relay invite --for ann --output ann.txt         into a file that only you can read
   rmb-relay invite --for ann --data /var/lib/rmb-relay
   rmb-relay invite --list                             list the invitations and the twins that used them
   rmb-relay invite --revoke workshop                  revoke it and disconnect its twins from this relay
@@ -162,6 +165,7 @@ def build_parser() -> argparse.ArgumentParser:
         "--revoke", type=flag_type(_name), metavar="NAME", help="revoke the invitations with this --for or --names"
     )
     parser.add_argument("--json", action="store_true", help="print only JSON on standard output")
+    add_output_flag(parser, "the invitation")
     add_store_flags(parser)
     return parser
 
@@ -287,10 +291,13 @@ async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitati
         more = (
             {"network": network.name, "groups": groups, "uses": flags.uses, "pattern": flags.names} if network else {}
         )
-        print(json.dumps(fields | {"once": flags.once, "name": site, "tls_pin": pin} | more))
+        shown = json.dumps(fields | {"once": flags.once, "name": site, "tls_pin": pin} | more)
+        print_secret(PROG, shown, flags.output, is_secret=ticket is not None)
         return EXIT_OK
-    print(text)
-    _explain(text, about, url, open_to_all=ticket is None and not flags.address, named=flags.relay is not None)
+    print_secret(PROG, text, flags.output, is_secret=ticket is not None)
+    _explain(about, url, open_to_all=ticket is None and not flags.address, named=flags.relay is not None)
+    if not flags.output and sys.stdout.isatty() and sys.stderr.isatty():
+        sys.stderr.write(f"{_qr_code(text)}\nYour guests type: {coloured(f'rmb-peer join {text[:12]}…', '1')}\n")
     if flags.name and not flags.names and site != flags.name:
         remedy = "rename it later" if network else "use join --name"
         complain(NAME, f"the site's name will be {site}" if site else f"--for gives no site name: {remedy}")
@@ -299,6 +306,8 @@ async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitati
 
 def _check_usage(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> None:
     for_relay = flags.relay is _A_RELAY
+    if flags.output and (flags.list or flags.revoke):
+        parser.error("--output is for a new invitation, so it takes no --list or --revoke")
     if flags.without_key and not for_relay:
         parser.error("--without-key needs --relay without a URL")
     if flags.address and (flags.name or flags.group or flags.once or for_relay):
@@ -341,8 +350,8 @@ async def _check_in_network(flags: argparse.Namespace, writer: DirectoryWriter, 
         )
 
 
-def _explain(text: str, about: RelayDescription, url: str, *, open_to_all: bool, named: bool) -> None:
-    """Print warnings and hints about the invitation `text` to standard error, keeping standard output for `text`.
+def _explain(about: RelayDescription, url: str, *, open_to_all: bool, named: bool) -> None:
+    """Print warnings and hints about an invitation to standard error.
 
     `open_to_all` means that the relay needs no ticket, and `named` that `url` was given with `--relay`.
     """
@@ -352,8 +361,6 @@ def _explain(text: str, about: RelayDescription, url: str, *, open_to_all: bool,
         complain(NAME, f"a new site must first join the relay at {about.registry[0]}, unless that is open to all")
     if open_to_all:
         complain(NAME, "the relay is open, so the invitation has no ticket and never expires (see --admission)")
-    if sys.stdout.isatty() and sys.stderr.isatty():
-        sys.stderr.write(f"{_qr_code(text)}\nYour guests type: {coloured(f'rmb-peer join {text[:12]}…', '1')}\n")
 
 
 def _qr_code(text: str) -> str:

@@ -13,6 +13,7 @@ from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.invitation import Invitation
+from rmb_peer.runtime.files.secret_output import print_secret
 
 UNNAMED = "relay"
 """The name under which an invitation without `--for` is listed and revoked."""
@@ -37,7 +38,7 @@ async def invite_relay(flags: argparse.Namespace, store: Store, ticket_bytes: in
         own.url, own.key, tls_pin=own.tls_pin, network_key=key, known=known, relay_ticket=ticket, others=others
     ).text()
     fields = {"invitation": text, "for": name, "relay": own.url, "until_s": until_s, "once": True, "with_key": with_key}
-    print(json.dumps(fields) if flags.json else text)
+    print_secret("rmb-relay invite", json.dumps(fields) if flags.json else text, flags.output)
     if not flags.json:
         secret = "; it gives the network's key to the first relay that uses it, so keep it secret" * with_key
         complain("invite", f"start the new relay with `rmb-relay --join INVITATION --domain HOST:PORT`{secret}")

@@ -27,15 +27,16 @@ from rmb_peer.protocol.invitation import CHARS_MAX, PREFIX, read_invitation
 from rmb_peer.registry.errors import RegistryRefused
 from rmb_peer.runtime.configuration.settings import flag_type
 from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.files.secret_output import add_output_flag, print_secret
 
 NAME = "partner"
 
 _EXAMPLES = f"""\
 examples:
-  rmb-relay partner invite globex > globex.txt     at acme
-  rmb-relay partner join - < globex.txt            at globex
-  rmb-relay partner share globex warehouse @shops  at acme
-  rmb-relay partner share acme purchasing          at globex
+  rmb-relay partner invite globex --output globex.txt  at acme
+  rmb-relay partner join - < globex.txt                at globex
+  rmb-relay partner share globex warehouse @shops      at acme
+  rmb-relay partner share acme purchasing              at globex
   rmb-relay partner list
   rmb-relay partner unshare globex @shops
   rmb-relay partner end globex
@@ -77,6 +78,7 @@ def build_parser() -> argparse.ArgumentParser:
         metavar="SPAN",
         help="how long the invitation is valid: 30min, 12h, 7d, 2w or never (default: 7d)",
     )
+    add_output_flag(actions["invite"], "the invitation")
     actions["join"].add_argument("invitation", metavar="INVITATION", help="its text, or - to read standard input")
     actions["join"].add_argument("--name", type=name, help=f"{named} (default: its own name)")
     for action in ("invite", "join"):
@@ -117,7 +119,8 @@ async def _invite(flags: argparse.Namespace, changes: PartnerChanges) -> None:
     until_s = None if flags.expires is None else int(time.time()) + flags.expires
     invitation = await changes.invite(flags.partner, until_s, is_private=flags.private)
     text = invitation.text()
-    _print(flags, text, invitation=text, partner=flags.partner, relay=invitation.relay, until_s=until_s)
+    fields = {"invitation": text, "partner": flags.partner, "relay": invitation.relay, "until_s": until_s}
+    print_secret(f"rmb-relay {NAME}", orjson.dumps(fields).decode() if flags.json else text, flags.output)
     if not flags.json:
         complain(NAME, f"send this secretly to the operator of {flags.partner}, who runs `rmb-relay partner join`")
 

@@ -28,6 +28,7 @@ from rmb_peer.embedded.folder import EmbeddedServerFailed
 from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.runtime.configuration.settings import flag_type, path_type
 from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.files.secret_output import add_output_flag, print_secret, redirected_file
 from rmb_peer.runtime.network.address import address_text, parse_address
 from rmb_peer.runtime.network.ports import free_port
 from rmb_peer.runtime.network.unix_socket import SOCKET_PATH_BYTES_MAX
@@ -40,13 +41,13 @@ _LOOPBACK = "127.0.0.1"
 
 _EPILOG = """\
 examples:
-  rmb-peer app add shop                                     for any user of this machine who has the URL
+  rmb-peer app add shop --output shop.url                   for any user of this machine who has the URL
   rmb-peer app add till --listen 0.0.0.0:6380               also for containers and other hosts
   rmb-peer app list
   rmb-peer app remove shop
 
-`add` prints only the URL on standard output, and cannot show it again. For a Redis that is not embedded, it also
-prints the ACL command that you must run there.
+`add` prints only the URL, or writes it to the --output file, and cannot show it again. For a Redis that is not
+embedded, it also prints the ACL command that you must run there.
 
 exit codes:
   0  done
@@ -69,6 +70,7 @@ def build_parser() -> argparse.ArgumentParser:
     place.add_argument("--listen", type=flag_type(_address), metavar="[IP:]PORT", help=text)
     place.add_argument("--socket", type=path_type, metavar="PATH", help="listen on this Unix socket instead")
     add.add_argument("--group", type=flag_type(_group), help="name or id of the Unix group that may use the socket")
+    add_output_flag(add, "the URL")
     listing.add_argument("--json", action="store_true", help="print only JSON on standard output")
     for action in (add, listing, remove):
         add_place_flags(action)
@@ -102,6 +104,8 @@ def _add(redis: Any, arguments: argparse.Namespace, data: Path, is_alone: bool) 
     login = Login(arguments.name, digest_of(password.encode()), _choose_address(arguments, others), arguments.group)
     url = _url(login, password)
     if not redis.hsetnx(LOGINS, login.name, login.encode()):
+        if (file := redirected_file()) and not file.st_size and not arguments.output:
+            complain(PROG, "if `>` has emptied the file with its URL, that is lost; --output replaces no file")
         raise ValueError(f"{login.name} exists: choose another name, or first run `{PROG} remove {login.name}`")
     try:
         if is_alone:
@@ -109,6 +113,7 @@ def _add(redis: Any, arguments: argparse.Namespace, data: Path, is_alone: bool) 
             complain(PROG, "the gateway is not running: the URL works once it is")
         else:
             _try_login(login, url, _apply(redis))
+        print_secret(PROG, url, arguments.output)
     except BaseException:
         redis.hdel(LOGINS, login.name)
         redis.publish(CHANGED, "")
@@ -116,7 +121,6 @@ def _add(redis: Any, arguments: argparse.Namespace, data: Path, is_alone: bool) 
     if login.group is None and not (host := ipaddress.ip_address(parse_address(login.address)[0])).is_loopback:
         advice = f"; elsewhere, replace {_LOOPBACK} by this host's name" if host.is_unspecified else ""
         complain(PROG, f"{login.address} has no TLS, so use it only on a network that you trust{advice}")
-    print(url)
 
 
 def _choose_address(arguments: argparse.Namespace, others: list[Login]) -> str:
@@ -222,7 +226,8 @@ def _external(url: str, arguments: argparse.Namespace) -> None:
     line = acl_command(url, user, digest_of(password.encode()))
     complain(PROG, f"{printable(there)}. Run this on it and on each replica, then ACL SAVE or CONFIG REWRITE:\n{line}")
     kept = [pair for pair in parse_qsl(normal_url(url).partition("?")[2]) if pair[0] == "db"]
-    print(_with_login(public_url(url), user, password) + (f"?{urlencode(kept)}" if kept else ""))
+    own = _with_login(public_url(url), user, password) + (f"?{urlencode(kept)}" if kept else "")
+    print_secret(PROG, own, arguments.output)
 
 
 def acl_command(url: str, user: str, digest: str) -> str:

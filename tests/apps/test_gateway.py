@@ -33,9 +33,10 @@ async def gateway(tmp_path):
 
 
 async def add(data, name):
-    ended = await run_here(main, "app", "add", name, "--data", str(data))
-    assert ended.code == 0, ended.err
-    return ended.out.decode().strip()
+    file = data / f"{name}.url"
+    ended = await run_here(main, "app", "add", name, "--data", str(data), "--output", str(file))
+    assert (ended.code, ended.out) == (0, b""), ended.err
+    return file.read_text().strip()
 
 
 async def respond(reader, writer):

@@ -22,7 +22,7 @@ def foreign_control(directory: Path, files: Iterable[Path]) -> str:
         with suppress(OSError):
             if not (is_trusted(path.lstat().st_uid) and is_trusted((status := path.stat()).st_uid)):
                 return f"{path} belongs to another user"
-            if _is_shared(status) and not (path == directory.parent and status.st_mode & stat.S_ISVTX):
+            if is_shared(status) and not (path == directory.parent and status.st_mode & stat.S_ISVTX):
                 return f"other users can write to {path}"
     return ""
 
@@ -33,7 +33,7 @@ def planted(path: Path) -> str:
     Any user could have created such a path. Elsewhere, another owner is usual: the account that runs a service.
     """
     try:
-        is_planted = not is_trusted(path.lstat().st_uid) and _is_shared(path.absolute().parent.stat())
+        is_planted = not is_trusted(path.lstat().st_uid) and is_shared(path.absolute().parent.stat())
     except OSError:
         return ""
     return f"{path.absolute()} belongs to another user, in a directory that others can write to" if is_planted else ""
@@ -44,11 +44,14 @@ def is_trusted(user: int) -> bool:
     return str(user) in ("0", str(os.getuid()), variable("SUDO_UID"))
 
 
-def _is_shared(status: os.stat_result) -> bool:
-    """Return whether users other than the owner and root may write. A group of the owner alone does not count."""
-    if status.st_mode & stat.S_IWOTH:
+def is_shared(status: os.stat_result, right: int = stat.S_IWOTH) -> bool:
+    """Return whether users other than the owner and root have `right`, which is `S_IWOTH` or `S_IROTH`.
+
+    A group of the owner alone does not count.
+    """
+    if status.st_mode & right:
         return True
-    if not status.st_mode & stat.S_IWGRP or status.st_gid == 0:
+    if not status.st_mode & (right << 3) or status.st_gid == 0:  # the same right of the group
         return False
     import grp
     import pwd

@@ -63,6 +63,20 @@ async def test_it_says_when_many_sites_can_join(store_of_worker: str, flag: str)
     assert len(ended.out.splitlines()) == 1
 
 
+async def test_an_output_file_is_checked_before_the_ticket_is_stored(store_of_worker: str, tmp_path: Path) -> None:
+    file = tmp_path / "ann.txt"
+    async with emptied(store_of_worker) as store:
+        invitations = Invitations(store, lambda: 0)
+        await invitations.tell(RelayDescription("wss://a.test", KEY.hex(), (), "ticket", False))
+        ended = await run_here(main, "invite", "--redis", store_of_worker, "--output", str(file))
+        assert (ended.code, ended.out) == (0, b"")
+        ticket = read_invitation(file.read_text()).ticket
+        assert ticket and ticket not in ended.err and file.stat().st_mode & 0o777 == 0o600
+        ended = await run_here(main, "invite", "--redis", store_of_worker, "--output", str(file))
+        assert ended.code == 2 and read_invitation(file.read_text()).ticket == ticket
+        assert len(await invitations.listed()) == 1
+
+
 class Terminal(io.StringIO):
     def isatty(self) -> bool:
         return True
