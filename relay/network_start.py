@@ -72,7 +72,9 @@ async def settled(config: RelayConfig, store: Any, *, quiet: bool = False) -> tu
 
 
 def _check_outside_network(config: RelayConfig, *, has_run: bool) -> None:
-    """Warn if a relay may be outside a network by mistake. Raise `StartFailed` for a new one with an empty setting."""
+    """Warn if a relay may be outside a network by mistake. Raise `StartFailed` if its settings need one."""
+    if config.network.safe_defaults:
+        raise StartFailed("--safe-defaults is a setting of a named network: add --network NAME")
     if config.network.is_blank:
         if not has_run:
             raise StartFailed(BLANK)

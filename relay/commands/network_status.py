@@ -55,6 +55,7 @@ class NetworkPart:
                 ("network", str(fields["name"]), ""),
                 ("network key", str(fields["key"]), ""),
                 *(_key_lines(status) if status else ()),
+                *([("safe defaults", "on" if status.has_safe_defaults else "off", "")] if status else ()),
                 ("role", fields["role"], ""),
                 ("sites", str(fields["site_count"]), ""),
             ]

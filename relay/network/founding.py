@@ -49,8 +49,8 @@ ADOPTED = (
 )
 
 NEW_NETWORK = (
-    "this relay had no data, so its network is new, and no existing site can connect. If that is not intended, stop "
-    "it, and mount its disk or restore a backup. To prevent such a start in future, set --network-key"
+    "the network is new: add sites with `rmb-relay invite`. If you expected an existing one, stop the relay, and mount "
+    "its disk or restore a backup; --network-key prevents a start without the data"
 )
 
 _SEED_BYTES = 32
@@ -147,7 +147,7 @@ async def _found(
     text = "created the network" if shared is None or network == new else "joined the network of the px cluster"
     event(_LOG, logging.INFO, text, network=network.name, key=network.key.hex(), **adoption.counts)
     if network == new and not any(adoption.counts.values()):
-        event(_LOG, logging.WARNING, NEW_NETWORK, network_key=network.key.hex())
+        event(_LOG, logging.INFO, NEW_NETWORK, network_key=network.key.hex())
 
 
 async def _former_admission(redis: Any, policy: Admission, invitations: Invitations) -> str:

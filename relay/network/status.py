@@ -13,6 +13,7 @@ from relay.network.foreign_entries import FOREIGN_ADVICE
 from relay.network.listing import ListedSite, SiteListing
 from relay.network.partners.status import PartnerStatus, read_partners
 from relay.network.peer_state import CONTACT_S_MAX, RETIRED, PeerReport, PeerState, PeerStates
+from relay.network.safe_defaults import has_safe_defaults
 from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import Site, fact_of
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE, Keys
@@ -81,6 +82,7 @@ class NetworkStatus:
         site_count: the number of sites that have not been removed, of which `sites` has the first few by name.
         keys: `None` without a recovery key.
         is_shared: whether the relays share a px log, and so cannot have one.
+        has_safe_defaults: whether the network has the setting `--safe-defaults`.
         alarm_ms: as `Alarm.raised_ms`.
         displaced: as `DirectoryStore.displaced`. `read_status` leaves them out, because finding them is slow.
         unconfirmed: as `unconfirmed_removals`, which the caller adds too.
@@ -97,6 +99,7 @@ class NetworkStatus:
     cloned: list[ListedSite] = field(default_factory=list, kw_only=True)
     keys: Keys | None = field(default=None, kw_only=True)
     is_shared: bool = field(default=False, kw_only=True)
+    has_safe_defaults: bool = field(default=False, kw_only=True)
     alarm_ms: int = field(default=0, kw_only=True)
     displaced: list[Site] = field(default_factory=list, kw_only=True)
     unconfirmed: list[Site] = field(default_factory=list, kw_only=True)
@@ -168,7 +171,7 @@ class NetworkStatus:
         relays = [dict(zip(("name", "role", "copy"), relay.cells(self.now_s), strict=True)) for relay in self.relays]
         counted = {"name": self.name, "role": self.role, "site_count": self.site_count, "problems": self.problems()}
         recovery, generation = (self.keys.recovery.hex(), self.keys.generation) if self.keys else (None, 0)
-        counted |= {"recovery_key": recovery, "generation": generation}
+        counted |= {"recovery_key": recovery, "generation": generation, "safe_defaults": self.has_safe_defaults}
         if self.partners:
             counted["partners"] = [one.fields(self.now_s) for one in self.partners]
         return counted | {"relays": relays, "sites": [site.fields() for site in self.sites]}
@@ -214,6 +217,7 @@ async def read_status(
         cloned=cloned,
         keys=keys,
         is_shared=common.is_shared,
+        has_safe_defaults=await has_safe_defaults(DirectoryStore(store)),
         alarm_ms=(await read_alarm(store)).raised_ms,
     )
 

@@ -58,14 +58,16 @@ HTTPS_PORT = 443
 
 USAGE = "%(prog)s COMMAND [ARGUMENTS]\n       %(prog)s [OPTIONS]"
 
-_USUAL = "--config --network --domain --listen --join --data --redis --tls-cert --tls-key --admin-listen"
+_USUAL = (
+    "--config --network --safe-defaults --domain --listen --join --data --redis --tls-cert --tls-key --admin-listen"
+)
 
 _EXAMPLES = """\
 examples:
   rmb-relay
       on port 8080, for gateways on this machine, with an embedded Redis and a hosted registry in ./rmb-relay-data
 
-  rmb-relay --network acme --domain 203.0.113.7:8443
+  rmb-relay --network acme --safe-defaults --domain 203.0.113.7:8443
       a private network with TLS; rmb-relay invite adds sites and relays
 
   rmb-relay --domain relay.example.org --listen 127.0.0.1:8080 --data /var/lib/rmb-relay

@@ -33,6 +33,7 @@ class NetworkSettings:
         default_ports: the port without and with `--tls own`; `None` if it does not depend on that.
         key: the public key, in hex, of the only network in which the relay may start.
         is_blank: whether a network is asked for only with an empty value, as from an unset shell variable.
+        safe_defaults: the value to store for the network; `None` keeps the stored one.
     """
 
     name: str | None = None
@@ -41,6 +42,7 @@ class NetworkSettings:
     default_ports: tuple[int, int] | None = field(default=None, compare=False)
     key: str | None = None
     is_blank: bool = field(default=False, compare=False)
+    safe_defaults: bool | None = None
 
     @property
     def is_given(self) -> bool:
@@ -62,6 +64,12 @@ def add_network_flags(parser: argparse.ArgumentParser) -> None:
         metavar="NAME",
         help="create a network with one directory of sites, groups and relays, and adopt this relay's twins; the "
         "defaults become --tls own, --admission ticket and --registry-read members (variable: RMB_RELAY_NETWORK)",
+    )
+    add(
+        "--safe-defaults",
+        action=argparse.BooleanOptionalAction,
+        help="make an invitation for one named site single-use, and have new sites write safe values into their "
+        "files; the primary stores this for the network (default: as stored, at first off)",
     )
     add(
         "--join",
@@ -116,8 +124,11 @@ def network_of(parser: argparse.ArgumentParser, flags: Any) -> NetworkSettings:
     is_tls_unset = getattr(flags, "is_tls_unset", False)
     ports = getattr(flags, "default_ports", None)
     key = getattr(flags, "network_key", None)
+    safe_defaults = getattr(flags, "safe_defaults", None)
     if not given:
-        return NetworkSettings(None, None, is_tls_unset, ports, key, is_blank=flags.join == "")
+        return NetworkSettings(
+            None, None, is_tls_unset, ports, key, is_blank=flags.join == "", safe_defaults=safe_defaults
+        )
     flag = f"--{given[0].replace('_', '-')}"
     if len(given) > 1:
         parser.error(f"give either {flag} or --{given[1].replace('_', '-')}, not both")
@@ -142,7 +153,7 @@ def network_of(parser: argparse.ArgumentParser, flags: Any) -> NetworkSettings:
             parser.error(f"--join-file {flags.join_file} {error}")
     if join is not None:
         _check_invitation(parser, flag, join, key)
-    return NetworkSettings(flags.network, join, is_tls_unset, ports, key)
+    return NetworkSettings(flags.network, join, is_tls_unset, ports, key, safe_defaults=safe_defaults)
 
 
 def _check_invitation(parser: argparse.ArgumentParser, flag: str, text: str, key: str | None) -> None:

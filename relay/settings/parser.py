@@ -149,6 +149,9 @@ def _words_of(name: str, action: argparse.Action, value: Any) -> list[str]:
         value = _without_blanks(value)
     if value is None:
         return []
+    if isinstance(action, argparse.BooleanOptionalAction):  # `false` differs from no value
+        [opposite] = set(action.option_strings) - {flag}
+        return [flag if _times(name, value, is_switch=True) else opposite]
     if action.nargs == 0:  # a flag without a value: a boolean or a count
         return [flag] * _times(name, value, is_switch=action.const is not None)
     values = value if isinstance(value, list) else [value]

@@ -9,8 +9,9 @@ import argparse
 import logging
 import re
 import shutil
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
@@ -25,6 +26,7 @@ from rmb_peer.commands.shared.command_line import (
 from rmb_peer.commands.shared.connection_flags import add_connections_flag, add_drain_flag
 from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, listen_address, serve_metrics
 from rmb_peer.connections.core.limits import CONNECTIONS_DEFAULT
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues.leasing.lease_settings import (
     LEASE_S_DEFAULT,
     LEASE_S_MAX,
@@ -33,7 +35,9 @@ from rmb_peer.queues.leasing.lease_settings import (
     RETRIES_MAX,
 )
 from rmb_peer.runtime.configuration.quantities import read_duration, read_integer, read_size
+from rmb_peer.runtime.configuration.setting_values import switch
 from rmb_peer.runtime.configuration.settings import flag_type, list_type, path_type
+from rmb_peer.runtime.configuration.site_files import named_config, nearby_config, read_config_file
 from rmb_peer.runtime.processes.executable import obstacle
 from rmb_peer.store.url import normal_url, public_url
 
@@ -71,9 +75,9 @@ _EPILOG = f"""\
 examples:
   rmb-peer serve echo -- cat
   rmb-peer serve clock.now --description "The time at this site." -- date
-  rmb-peer serve backup.run --workers 4 --timeout 600 --keep-children -- /usr/local/bin/backup --fast
-  rmb-peer serve weather --schema application/json --keep-children -- python3 weather.py
-  rmb-peer serve order.new --retry-exit-codes 75,111 --keep-children -- sh save-order.sh
+  rmb-peer serve backup.run --workers 4 --timeout 600 -- /usr/local/bin/backup --fast
+  rmb-peer serve weather --schema application/json -- python3 weather.py
+  rmb-peer serve order.new --retry-exit-codes 75,111 -- sh save-order.sh
   rmb-peer serve log.follow --stream --workers 8 -- tail -f /var/log/app.log
   rmb-peer serve stock --http http://localhost:8000
   rmb-peer serve files --http http://localhost:8333 --host caller
@@ -110,8 +114,9 @@ If the program exits with one of --retry-exit-codes, the request is retried with
 until it expires; only then does the caller get the error. Later requests overtake it.
 
 With --keep-children, the response waits until the program's children, such as >(tee), have closed standard output and
-error. A child with other outputs, as in `job >log 2>&1 &`, runs on. Without the flag, the program's process group is
+error. A child with other outputs, as in `job >log 2>&1 &`, runs on. Otherwise, the program's process group is
 killed when it exits: the response stays a success, and rmb-peer status warns. A timeout kills children in both cases.
+`keep-children = true` in the site's file, as a network with --safe-defaults writes it, makes the flag the default.
 
 With --stream, a caller that accepts a stream (rmb-peer call --stream) gets the output as it appears, without a size
 limit, as application/octet-stream unless --schema is given. --timeout then limits the time without output. The program
@@ -261,8 +266,9 @@ def build_parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--keep-children",
-        action="store_true",
-        help="let the program's children finish, instead of killing them when it exits; recommended for scripts",
+        action=argparse.BooleanOptionalAction,
+        help="let the program's children finish, instead of killing them when it exits; recommended for scripts "
+        "(default: keep-children in the site's file, else off)",
     )
     parser.add_argument(
         "--lease",
@@ -338,11 +344,37 @@ def main(argv: list[str]) -> int:
     from rmb_peer.runtime.logs import setup_logging
 
     setup_logging(arguments.debug, arguments.log_format)
+    if program and arguments.keep_children is None:
+        try:
+            arguments.keep_children = keeps_children(_site_settings(arguments))
+        except BadRequest as error:
+            complain(PROG, str(error))
+            return EXIT_USAGE
     try:
         return _serve(arguments, program)
     except ValueError as error:
         complain(PROG, redis_unreachable(arguments.redis, error))
         return EXIT_FAILED
+
+
+def keeps_children(settings: Mapping[str, Any]) -> bool:
+    """Return `keep-children` from the settings in a site's file. Raises `BadRequest` if it is invalid."""
+    value = settings.get("keep-children", settings.get("keep_children", ""))
+    try:
+        return value != "" and switch(value)
+    except ValueError:
+        raise BadRequest("keep-children in the site's file must be true or false") from None
+
+
+def _site_settings(arguments: argparse.Namespace) -> Mapping[str, Any]:
+    """Read the site's file, even if a URL has selected the Redis. With a URL, `serve` needs no usable file."""
+    with suppress(BadRequest, ValueError):
+        file = arguments.site_file or named_config(arguments.config)
+        if not (file or arguments.is_redis_guessed):
+            file = nearby_config()
+        if file:
+            return read_config_file(file)
+    return {}
 
 
 def _check_program(name: str) -> bool:
@@ -419,7 +451,7 @@ def _program_service(arguments: argparse.Namespace, program: list[str], counts: 
         raise_open_files()
     handler = ProgramHandler(
         program, arguments.timeout, arguments.output_max, arguments.schema, arguments.pass_variable, arguments.stream,
-        counts=counts, retry_exit_codes=tuple(arguments.retry_exit_codes), keeps_children=arguments.keep_children,
+        counts=counts, retry_exit_codes=tuple(arguments.retry_exit_codes), keeps_children=bool(arguments.keep_children),
     )  # fmt: skip
     return ProgramService(
         arguments.redis, arguments.command, handler, workers=arguments.workers, lease_s=arguments.lease,

@@ -38,6 +38,7 @@ _PARTNER_TICKET = 10
 _OTHER_RELAY = 11
 _NAMES = 13
 _REPORT_PROBLEMS = 14
+_SAFE_DEFAULTS = 15
 _HEAD_BYTES = 3
 
 _KEYS = 12
@@ -72,6 +73,7 @@ class Invitation:
         others: the relays of the network to try if `relay` fails.
         names: the pattern within which the site chooses its name.
         report_problems: whether the site is asked to set `report-problems`.
+        safe_defaults: whether a new site is asked to write the safe values into its file.
     """
 
     relay: str
@@ -88,6 +90,7 @@ class Invitation:
     others: tuple[OtherRelay, ...] = field(default=(), kw_only=True)
     names: str | None = field(default=None, kw_only=True)
     report_problems: bool = field(default=False, kw_only=True)
+    safe_defaults: bool = field(default=False, kw_only=True)
 
     @property
     def keys(self) -> NetworkKeys | None:
@@ -112,6 +115,7 @@ class Invitation:
             (_PARTNER_TICKET, self.partner_ticket),
             (_NAMES, self.names),
             (_REPORT_PROBLEMS, "" if self.report_problems else None),
+            (_SAFE_DEFAULTS, "" if self.safe_defaults else None),
         )
         fields += [(_NETWORK_KEY, self.network_key)] if self.network_key else []
         if self.known and self.known.recovery:
@@ -161,6 +165,7 @@ def read_invitation(text: str) -> Invitation:
             others=tuple(map(_other_relay, found.get(_OTHER_RELAY, [])[:OTHERS_MAX])),
             names=_optional(found, _NAMES),
             report_problems=_REPORT_PROBLEMS in found,
+            safe_defaults=_SAFE_DEFAULTS in found,
         )
         relay_of_url(invitation.relay)
     except (KeyError, ValueError, BadRequest):

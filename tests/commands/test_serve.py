@@ -261,6 +261,14 @@ async def test_killed_children_are_recorded_until_serve_keeps_them(tmp_path, red
 
 
 @pytest.mark.slow
+async def test_the_sites_file_keeps_children_even_if_a_url_names_the_redis(tmp_path, redis_url, redis) -> None:
+    (tmp_path / "gateway.toml").write_text("keep-children = true")
+    script = "(while kill -0 $$; do sleep 0.01; done; echo late) &"
+    async with serving(redis_url, "--", "sh", "-c", script, env={"RMB_CONFIG": str(tmp_path)}):
+        assert data(await ask(redis, request())) == b"late\n"
+
+
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs F_SETSIG")
 async def test_children_end_when_serve_is_killed(tmp_path, redis_url, redis) -> None:
     (pid := tmp_path / "pid").touch()

@@ -6,6 +6,7 @@ from relay.directory.history.records import Line
 from relay.directory.invitation_terms import SITE, Terms, unseal
 from rmb_peer.protocol.directory.entry import Place
 from rmb_peer.protocol.directory.facts import (
+    Defaults,
     Fact,
     Membership,
     Naming,
@@ -138,6 +139,8 @@ def _of_network(fact: Fact, before: Fact | None, names: Directory) -> str:
             return f"created the network {network}"
         case Primary(_, key):
             return f"made {relay_name(names, key) or fingerprint(key)} the primary"
+        case Defaults(is_safe):
+            return f"turned safe defaults {'on' if is_safe else 'off'}"
         case Relay() if not isinstance(before, Relay):
             return f"added the relay {fact.name}, {'with' if fact.has_key else 'without'} the signing key"
         case Relay() if isinstance(before, Relay) and before.url != fact.url:

@@ -267,11 +267,12 @@ def byte_count(text: str) -> int:
 def of_toml(
     bridge: Fields, publish: Fields, subscribe: Fields, readers: Callable[[Fields], Readers],
     twins: Callable[[Fields, str], tuple[int, ...]], author: Callable[[str], bytes],
+    max_delete: DeleteLimit | None = None,
 ) -> BucketSettings | None:  # fmt: skip
     """Read the bucket settings from a gateway's TOML tables; return `None` if no bucket is configured.
 
     The callbacks `readers`, `twins` and `author` parse an entry's permitted readers, a list of twin ids, and a
-    publisher's key.
+    publisher's key. `max_delete` is for the subscriptions that set none.
 
     Raises:
         BadSetting: a setting is invalid; the message names it.
@@ -321,7 +322,7 @@ def of_toml(
                 relay_bytes=_size(entry, "relay-bytes", relay_bytes),
                 bytes_per_s=_size(entry, "bytes-per-s", 0),
                 exclude=entry.patterns("exclude"),
-                max_delete=entry.checked("max-delete", DeleteLimit.parse) if "max-delete" in entry else None,
+                max_delete=entry.checked("max-delete", DeleteLimit.parse) if "max-delete" in entry else max_delete,
                 repair=entry.switch("repair", True) if "repair" in entry else None,
                 write=_write_options(entry),
                 small_sidecars=entry.switch("small-sidecars", True),

@@ -17,6 +17,7 @@
 The bridge shares the gateway's top-level
 settings `relay`, `relay-ticket-file`, `registry`, `redis`, `data`, `sealed-only`, `least-format`, `most-format`,
 `relay-pin`, `ca-file`, `metered`, `follow-names`, `pin-partner-names` and `configured-relays-only`.
+A top-level `max-delete` is for the bucket subscriptions that set none.
 The caller adds `allow` and `deny` as `BridgeSettings.rules`.
 """
 
@@ -65,6 +66,7 @@ def read(values: Mapping[str, Any]) -> BridgeSettings:
     publish = bridge.table("publish")
     subscribe = bridge.table("subscribe")
     most_format = top.number("most-format", 2, least=1, most=2)
+    max_delete = top.checked("max-delete", bucket_settings.DeleteLimit.parse) if "max-delete" in top else None
     settings = BridgeSettings(
         network=bridge.text("network", NETWORK),
         nats=read_login(nats, nats, servers="server", user="user", file="credentials-file"),
@@ -88,7 +90,7 @@ def read(values: Mapping[str, Any]) -> BridgeSettings:
         standby=bridge.switch("standby", False),
         direct=_direct(bridge),
         compression=bridge.one_of("compression", ("auto", "off"), "auto") == "auto",
-        buckets=bucket_settings.of_toml(bridge, publish, subscribe, _readers, _twins, check_author),
+        buckets=bucket_settings.of_toml(bridge, publish, subscribe, _readers, _twins, check_author, max_delete),
     )
     for table in (bridge, nats, publish, subscribe):
         table.refuse_unknown()

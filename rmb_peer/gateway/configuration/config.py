@@ -12,7 +12,14 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, get_args
 
 from rmb_peer.endpoint.workers import WORKERS_MAX
 from rmb_peer.gateway.access_control.access import OWN_SITES, Access, topic_lists, topic_twins
-from rmb_peer.gateway.configuration.settings import SETTINGS, NoRules, read_groups, read_rules, read_site_names
+from rmb_peer.gateway.configuration.settings import (
+    OF_OTHER_COMMANDS,
+    SETTINGS,
+    NoRules,
+    read_groups,
+    read_rules,
+    read_site_names,
+)
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import Groups, is_in_network
@@ -429,8 +436,10 @@ def _checked(settings: Mapping[str, Any], origin: str) -> dict[str, Any]:
         name = given_name.strip().replace("-", "_").lower()
         if name == "tables" and value in (Outline(), asdict(Outline())):  # the fields of a configuration are a layer
             continue
+        if name in OF_OTHER_COMMANDS:
+            continue
         if name not in SETTINGS:
-            known = ", ".join(sorted(key.replace("_", "-") for key in SETTINGS))
+            known = ", ".join(sorted(key.replace("_", "-") for key in (*SETTINGS, *OF_OTHER_COMMANDS)))
             raise BadRequest(f"{origin}: unknown setting {given_name!r}; known are {known}")
         empty = isinstance(value, str) and not plain(value) and name != "data"  # empty `data`: the current directory
         if value is None or (empty and name != "allow"):

@@ -206,6 +206,9 @@ _SITE_NAME = Kind("1 to 63 of a-z, 0-9 and -, starting with a letter", _site_nam
 _SITE_NAMES = _repeatable("a table of lower-case site names with one twin id each, such as lisbon = 7", _site_names)
 _MEMBER_LISTS = _repeatable("a table of topics, such as news = [7, 8]", _member_lists)
 
+OF_OTHER_COMMANDS = ("keep_children", "max_delete")
+"""Settings in a site's file that `serve`, `tunnels` and `bridge` read and validate. The gateway has no use for them."""
+
 SECTIONS: Mapping[str, tuple[Setting, ...]] = {
     "identity": (
         Setting("mnemonic_file", _PATH, "file with the mnemonic or seed"),

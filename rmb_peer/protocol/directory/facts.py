@@ -61,6 +61,20 @@ EVERY_RELAY = bytes(ACCOUNT_BYTES)
 """The `Primary.relay` of a network whose relays share a px log, so that each of them may write."""
 
 
+class Defaults(NamedTuple):
+    """The network has, or no longer has, the setting `--safe-defaults`."""
+
+    is_safe: bool
+
+    @property
+    def place(self) -> Place:
+        """The place of this fact's entry."""
+        return DEFAULTS_PLACE
+
+
+DEFAULTS_PLACE = Place(COMMON, "defaults")
+
+
 class Relay(NamedTuple):
     """A relay of the network.
 
@@ -201,7 +215,8 @@ class Slot(NamedTuple):
         return Place(INVITATIONS, self.name)
 
 
-Fact = Primary | Relay | Retirement | Site | Naming | Membership | Suspension | Removal | Slot | Keys | PartnerFact
+_SiteFact = Site | Naming | Membership | Suspension | Removal
+Fact = Primary | Defaults | Relay | Retirement | _SiteFact | Slot | Keys | PartnerFact
 
 
 def sign_fact(signer: Ed25519Signer, fact: Fact, version: Version) -> Entry:
@@ -272,6 +287,8 @@ def _parse(value: Any) -> Fact | None:
         case {"type": "primary", "network": network, "relay": relay, "after": int(after)}:
             epoch = value.get("invitations_from")
             return Primary(check_site_name(network), read_key(relay), after, epoch if type(epoch) is int else 0)
+        case {"type": "defaults", "is_safe": bool(is_safe)}:
+            return Defaults(is_safe)
         case {"type": "relay", "key": key, "url": str(url), "tls_pin": pin, "aliases": list(names), "has_key": has}:
             url = plain_relay_url(url)  # 0.4.0 signed URLs with blanks and control characters
             if all(isinstance(name, str) for name in names) and (pin is None or is_pin(pin)):

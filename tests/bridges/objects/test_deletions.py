@@ -105,6 +105,15 @@ def test_settings_are_read():
     assert subscription('max-delete = "2.5 %"').max_delete == DeleteLimit(2.5, is_percent=True)
 
 
+def test_the_limit_of_the_site_is_for_subscriptions_that_set_none():
+    table = '[[bridge.subscribe.buckets]]\ntwin = 1\nbucket = "{}"\n'
+    text = f'max-delete = "50%"\n{table.format("aaa")}{table.format("bbb")}max-delete = 0'
+    limits = [one.max_delete for one in toml_settings.read(tomllib.loads(text)).buckets.subscribe]
+    assert limits == [DeleteLimit(50, is_percent=True), DeleteLimit(0)]
+    with pytest.raises(BadSetting, match="max-delete: expected"):
+        toml_settings.read({"max-delete": "half"})
+
+
 @pytest.mark.parametrize("text", ["max-delete = -1", 'max-delete = "101%"', "max-delete = 0.5", 'encryption = "yes"'])
 def test_wrong_settings_are_rejected(text):
     with pytest.raises(BadSetting, match="expected"):

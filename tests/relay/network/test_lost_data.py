@@ -118,7 +118,8 @@ async def test_a_change_is_synced_before_it_is_confirmed(host, monkeypatch):
     assert (await relay.command("rename", "faro", "braga"))[0] == 0
 
 
-async def test_a_new_network_is_a_warning_and_the_expected_key_prevents_it(host, caplog):
+async def test_a_new_network_is_logged_and_the_expected_key_prevents_it(host, caplog):
+    caplog.set_level("INFO", "rmb")
     one = await host("a")
     key = (await one.found()).live.network.key.hex()
     await one.stop()
@@ -131,7 +132,7 @@ async def test_a_new_network_is_a_warning_and_the_expected_key_prevents_it(host,
         with pytest.raises(StartFailed, match="has no network"):
             await one.start(*flags, "--network-key", key)
     assert not await one.redis.exists(*OWN)
-    assert [line.levelname for line in caplog.records if "network is new" in line.message] == ["WARNING"]
+    assert [line.levelname for line in caplog.records if "network is new" in line.message] == ["INFO"]
 
 
 async def test_each_key_returns_by_itself_as_after_the_loss_of_one_shard(host, monkeypatch):
