@@ -37,6 +37,7 @@ from relay.directory.writer import DirectoryWriter
 from relay.network.changes import check_group_is_no_site, check_name_is_no_group
 from relay.network.invitations import NetworkInvitations, other_relays
 from relay.network.pending_withdrawals import RECORDED
+from relay.network.safe_defaults import has_safe_defaults
 from relay.signin.invitations import UNNAMED, InvitationRecord, Invitations, RelayDescription, TooMany, site_name_for
 from relay.store import keys
 from relay.store.client import STORE_ERRORS, Store
@@ -91,7 +92,8 @@ in a named network, where --revoke only stops new joins:
   rmb-relay invite --address                          tell members the relay's address and the network's key
 
 Anyone with the invitation can join until it expires; twins that have joined keep their access. With --once, only the
-first twin can join; it can use the invitation again, for example on a new machine.
+first twin can join; it can use the invitation again, for example on a new machine. In a network with
+--safe-defaults, --for NAME implies --once, unless you give --reusable, --uses or --names.
 
 {LOCATOR_HELP}
 
@@ -119,6 +121,9 @@ def build_parser() -> argparse.ArgumentParser:
     )
     count = parser.add_mutually_exclusive_group()
     count.add_argument("--once", action="store_true", help="admit only the first twin that uses the invitation")
+    count.add_argument(
+        "--reusable", action="store_true", help="admit any number of twins, even in a network with --safe-defaults"
+    )
     count.add_argument(
         "--uses", type=flag_type(read_integer, 1, USES_MAX), metavar="N", help="in a named network, admit only N sites"
     )
@@ -237,6 +242,8 @@ async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitati
         if await store.exists(keys.AGREED_POSITION):
             raise _Unfit("the relays of this network share a px log: add one with `rmb-peer px members`")
         return await invite_relay(flags, store, TICKET_BYTES)
+    is_safe = network is not None and await has_safe_defaults(DirectoryStore(store))
+    once = flags.once or (is_safe and site is not None and not (flags.reusable or flags.uses))
     ticket = None
     name = flags.name or flags.names or UNNAMED
     groups = tuple(dict.fromkeys(flags.group or ()))
@@ -248,7 +255,7 @@ async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitati
             name,
             now_s,
             until_s,
-            flags.once,
+            once,
             site=site if network else None,
             groups=groups,
             uses=flags.uses,
@@ -279,10 +286,11 @@ async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitati
         others=others,
         names=flags.names,
         report_problems=flags.report_problems,
+        safe_defaults=is_safe,
     ).text()
     if flags.names:
         complain(NAME, f"a holder can take any unused name like {flags.names}, even one that a site's rules allow")
-    if ticket and not (flags.once or flags.uses):
+    if ticket and not (once or flags.uses or flags.reusable):
         until = "until it is revoked" if until_s is None else f"until {_day(until_s)}"
         first = f", and the first is named {site}" if network and site else ""
         complain(NAME, f"any number of sites can join with this {until}{first}; --once admits only one")
@@ -291,7 +299,7 @@ async def _invite(flags: argparse.Namespace, store: Store, invitations: Invitati
         more = (
             {"network": network.name, "groups": groups, "uses": flags.uses, "pattern": flags.names} if network else {}
         )
-        shown = json.dumps(fields | {"once": flags.once, "name": site, "tls_pin": pin} | more)
+        shown = json.dumps(fields | {"once": once, "name": site, "tls_pin": pin} | more)
         print_secret(PROG, shown, flags.output, is_secret=ticket is not None)
         return EXIT_OK
     print_secret(PROG, text, flags.output, is_secret=ticket is not None)
@@ -314,6 +322,8 @@ def _check_usage(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> 
         parser.error("--address invites nobody, so it takes no --for, --group or --once, and --relay only with a URL")
     if (flags.uses or flags.names) and (flags.address or for_relay):
         parser.error("--uses and --names invite sites, so they take no --address, and --relay only with a URL")
+    if flags.reusable and (flags.address or for_relay):
+        parser.error("--reusable invites sites, so it takes no --address, and --relay only with a URL")
     if for_relay and flags.report_problems:
         parser.error("--report-problems is for sites: remove it, or give --relay a URL to invite a site")
     if for_relay and flags.group:
