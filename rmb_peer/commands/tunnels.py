@@ -37,7 +37,7 @@ examples:
 Put the tables at the end of the site's gateway.toml. Their keys are the flags of serve, forward and proxy:
   [[serve]]
   command = "pg"
-  tcp = "localhost:5432"      # or http = "http://localhost:8000", or program = ["./greet.sh"] with keep-children = true
+  tcp = "localhost:5432"      # or http = "http://localhost:8000", or program = ["./greet.sh"]
   allow = ["porto"]           # who may call it
 
   [[forward]]
