@@ -70,3 +70,44 @@ jobs:
       - run: python -m pip install --prefer-binary -e '.[test]'
       - run: python -m pip install --upgrade --pre aiohttp
       - run: python -m pytest -q -m 'not long_simulation' tests/http tests/relay/connections
+
+  packages:
+    name: Build the packages
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: .ci/packages
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages
+          path: dist/
+          if-no-files-found: error
+
+  release: # a job of its own, so that no build tool runs with the right to write
+    name: Attach the packages to the tag's release
+    if: github.event_name == 'push' && github.ref_type == 'tag'
+    needs: [full, quick, packages]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      GH_REPO: ${{ github.repository }}
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          name: packages
+          path: dist
+      - run: |
+          if gh release view "$GITHUB_REF_NAME" > /dev/null; then
+            gh release upload "$GITHUB_REF_NAME" dist/* --clobber
+          else
+            gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --notes "CHANGELOG.md lists the changes."
+          fi

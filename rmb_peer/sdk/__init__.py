@@ -21,6 +21,8 @@ Names are imported lazily, so a Redis client never loads the direct client's cry
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from rmb_peer.runtime.distribution import is_client_only
+
 if TYPE_CHECKING:
     from rmb_peer.sdk.calls import Answer as Answer
     from rmb_peer.sdk.calls import Call as Call
@@ -84,7 +86,7 @@ _MODULES = {
     **dict.fromkeys(("CommandList", "OfferedCommand", "Peer", "PeerPage"), "discovery"),
     **dict.fromkeys(_ERRORS, "errors"),
 }
-__all__ = sorted(_MODULES)
+__all__ = sorted(_MODULES.keys() - ({"DirectClient"} if is_client_only() else set()))  # so that `import *` works
 
 
 def __getattr__(name: str) -> object:
