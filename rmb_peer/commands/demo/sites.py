@@ -53,7 +53,7 @@ class SiteNetwork:
             raise PartFailed(f"the relay in ./{RELAY_DATA} is already running: stop the other `rmb-peer dev` first")
         for name in self._names:
             check_usable(name, None)
-        flags = ["--network", NETWORK, "--domain", self._address, "--listen", self._address]
+        flags = ["--network", NETWORK, "--safe-defaults", "--domain", self._address, "--listen", self._address]
         self._relay = await self._add("relay", ["relay", *flags, "--data", str(RELAY_DATA)])
         listening = await self._relay.until("listening", READY_S_MAX)
         for name in self._names:

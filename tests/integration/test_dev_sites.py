@@ -1,0 +1,134 @@
+"""`rmb-peer dev --sites` with real processes: site directories that stay, and the user's files left alone."""
+
+import asyncio
+import json
+import os
+import pty
+import re
+import signal
+import socket
+import sys
+from contextlib import ExitStack, asynccontextmanager
+
+import pytest
+
+from rmb_peer.commands import dev
+from rmb_peer.gateway.configuration.config import load_site
+from tests.integration.test_dev import processes_of
+from tests.support.processes import background, run_peer, start_peer
+from tests.support.waiting import PATIENCE_S, until
+
+pytestmark = [
+    pytest.mark.skipif(sys.platform != "linux", reason="processes are found by /proc"),
+    pytest.mark.slow,
+    pytest.mark.real_start,
+]
+
+
+@pytest.fixture(autouse=True)
+def here(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return tmp_path
+
+
+async def lines_until(stream, start):
+    lines = []
+    while not (lines and lines[-1].startswith(start)):
+        lines.append((await asyncio.wait_for(stream.readline(), 3 * PATIENCE_S)).decode())
+        assert lines[-1], lines
+    return lines
+
+
+@asynccontextmanager
+async def running_dev(*arguments):
+    async with background(await start_peer("dev", *arguments, stderr=asyncio.subprocess.STDOUT)) as process:
+        lines = await lines_until(process.stdout, "Ready")
+        assert len(lines) <= 12
+        yield process, "".join(lines)
+
+
+async def stderr_on_a_terminal(*arguments):
+    """The first line that a command writes to a terminal."""
+    screen, terminal = pty.openpty()
+    with os.fdopen(screen, "rb", 0) as reader:
+        async with background(await start_peer(*arguments, stderr=terminal)) as process:
+            os.close(terminal)
+            line = await asyncio.wait_for(asyncio.to_thread(reader.readline), PATIENCE_S)
+            assert process.returncode is None
+            return line.decode()
+
+
+@pytest.mark.timeout(300)
+async def test_two_days_of_a_network(here):
+    """A message waits for a site that is off. The next run has the same sites, though their ports are taken."""
+    program = here / "office" / "worker.py"
+    program.parent.mkdir()
+    program.write_text("mine")
+    async with running_dev("--sites", "office,shop", "--off", "office") as (process, shown):
+        assert "rmb-peer --config office\n" in shown
+        assert "already running" in (await run_peer("dev", "--sites", "office")).err
+        assert (await run_peer("send", "office", "note", "waited", "--config", "shop")).code == 0
+        async with background(await start_peer("--config", "office")) as by_hand:
+            serve = await start_peer("serve", "note", "--config", "office", "--", "tee", "got")
+            async with background(serve):
+                await until(lambda: (here / "got").exists() and (here / "got").read_text() == "waited")
+                hint = await stderr_on_a_terminal("call", "office", "notes", "--config", "shop", "--timeout", "1800")
+                assert "still waiting for office" in hint and "did you mean `note`?" in hint
+            by_hand.terminate()
+            assert await by_hand.wait() == 0
+        os.kill(int(re.search(r"shop \(pid (\d+)", shown)[1]), signal.SIGTERM)
+        await lines_until(process.stdout, "To start it again: rmb-peer --config shop")
+        process.send_signal(signal.SIGINT)
+        assert await process.wait() == 0
+    assert processes_of(here) == {os.getpid()}
+
+    key = (here / "office/me.mnemonic").read_text()
+    office = load_site(here / "office/gateway.toml")
+    assert office.pin_partner_names
+    with ExitStack() as taken:
+        for port in re.findall(r'(?:wss://|http = ")127.0.0.1:(\d+)', (here / "office/gateway.toml").read_text()):
+            taken.enter_context(socket.create_server(("127.0.0.1", int(port))))
+        async with running_dev("--sites", "office,depot") as (process, _):
+            called = await run_peer("call", "office", "rmb.version", "--config", "depot", "--json")
+            assert json.loads(called.out)["src_name"] == "office"
+            process.kill()
+            await until(lambda: processes_of(here) == {os.getpid()})
+    assert len(load_site(here / "office/gateway.toml").relay) == 1
+    assert (program.read_text(), (here / "office/me.mnemonic").read_text()) == ("mine", key)
+
+
+async def test_a_first_start_that_was_interrupted_is_resumed(here):
+    async with background(await start_peer("dev", "--sites", "office")) as process:
+        await until((here / "office/me.mnemonic").exists)
+        process.terminate()
+        assert await process.wait() == 0
+    assert processes_of(here) == {os.getpid()}
+    async with running_dev("--sites", "office") as (process, _):
+        process.terminate()
+        assert await process.wait() == 0
+
+
+@pytest.mark.parametrize("name", ["", "gateway.toml", "me.mnemonic", "store", "ticket", "rmb-gateway"])
+def test_files_of_the_user_are_not_adopted(here, capsys, name):
+    file = here / "office" / name
+    file.parent.mkdir(exist_ok=True)
+    file.write_text("mine")
+    assert dev.main(["--sites", "shop,office"]) == 1
+    assert "./office" in capsys.readouterr().err
+    assert (list(here.iterdir()), file.read_text()) == ([here / "office"], "mine")
+
+
+async def test_a_site_of_another_network_is_not_adopted(here):
+    (here / "rmb-dev-relay").mkdir()
+    file = here / "office/gateway.toml"
+    file.parent.mkdir()
+    file.write_text(text := 'relay = ["ws://127.0.0.1:1"]\n')
+    ended = await run_peer("dev", "--sites", "office")
+    assert (ended.code, "not of the relay" in ended.err) == (1, True)
+    assert (list(file.parent.iterdir()), file.read_text()) == ([file], text)
+
+
+@pytest.mark.parametrize("words", ["--sites a,../b", "--sites a --off b", "--off a", "--sites a --once"])
+def test_wrong_usage(words):
+    with pytest.raises(SystemExit, match="2"):
+        dev.main(words.split())
