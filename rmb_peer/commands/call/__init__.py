@@ -8,6 +8,7 @@ import argparse
 import contextlib
 import os
 import sys
+from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import (
@@ -67,6 +68,7 @@ complete. Ctrl-C or closing the pipe cancels the request.
 
 Ctrl-C cancels the request at its destinations; a timeout does not.
 After a timeout, the command says where the request was last seen. It may take 2 s more to ask the site for the cause.
+On a terminal, it also asks a single site that is silent for 2 s, and says if the command has no service there.
 
 exit codes:
   0  every destination responded
@@ -163,7 +165,7 @@ async def _call(arguments: argparse.Namespace, call: "Call") -> int:
         client.cancel_abandoned = False
 
     with cancelled_by_sigterm(terminate):
-        async with client:
+        async with client, _hinting(client, call, arguments, report):
             if arguments.stream:
                 await _print_stream(client.stream_call(call, timeout_s=arguments.timeout), arguments, report)
             else:
@@ -178,6 +180,30 @@ async def _call(arguments: argparse.Namespace, call: "Call") -> int:
 
                 await verify_causes(client, report.missing, call.command)
     return report.exit_code()
+
+
+@contextlib.asynccontextmanager
+async def _hinting(
+    client: "Client", call: "Call", arguments: argparse.Namespace, report: "_Report"
+) -> AsyncIterator[None]:
+    """Tell a user at a terminal early that the command has no service. A script causes no extra request."""
+    if _are_several(arguments) or sys.stderr is None or not sys.stderr.isatty():
+        yield
+        return
+    import asyncio
+
+    from rmb_peer.commands.call.timeouts import hint_at_missing_service
+    from rmb_peer.runtime.concurrency.tasks import end_tasks
+
+    def tell(text: str) -> None:
+        if not (report.parts or report.missing):
+            complain(PROG, printable(text))
+
+    hint = asyncio.create_task(hint_at_missing_service(client, arguments.twin[0], call.command, tell))
+    try:
+        yield
+    finally:
+        await end_tasks([hint])
 
 
 def _are_several(arguments: argparse.Namespace) -> bool:
