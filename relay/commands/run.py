@@ -5,6 +5,7 @@ import logging
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack
+from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -16,7 +17,7 @@ from relay.settings.parser import SettingsParser, named_config
 from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.concurrency.tasks import end_tasks
-from rmb_peer.runtime.configuration.arguments import SuggestingParser
+from rmb_peer.runtime.configuration.arguments import SuggestingParser, hinting_at_order
 from rmb_peer.runtime.configuration.reload_socket import serving_reloads
 from rmb_peer.runtime.configuration.reloads import ReloadResult, with_changes
 from rmb_peer.runtime.display.error_text import without_wire_prefix
@@ -38,10 +39,11 @@ def main(words: list[str]) -> int:
     """
     worker = WorkerInfo.from_environment()
     SuggestingParser(prog="rmb-relay", usage=flags.USAGE).suggest_command(words, COMMANDS)
-    config = (_in_effect(words, worker) if worker else None) or parse_arguments(words)
+    with hinting_at_order("rmb-relay", words, COMMANDS):
+        config = (_in_effect(words, worker) if worker else None) or parse_arguments(words)
     setup_logging(config.debug, config.log_format)
     if worker is None:
-        for warning in _warnings(config):
+        for warning in (*_commands_as_values(words), *_warnings(config)):
             event(get_logger("relay"), logging.WARNING, warning)
     try:
         with asyncio.Runner(loop_factory=event_loop_factory()) as runner:
@@ -82,6 +84,13 @@ def _in_effect(words: Sequence[str], worker: WorkerInfo) -> RelayConfig | None:
             return None
         config = with_changes(config or then, then, (name,))
     return config
+
+
+def _commands_as_values(words: Sequence[str]) -> Iterator[str]:
+    """Yield a warning for each subcommand that a flag with several values, such as `--domain`, has taken for one."""
+    for before, word in pairwise(words):
+        if word in COMMANDS and not before.startswith("-"):
+            yield f"`{word}` is taken as a name, and the relay starts. To run that command, write: rmb-relay {word} …"
 
 
 def _warnings(config: RelayConfig) -> Iterator[str]:

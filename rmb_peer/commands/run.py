@@ -12,7 +12,7 @@ from rmb_peer.commands import COMMANDS, GROUPS
 from rmb_peer.commands.joining import INVITATION_VARIABLES
 from rmb_peer.commands.shared.command_line import CONFIG_HELP, complain
 from rmb_peer.gateway.configuration.settings import SECTIONS, SETTINGS
-from rmb_peer.runtime.configuration.arguments import DiscreetParser, add_help_flags
+from rmb_peer.runtime.configuration.arguments import DiscreetParser, add_help_flags, hinting_at_order
 from rmb_peer.runtime.configuration.setting_values import plain, variable
 from rmb_peer.runtime.configuration.settings import path_type, read_flags
 from rmb_peer.runtime.configuration.site_files import (
@@ -90,7 +90,8 @@ def main(argv: list[str]) -> int:
     Returns:
         exit code.
     """
-    flags = read_flags(build_parser(), argv)
+    with hinting_at_order("rmb-peer", argv, COMMANDS):
+        flags = read_flags(build_parser(), argv)
     mnemonic = flags.pop("mnemonic", None)
     uploads = flags.pop("uploads", None)
 

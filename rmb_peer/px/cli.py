@@ -11,7 +11,7 @@ from typing import Any
 
 from rmb_peer.px.commands.certs import add_actions
 from rmb_peer.px.settings import COMPRESSIONS, read_settings
-from rmb_peer.runtime.configuration.arguments import DiscreetParser
+from rmb_peer.runtime.configuration.arguments import DiscreetParser, hinting_at_order
 from rmb_peer.runtime.configuration.quantities import read_integer, read_whole_duration
 from rmb_peer.runtime.configuration.settings import flag_type
 from rmb_peer.runtime.display.printable import printable
@@ -133,7 +133,9 @@ def build_parser() -> argparse.ArgumentParser:
     add_actions(commands.add_parser("certs", prog="px certs", description="Create and renew certificates."))
 
     send = add("send", _send, "Submit lines, wait until they are committed, and print their message numbers.")
-    send.add_argument("lines", nargs="*", metavar="LINE", help="a message (default: the lines of standard input)")
+    send.add_argument(
+        "lines", nargs="*", metavar="LINE", help="one message each (default: the lines of standard input)"
+    )
     send.add_argument(
         "--timeout",
         type=flag_type(read_whole_duration, 1, 86_400),
@@ -198,7 +200,8 @@ def _run(arguments: list[str]) -> int:
     parser.add_argument(
         "--compression", choices=COMPRESSIONS, help="compress messages on slow links (default: log.compression)"
     )
-    parsed = parser.parse_args(arguments)
+    with hinting_at_order("px", arguments, _COMMANDS):
+        parsed = parser.parse_args(arguments)
     settings = replace(read_settings(parsed.config), first=parsed.first, until_eof=parsed.until_eof)
     settings = replace(settings, compression=parsed.compression or settings.compression)
     if parsed.until_eof and settings.inputs != ("-",):
@@ -225,6 +228,8 @@ def _send(parsed: argparse.Namespace) -> int:
 
     settings = read_settings(parsed.config)
     given = [os.fsencode(line) for line in parsed.lines]
+    if len(given) > 1:
+        _complain(f"sending {len(given)} messages, one per argument; put quotes around a message of several words", OK)
     return send(settings, [given] if given else typed_lines(settings.message_bytes_max), parsed.timeout)
 
 

@@ -177,10 +177,25 @@ def _main(argv: Sequence[str], notes: StderrWriter) -> int:
         chosen = options.main_options(flags)
     except options.BadOptions as error:
         _usage_error(notes, str(error))
+    if not chosen.sends:
+        _check_script(argv, flags.arguments, notes)
     settings, _ = _settings(flags.text("c"), notes, print_warnings=not chosen.sends)
     if chosen.sends and len(chosen.verbs) > 1 and _stderr_is_terminal():
         notes.say("WARNING: only the first verb of -v is sent")
     return _send(chosen, settings, notes) if chosen.sends else _receive(chosen, settings, notes)
+
+
+def _check_script(argv: Sequence[str], script: Sequence[str], notes: StderrWriter) -> None:
+    """Reject a subcommand after flags, which would become a receiver's script. Only warn if such a program exists."""
+    if not script or script[0] not in _COMMANDS or argv[-len(script) - 1] == "--":
+        return
+    import shutil
+
+    name = script[0]
+    advice = f"write the command first, and flags after it: remaphore {name} … For a script, write: -- {name}"
+    if shutil.which(name) is None:
+        _usage_error(notes, advice)
+    notes.say(f"WARNING: `{name}` is run as a script for each message. Otherwise, {advice}")
 
 
 def _example() -> int:

@@ -38,3 +38,27 @@ def test_mistyped_subcommand_gets_a_suggestion(package: str, words: str, expecte
     result = _run(package, *words.split())
     assert result.returncode == 2
     assert f"did you mean '{expected}'?" in result.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("package", "words", "has_hint"),
+    [
+        ("rmb_peer", "--config X status", True),
+        ("rmb_peer", "app --config X add shop", True),
+        ("relay", "--data X invite --for a", True),
+        ("relay", "partner --data X list", True),
+        ("rmb_peer.px", "a.json send hello", True),
+        ("rmb_peer", "--config X --bogus", False),
+    ],
+)
+def test_subcommand_after_a_flag_gets_a_hint(package: str, words: str, has_hint: bool) -> None:
+    result = _run(package, *words.split())
+    assert (result.returncode, "write the command first" in result.stderr) == (2, has_hint)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("domains", "warns"), [("a.example status", True), ("status", False)])
+def test_relay_warns_of_a_subcommand_that_it_takes_for_a_domain(domains: str, warns: bool) -> None:
+    result = _run("relay", "--listen", "127.0.0.1:0", "--data", "/dev/null/data", "--domain", *domains.split())
+    assert (result.returncode, "`status` is taken as a name" in result.stderr) == (1, warns)

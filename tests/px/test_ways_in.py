@@ -63,6 +63,19 @@ async def test_a_line_that_is_too_long_holds_up_no_other(members, capsys) -> Non
     assert (out, "line 2 was skipped" in err) == ("1\n2\n", True)
 
 
+async def test_send_says_that_each_argument_is_a_message(members, capsys) -> None:
+    members.make("a")
+    members.start("a")
+    await members["a"].read()
+    send = ["send", str(members.settings("a").file)]
+    assert await asyncio.to_thread(main, [*send, "invoice", "2"]) == 0
+    out, err = capsys.readouterr()
+    assert (out, "sending 2 messages" in err) == ("1\n2\n", True)
+    assert await asyncio.to_thread(main, [*send, "invoice 2"]) == 0
+    out, err = capsys.readouterr()
+    assert (out, "sending" in err) == ("3\n", False)
+
+
 async def test_send_ends_at_its_timeout_without_a_majority(members, capsys) -> None:
     members.make("ab")
     members.start("a")

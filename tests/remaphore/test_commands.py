@@ -209,6 +209,10 @@ def test_new_keys_are_lines_that_can_be_pasted(run: Run) -> None:
         (["wait", "-u", "x", "-d", "-D", "y"], "mutually exclusive"),
         (["wait", "-u", "x", "--retention", "0s"], "at least 1s"),
         (["lock"], "lock needs a name"),
+        (["-c", "/nonexistent", "lock", "nightly", "--", "true"], "write the command first"),
+        (["-c", "/nonexistent", "keys", "new"], "write the command first"),
+        (["-c", "/nonexistent", "--", "lock"], "no such file"),
+        (["-c", "/nonexistent", "-s", "-v", "x", "lock"], "no such file"),
         (["lock", "name"], "and a command"),
         (["lock", "name", "--lease", "1500ms", "--", "true"], "whole seconds"),
         (["lock", "name", "--lease", "0s", "--", "true"], "whole seconds"),
@@ -226,6 +230,14 @@ def test_usage_errors_end_with_2(run: Run, arguments: list[str], text: str) -> N
     assert text in ended.err
     assert "Traceback" not in ended.err
     assert ended.out == b""
+
+
+def test_a_script_with_the_name_of_a_subcommand_is_still_accepted(run: Run, tmp_path: Path, monkeypatch) -> None:
+    (tmp_path / "check").touch(0o700)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    warning, next_step = run("-c", "/nonexistent", "check").err.splitlines()
+    assert "WARNING: `check` is run as a script" in warning
+    assert "open /nonexistent" in next_step
 
 
 @pytest.mark.parametrize(

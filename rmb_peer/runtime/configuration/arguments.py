@@ -1,8 +1,12 @@
 """Argument parsers that suggest subcommands, offer a short help, and keep secrets out of error messages."""
 
+import sys
 from argparse import SUPPRESS, Action, ArgumentParser, Namespace
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
+
+_COMMAND_FIRST = "write the command first, and its flags and arguments after it: {} COMMAND …"
 
 
 class SuggestingParser(ArgumentParser):
@@ -15,11 +19,13 @@ class SuggestingParser(ArgumentParser):
 
     commands: Collection[str] = ()
     completions: Sequence[Callable[[Namespace], None]] = ()
+    _given: Sequence[str] = ()
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
         """Parse the command line. If the first argument is a misspelled subcommand, exit and suggest the right name."""
         self.suggest_command(args or (), self.commands)
         found: Namespace
+        self._given = args or ()
         found, rest = super().parse_known_args(args, namespace)
         for complete in self.completions:
             complete(found)
@@ -34,6 +40,8 @@ class SuggestingParser(ArgumentParser):
         # argparse has no public hook for an invalid choice.
         if action.choices and not action.option_strings and isinstance(value, str):
             self._suggest(value, list(action.choices))
+            if value not in action.choices and _is_misplaced(self._given, list(action.choices)):
+                self.error(_COMMAND_FIRST.format(self.prog))
         super()._check_value(action, value)
 
     def _suggest(self, word: str, commands: Collection[str]) -> None:
@@ -58,6 +66,21 @@ class DiscreetParser(SuggestingParser):
         if rest:
             self.error(f"unrecognized arguments: {_shown(rest)}")
         return found
+
+
+@contextmanager
+def hinting_at_order(prog: str, arguments: Sequence[str], commands: Collection[str]) -> Iterator[None]:
+    """Add a hint to a usage error if one of `commands` is among the arguments, but not the first."""
+    try:
+        yield
+    except SystemExit as ended:
+        if ended.code and _is_misplaced(arguments, commands):
+            sys.stderr.write(f"{prog}: {_COMMAND_FIRST.format(prog)}\n")
+        raise
+
+
+def _is_misplaced(arguments: Sequence[str], commands: Collection[str]) -> bool:
+    return any(word in commands for word in arguments[1:])
 
 
 def add_help_flags(parser: ArgumentParser, usual: Sequence[str]) -> None:
