@@ -173,8 +173,8 @@ class _Dev:
         from rmb_peer.runtime.concurrency.tasks import end_tasks
 
         async def serve(sites: SiteNetwork) -> None:
-            self._quiet = True  # the relay warns that it is new, or has moved
-            await sites.start()
+            self._quiet = True  # a relay that moves asks for the `join` that follows
+            await sites.start(self._print)
             self._quiet = self._stop.is_set()
             self._print("\n".join(sites.summary()))
             await sites.watch(self._print)

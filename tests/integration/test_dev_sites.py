@@ -6,9 +6,8 @@ import os
 import pty
 import re
 import signal
-import socket
 import sys
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
@@ -85,9 +84,9 @@ async def test_two_days_of_a_network(here):
     key = (here / "office/me.mnemonic").read_text()
     office = load_site(here / "office/gateway.toml")
     assert office.pin_partner_names
-    with ExitStack() as taken:
+    async with AsyncExitStack() as taken:
         for port in re.findall(r'(?:wss://|http = ")127.0.0.1:(\d+)', (here / "office/gateway.toml").read_text()):
-            taken.enter_context(socket.create_server(("127.0.0.1", int(port))))
+            await taken.enter_async_context(await asyncio.start_server(lambda _, to: to.close(), "127.0.0.1", port))
         async with running_dev("--sites", "office,depot") as (process, _):
             called = await run_peer("call", "office", "rmb.version", "--config", "depot", "--json")
             assert json.loads(called.out)["src_name"] == "office"

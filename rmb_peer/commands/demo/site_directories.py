@@ -2,6 +2,7 @@
 
 import json
 import os
+from collections.abc import Callable
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -68,13 +69,16 @@ def is_in_use(data: Path) -> bool:
     return False
 
 
-def relay_address() -> str:
+def relay_address(report: Callable[[str], None]) -> str:
     """Return the address at which the relay last ran, or another one if its port is taken or it has never run."""
     try:
         port = urlsplit(json.loads((RELAY_DATA / "relay.json").read_bytes())["url"]).port
     except (FileNotFoundError, ValueError):
         port = None
-    return f"{HOST}:{port if port and is_free(port) else free_port()}"
+    if port and not is_free(port):
+        report(f"Port {port} is taken, so the relay moves. If that program does not respond, this takes 30 s.")
+        port = None
+    return f"{HOST}:{port or free_port()}"
 
 
 def move_status_page(file: Path) -> None:

@@ -26,6 +26,9 @@ NETWORK = "dev"
 STARTS_MAX = 4
 """How many sites start at once. With more, each could take longer than `READY_S_MAX`."""
 
+RELAY_READY_S_MAX = READY_S_MAX + 60
+"""Timeout for the relay's start. One that moves first waits for a response at its former address."""
+
 _LOG_FLAGS = ("--log-format", "json")
 
 
@@ -37,12 +40,11 @@ class SiteNetwork:
         self._network = network
         self._names = names
         self._off = off
-        self._address = relay_address()
         self._starts = asyncio.Semaphore(STARTS_MAX)
         self._gateways: dict[str, Part] = {}
         self._stopped: list[str] = []
 
-    async def start(self) -> None:
+    async def start(self, report: Callable[[str], None]) -> None:
         """Start the relay, create the missing sites, and wait until the gateways are connected.
 
         Raises:
@@ -53,9 +55,10 @@ class SiteNetwork:
             raise PartFailed(f"the relay in ./{RELAY_DATA} is already running: stop the other `rmb-peer dev` first")
         for name in self._names:
             check_usable(name, None)
+        self._address = relay_address(report)
         flags = ["--network", NETWORK, "--safe-defaults", "--domain", self._address, "--listen", self._address]
         self._relay = await self._add("relay", ["relay", *flags, "--data", str(RELAY_DATA)])
-        listening = await self._relay.until("listening", READY_S_MAX)
+        listening = await self._relay.until("listening", RELAY_READY_S_MAX)
         for name in self._names:
             check_usable(name, listening.fields["tls_pin"])
         await together(map(self._join, self._names))  # first, so that each gateway starts with all names
