@@ -43,6 +43,7 @@ is restarted; if any other process dies, the whole network stops.
 
 --sites starts only a relay, with its data in ./rmb-dev-relay, and one gateway for each name. The directories stay, and
 the next run continues with them. You can stop a gateway, and start it by hand: rmb-peer --config office.
+A site's directory may hold your programs; its keys and data are added to its .gitignore.
 
 --json: one object: folder, parts (name, pid, address, twin, purpose), pages (URL by part), examples (shell text by
 tool), ms, steps (ms, part, what), again_ms (a second message), answer, problem (null if the payload was echoed);

@@ -8,6 +8,7 @@ import re
 import signal
 import sys
 from contextlib import AsyncExitStack, asynccontextmanager
+from fnmatch import fnmatch
 
 import pytest
 
@@ -63,6 +64,7 @@ async def test_two_days_of_a_network(here):
     program = here / "office" / "worker.py"
     program.parent.mkdir()
     program.write_text("mine")
+    (here / "office/.gitignore").write_text("node_modules")
     async with running_dev("--sites", "office,shop", "--off", "office") as (process, shown):
         assert "rmb-peer --config office\n" in shown
         assert "already running" in (await run_peer("dev", "--sites", "office")).err
@@ -81,6 +83,11 @@ async def test_two_days_of_a_network(here):
         assert await process.wait() == 0
     assert processes_of(here) == {os.getpid()}
 
+    ignored = (here / "office/.gitignore").read_text().splitlines()
+    kept = [
+        file.name for file in program.parent.iterdir() if not any(fnmatch(file.name, r.strip("/")) for r in ignored)
+    ]
+    assert (ignored[0], sorted(kept)) == ("node_modules", [".gitignore", "gateway.toml", "worker.py"])
     key = (here / "office/me.mnemonic").read_text()
     office = load_site(here / "office/gateway.toml")
     assert office.pin_partner_names

@@ -19,7 +19,7 @@ from rmb_peer.runtime.configuration.site_files import (
     read_config_file,
     relay_file,
 )
-from rmb_peer.runtime.files.output_files import replacing
+from rmb_peer.runtime.files.output_files import make_directory, replacing
 from rmb_peer.runtime.files.text_file import read_text_file
 from rmb_peer.runtime.network.ports import free_port, is_free
 
@@ -27,6 +27,16 @@ RELAY_DATA = Path("rmb-dev-relay")
 """The relay's data directory, beside the sites."""
 
 HOST = "127.0.0.1"
+
+_IGNORED = f"""\
+# The site's keys, logins and stored data must not be committed.
+/{MNEMONIC}
+/{TICKET}
+/{STATUS_TOKEN}
+/{STORE}/
+/gateway.*.json
+/*.url
+"""
 
 _ADVICE = "Choose another site name, or run this in another directory"
 
@@ -57,6 +67,15 @@ def check_usable(name: str, pin: str | None) -> None:
         files = [folder / one for one in (MNEMONIC, TICKET, STORE, STATUS_TOKEN, DIRECTORY_DEFAULT)]
         if found := next(filter(os.path.lexists, [*files, file, own_file(file), relay_file(file)]), None):
             raise PartFailed(f"./{found} exists, and a new site would use or hide it. {_ADVICE}")
+
+
+def keep_out_of_git(name: str) -> None:
+    """Create a site's directory, and append its keys and data to its `.gitignore`, which leaves programs visible."""
+    make_directory(Path(name))
+    with Path(name, ".gitignore").open("a+b") as file:
+        file.seek(0)
+        if f"/{MNEMONIC}".encode() not in (before := file.read()).split():
+            file.write((b"\n" if before else b"") + _IGNORED.encode())
 
 
 def is_in_use(data: Path) -> bool:

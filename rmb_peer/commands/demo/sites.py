@@ -13,6 +13,7 @@ from rmb_peer.commands.demo.site_directories import (
     check_usable,
     config_of_site,
     is_in_use,
+    keep_out_of_git,
     move_status_page,
     pending_invitation,
     relay_address,
@@ -102,8 +103,9 @@ class SiteNetwork:
         pending = pending_invitation(name)
         async with self._starts:
             if not (file.exists() or pending.exists()):
-                write_secret(pending, (await _invite("--for", name, "--once", "--expires", "never")).strip())
+                write_secret(pending, await _invite_site(name))
             if pending.exists():
+                keep_out_of_git(name)
                 invitation = pending.read_text()
             elif f"wss://{self._address}" not in load_site(file).relay:
                 invitation = await _invite("--address")
@@ -125,6 +127,14 @@ class SiteNetwork:
 
     async def _add(self, name: str, arguments: list[str]) -> Part:
         return await self._network.add(self._stack, name, [*arguments, *_LOG_FLAGS], Path())
+
+
+async def _invite_site(name: str) -> str:
+    try:
+        return (await _invite("--for", name, "--once", "--expires", "never")).strip()
+    except PartFailed as error:  # as after the site's directory was deleted
+        advice = f"To start from scratch, delete ./{RELAY_DATA}, and each site's directory except your own files"
+        raise PartFailed(f"{error}{advice}") from None
 
 
 async def _invite(*flags: str) -> str:
