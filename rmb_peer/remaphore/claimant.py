@@ -15,6 +15,11 @@ from rmb_peer.remaphore.diagnostics import StderrWriter
 SKIPPED = b"skipped"
 """The value of a claim for a message that the same relative command has handled in another directory."""
 
+WITHOUT_NAME = (
+    "WARNING: without --name, a stored signal is not used up, so the next run gets it again: "
+    "add --name, or give each round its own -u"
+)
+
 
 def named_scope(destination: bytes, name: str) -> bytes:
     """Return the scope of the claims that are made with `--name`."""

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from rmb_peer.remaphore import execute
-from rmb_peer.remaphore.claimant import SKIPPED, Claimant, named_scope
+from rmb_peer.remaphore.claimant import SKIPPED, WITHOUT_NAME, Claimant, named_scope
 from rmb_peer.remaphore.core import program, replies, subjects, wire
 from rmb_peer.remaphore.core.envelopes import CannotSign, Refused, sign_reply
 from rmb_peer.remaphore.core.filters import Filter
@@ -397,6 +397,8 @@ async def receive(what: ReceiveOptions, dialer: Dialer, notes: StderrWriter) -> 
     Raises:
         LinkError: a fatal NATS error.
     """
+    if what.once and what.retention_ns is not None and not what.name:
+        notes.say(WITHOUT_NAME)
     deadlines = RunDeadlines(what.timeout_ns)
     receiver = Receiver(what, dialer, notes)
     listening = asyncio.ensure_future(receiver.listener.run())

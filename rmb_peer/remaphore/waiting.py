@@ -7,7 +7,7 @@ import asyncio
 import time
 from dataclasses import dataclass, field
 
-from rmb_peer.remaphore.claimant import named_scope
+from rmb_peer.remaphore.claimant import WITHOUT_NAME, named_scope
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.quorum import Quorum
 from rmb_peer.remaphore.core.rounds import Round
@@ -113,6 +113,8 @@ async def wait(what: WaitOptions, dialer: Dialer, notes: StderrWriter) -> int:
         LinkError: a fatal NATS error.
         BrokenPipeError: stdout was closed by its reader.
     """
+    if not what.name:
+        notes.say(WITHOUT_NAME)
     deadlines = RunDeadlines(what.timeout_ns)
     quorum = what.quorum
     barrier = _Barrier(what, dialer, notes)

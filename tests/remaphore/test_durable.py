@@ -229,6 +229,7 @@ async def test_waiting_for_one_message_uses_nothing_up(site):
     for command in ((), (), ["./deploy"], ["./deploy"]):
         await site.receive_one(command, once=True)
     assert site.ran() == ["1", "1"]
+    assert str(site.log).count("add --name") == 4
 
 
 @pytest.mark.parametrize("once", [False, True])
@@ -238,6 +239,7 @@ async def test_a_name_alone_identifies_a_receiver(site, once):
     await site.receive_one(["sh", "deploy"], name="shop", once=once)
     await site.receive_one(name="blog", once=once)
     assert site.ran() == ["1", "2", "1"]
+    assert "add --name" not in str(site.log)
 
 
 @pytest.mark.parametrize("name", ["shop", ""])
@@ -373,6 +375,7 @@ async def test_a_named_barrier_opens_once_for_each_signal(site, monkeypatch, cap
         what = waiting.WaitOptions(settings, Filter(b"b", b"id"), "remaphore.all", quorum, 0, 0, name=name)
         assert await waiting.wait(what, Dialer([site.url], ""), site.notes) == code
     assert capfd.readouterr().out.split() == ["a,1", "a,2", "a,1", "a,1", "a,1"]
+    assert str(site.log).count("add --name") == 2
 
 
 async def test_claims_are_shared_with_version_0_5(site):
