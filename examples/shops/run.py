@@ -50,11 +50,12 @@ class Company:
 
     def start_relay(self):
         address = f"127.0.0.1:{self.port + 5}"
-        self.start("relay", "relay", f"rmb-relay --network acme --domain {address} --listen {address}", "listening")
+        line = f"rmb-relay --network acme --safe-defaults --domain {address} --listen {address}"
+        self.start("relay", "relay", line, "listening")
 
     def join(self, site):
         group = "--group shops" if site in SHOPS else ""
-        invitation = self.run("relay", f"rmb-relay invite --for {site} --once {group}")
+        invitation = self.run("relay", f"rmb-relay invite --for {site} {group}")
         self.run(site, f"rmb-peer join {invitation}")
         settings = (self.folder / site / "site.toml").read_text()
         with (self.folder / site / "rmb-gateway/gateway.toml").open("a") as file:
