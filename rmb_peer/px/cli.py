@@ -228,7 +228,7 @@ def _send(parsed: argparse.Namespace) -> int:
 
     settings = read_settings(parsed.config)
     given = [os.fsencode(line) for line in parsed.lines]
-    if len(given) > 1:
+    if len(given) > 1 and sys.stderr is not None and sys.stderr.isatty():
         _complain(f"sending {len(given)} messages, one per argument; put quotes around a message of several words", OK)
     return send(settings, [given] if given else typed_lines(settings.message_bytes_max), parsed.timeout)
 

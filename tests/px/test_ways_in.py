@@ -63,7 +63,8 @@ async def test_a_line_that_is_too_long_holds_up_no_other(members, capsys) -> Non
     assert (out, "line 2 was skipped" in err) == ("1\n2\n", True)
 
 
-async def test_send_says_that_each_argument_is_a_message(members, capsys) -> None:
+async def test_send_says_that_each_argument_is_a_message_on_a_terminal(members, capsys, monkeypatch) -> None:
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     members.make("a")
     members.start("a")
     await members["a"].read()
