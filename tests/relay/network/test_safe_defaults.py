@@ -10,6 +10,7 @@ from relay.settings.flags import parse_arguments
 from relay.start_failed import StartFailed
 from rmb_peer.sdk.client import Client
 from tests.commands.joining.test_network import command, gateway, join
+from tests.relay.network.replicated.test_network import cluster  # noqa: F401
 from tests.relay.network.test_relays import host  # noqa: F401
 from tests.support.hosted_registry import signer
 from tests.support.waiting import PATIENCE_S, until
@@ -70,6 +71,13 @@ async def test_the_setting_belongs_to_the_network_until_its_primary_turns_it_off
     await until(lambda: is_safe(a.relay), equals=False)
     history = (await a.relay.command("history"))[1]
     assert [history.count(f"turned safe defaults {word}") for word in ("on", "off")] == [1, 1]
+
+
+@slow
+async def test_the_relays_of_a_px_cluster_may_all_start_with_the_flag(cluster):
+    relays = await cluster.start(range(3), "--network", "acme", "--safe-defaults")
+    for relay in relays:
+        await until(lambda relay=relay: is_safe(relay))
 
 
 @slow
