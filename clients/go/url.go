@@ -31,7 +31,7 @@ func RedisOptions(redisURL string) (*redis.Options, error) {
 
 // badURL never quotes the URL or a parser's error, because any part could be a password.
 func badURL() error {
-	return invalid("the Redis URL is missing or invalid: set RMB_REDIS to the URL from `rmb-peer app add`")
+	return invalid("the Redis URL is missing or invalid: use `rmb-peer exec`, or set RMB_REDIS to the URL from `rmb-peer app add`")
 }
 
 func parseURL(text string) (*server, error) {

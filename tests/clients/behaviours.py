@@ -34,6 +34,7 @@ BEHAVIOURS = (
     # connection
     connecting.call_waits_for_a_restarting_gateway,
     connecting.url_with_a_socket,
+    connecting.exec_leads_a_program_to_its_site,
     connecting.url_with_ipv6,
     connecting.url_with_sentinels_and_replicas,
     # inside an application

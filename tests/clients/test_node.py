@@ -67,9 +67,10 @@ async def test_the_lock_file_names_no_registry():
     assert '"resolved"' not in (ROOT / "clients/node/package-lock.json").read_text(encoding="utf-8")
 
 
-async def test_the_example_of_the_readme_calls_a_twin_id(bench):
+async def test_a_twin_id_may_be_a_string_from_the_command_line(bench):
     twin = int(await until(lambda: bench.porto.redis.hget("rmb:status", "twin")))
-    program = await bench.start(f'cp "$CHECKOUT/examples/node/hello.mjs" . && node hello.mjs {twin}')
+    call = "client.call(process.argv[1], 'upper', 'hello').then(console.log).then(() => client.close())"
+    program = await bench.start(f"""node -e "client = new (require('rmb-peer').Client)(); {call}" {twin}""")
     request = json.loads(await until(lambda: bench.porto.redis.rpop("msgbus.upper")))
     await bench.respond(request, json=request["json"].upper())
     assert (await program.end(), program.output) == (0, "HELLO\n")

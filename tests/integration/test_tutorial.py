@@ -13,6 +13,7 @@ from string import Template
 import pytest
 
 from rmb_peer.embedded.seaweed import ACCESS_KEY
+from tests.clients.languages import Language, Project
 from tests.commands.demo.test_examples import path_with_redis_cli
 from tests.support.ports import server_port
 from tests.support.processes import ROOT, environment
@@ -29,6 +30,8 @@ PROMISE = re.compile(r"# (?P<soon>soon )?(?P<how>prints|fails): (?P<text>.*)")
 READY = {
     "python3": "Serving HTTP",
     "rmb-peer bridge": "bridge runs",
+    "rmb-peer exec -- node": "order stored",
+    "rmb-peer exec -- python": "",
     "rmb-peer proxy": "listening",
     "rmb-peer serve": "serving",
     "rmb-peer": "now connected",
@@ -40,12 +43,13 @@ READY = {
 class Machines:
     """The tutorial's machines, and the commands that run on them."""
 
-    def __init__(self, root, s3):
+    def __init__(self, root, s3, checkout):
         self.root = root
         path = os.pathsep.join((sysconfig.get_path("scripts"), path_with_redis_cli(root / "bin")))
         relays = {name: f"127.0.0.1:{server_port()}" for name in ("RELAY", "RELAY_2", "RELAY_3")}
         login = {"AWS_ENDPOINT_URL": s3.url, "AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": s3.secret_key}
         self.variables = environment(PATH=path, HOME=str(root), AWS_EC2_METADATA_DISABLED="true", **relays, **login)
+        self.variables["CHECKOUT"] = str(checkout)
         self.started, self.app_port = [], server_port()
 
     async def check(self, machine, line):
@@ -115,7 +119,11 @@ async def test_the_tutorial(tmp_path, s3):
         page = re.sub(rf"\b{port}\b", str(server_port()), page)
     for name, script in re.findall(r"Save this as `(.*?)`.*?```(?:bash|toml)\n(.*?)```", page, re.S):
         (tmp_path / name).write_text(script)
-    machines, machine, checked = Machines(tmp_path, s3), None, 0
+    project = Project(tmp_path)
+    [installation] = re.findall(r"(?m)^npm .*\n", page)  # it needs this machine's settings for downloads
+    await project.build(Language("node", "type node npm", f"{installation.strip()} --prefer-offline", ""))
+    page = page.replace(installation, "")
+    machines, machine, checked = Machines(tmp_path, s3, project.checkout), None, 0
     try:
         for step in STEP.finditer(page):
             machine = step["machine"] or machine
@@ -127,4 +135,5 @@ async def test_the_tutorial(tmp_path, s3):
     finally:
         await machines.stop()
     assert checked == page.count(" prints: ") + page.count(" fails: ") > 0
-    assert (tmp_path / "ghent/crashed").is_dir()
+    assert (tmp_path / "shop/crashed").is_dir()
+    assert any("tea costs 4.5" in terminal.output for _, terminal in machines.started)

@@ -76,7 +76,6 @@ EXIT_CODES = {r"bao repair .*--plan": 1}
 
 PRINTS = {
     r"BRPOP answers": '"hello"',
-    r"BRPOP upper": '"json":"HELLO"',
     r"^curl .*articles": "in stock",
     r"^remaphore -r": "right,0,done",
 }

@@ -328,21 +328,6 @@ async def the_registry_contradicts_a_pin(reader, code):
     await reader.world.command(*show, code=None)
 
 
-@before(r"call ghent", source="^README")
-async def ghent_has_joined_too(reader, code):
-    await reader.world.join("ghent", 6402)
-    await reader.world.gateway("ghent")
-
-
-@before(r"PORT_[AB]", once=True)
-async def dev_runs(reader, code):
-    await reader.leave_site()
-    reader.uses_relay = False
-    printed = (await reader.start("dev", "rmb-peer dev", "Ctrl-C stops")).output
-    reader.values |= re.search(r"valkey-a .*:(?P<port_a>\d+) .*\nvalkey-b .*:(?P<port_b>\d+) ", printed).groupdict()
-    reader.values["twin"] = re.search(r"Call twin (\d+)", printed)[1]
-
-
 @before(r"keys new --out me\.mnemonic|^rmb-peer --mnemonic-file me\.key|^rmb-peer -m ")
 async def there_is_no_site(reader, code):
     """These examples are for relays that need no invitation."""

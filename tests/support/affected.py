@@ -63,7 +63,8 @@ def _examples(words):
     test = "tests/manual/test_{}.py::test_the_examples_work[{}]"
     tests = {source: test.format(part, source) for part, sources in PARTS.items() for source in sources}
     tests[TUTORIAL] = "tests/integration/test_tutorial.py"
-    return {test for source, test in tests.items() if re.search(words, source)}
+    pairs = [*tests.items(), ("README.md", "tests/integration/test_readme_task.py")]
+    return {test for source, test in pairs if re.search(words, source)}
 
 
 def _named(words):

@@ -46,7 +46,9 @@ def check_command_line(words: list[str]) -> None:
     parser, rest = parser_of(words)
     rest = ["0" * 64 if word == "HASH" else word for word in rest]  # a placeholder
     if "--" in rest:  # what follows is the command line of another program
-        assert words[1] == "serve" or words[1:4] in (["service", "install", kind] for kind in ("serve", "worker"))
+        assert words[1] in ("serve", "exec") or words[1:4] in (
+            ["service", "install", kind] for kind in ("serve", "worker")
+        )
         assert rest[rest.index("--") + 1 :], "no program after --"
         rest = rest[: rest.index("--")]
     try:

@@ -12,7 +12,7 @@ export interface Address {
 }
 
 export function parseUrl(url = process.env.RMB_REDIS): Address {
-  if (!url) throw new RmbError(400, "set RMB_REDIS to the URL from `rmb-peer app add`");
+  if (!url) throw new RmbError(400, "start the program with `rmb-peer exec`, or set RMB_REDIS to the URL from `rmb-peer app add`");
   try {
     return parse(url.trim());
   } catch (error) {

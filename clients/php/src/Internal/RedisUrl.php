@@ -82,7 +82,8 @@ final class RedisUrl
     {
         if (!preg_match($pattern, $text, $parts)) {
             throw new InvalidArgumentException(
-                'the Redis URL is missing or invalid: pass the URL from `rmb-peer app add`, or set RMB_REDIS to it'
+                'the Redis URL is missing or invalid: use `rmb-peer exec`, '
+                . 'or set RMB_REDIS to the URL from `rmb-peer app add`'
             );
         }
         return $parts;

@@ -14,7 +14,7 @@ import java.util.regex.Pattern;
 /** The parts of a URL from {@code rmb-peer app add}. No error quotes it: it has a password. */
 final class RedisUrl {
   private static final String FORMS =
-      "set RMB_REDIS to the URL from `rmb-peer app add`, or pass that URL: "
+      "use `rmb-peer exec`, set RMB_REDIS to the URL from `rmb-peer app add`, or pass that URL: "
           + "redis[s]://USER:PASSWORD@HOST:PORT/DATABASE, unix://USER:PASSWORD@/PATH or "
           + "redis[s]+sentinel://USER:PASSWORD@HOST:PORT,.../NAME/DATABASE";
   private static final Pattern URL =
