@@ -21,8 +21,8 @@ EXIT_NOT_FOUND = 127
 
 _EPILOG = """\
 examples:
-  rmb-peer exec -- printenv RMB_REDIS
-  rmb-peer exec --config rmb-gateway -- python3 -c 'import rmb_peer.sdk'
+  rmb-peer exec -- python3 -c 'import os; print(os.environ["RMB_REDIS"])'
+  rmb-peer exec --config rmb-gateway -- python3 --version
 
 The program gets the site's Redis in RMB_REDIS, which the SDK and the libraries read, and its file in RMB_CONFIG. It has
 the same rights as the gateway. For another user or a container, create a login with `rmb-peer app add` instead.

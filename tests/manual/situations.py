@@ -303,6 +303,8 @@ async def this_is_the_right_relay(reader, code):
 async def there_is_an_invitation_and_no_site(reader, code):
     reader.has_changed_world = True
     reader.remove("rmb-gateway", "../etc/rmb")
+    if "- < " in code:  # an earlier example has written the file
+        return
     if printed := re.search(r"rmbjoin\S+", reader.last.output if reader.last and "invite" in reader.last.line else ""):
         reader.values["invitation"] = printed[0]
         return
