@@ -8,7 +8,8 @@ import os
 import re
 import secrets
 from collections import Counter
-from contextlib import suppress
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlencode
@@ -99,38 +100,56 @@ def main(argv: list[str]) -> int:
 
 
 def _add(redis: Any, arguments: argparse.Namespace, data: Path, is_alone: bool) -> None:
-    others = read_logins(redis.hgetall(LOGINS))
+    if redis.hexists(LOGINS, arguments.name) and (file := redirected_file()) and not file.st_size:
+        complain(PROG, "if `>` has emptied the file with its URL, that is lost; --output replaces no file")
+    address = _choose_address(redis, arguments)
+    with new_login(redis, arguments.name, address, arguments.group, data, is_alone=is_alone) as url:
+        print_secret(PROG, url, arguments.output)
+    if arguments.group is None and not (host := ipaddress.ip_address(parse_address(address)[0])).is_loopback:
+        advice = f"; elsewhere, replace {_LOOPBACK} by this host's name" if host.is_unspecified else ""
+        complain(PROG, f"{address} has no TLS, so use it only on a network that you trust{advice}")
+
+
+@contextmanager
+def new_login(redis: Any, name: str, address: str, group: int | None, data: Path, *, is_alone: bool) -> Iterator[str]:
+    """Create a login in the embedded Redis of `data`, and yield its URL. If the block fails, the login is removed.
+
+    `is_alone` means that the gateway is not running.
+
+    Raises:
+        ValueError: the name is taken, or the login does not work.
+    """
     password = secrets.token_hex(24)
-    login = Login(arguments.name, digest_of(password.encode()), _choose_address(arguments, others), arguments.group)
+    login = Login(name, digest_of(password.encode()), address, group)
     url = _url(login, password)
-    if not redis.hsetnx(LOGINS, login.name, login.encode()):
-        if (file := redirected_file()) and not file.st_size and not arguments.output:
-            complain(PROG, "if `>` has emptied the file with its URL, that is lost; --output replaces no file")
-        raise ValueError(f"{login.name} exists: choose another name, or first run `{PROG} remove {login.name}`")
+    if not redis.hsetnx(LOGINS, name, login.encode()):
+        raise ValueError(f"{name} exists: choose another name, or first run `{PROG} remove {name}`")
     try:
         if is_alone:
             _try_address(login, data)
             complain(PROG, "the gateway is not running: the URL works once it is")
         else:
             _try_login(login, url, _apply(redis))
-        print_secret(PROG, url, arguments.output)
+        yield url
     except BaseException:
-        redis.hdel(LOGINS, login.name)
+        redis.hdel(LOGINS, name)
         redis.publish(CHANGED, "")
         raise
-    if login.group is None and not (host := ipaddress.ip_address(parse_address(login.address)[0])).is_loopback:
-        advice = f"; elsewhere, replace {_LOOPBACK} by this host's name" if host.is_unspecified else ""
-        complain(PROG, f"{login.address} has no TLS, so use it only on a network that you trust{advice}")
 
 
-def _choose_address(arguments: argparse.Namespace, others: list[Login]) -> str:
+def usual_address(redis: Any) -> str:
+    """Return the loopback address of the other logins, or else one with a free port."""
+    usual = (one.address for one in read_logins(redis.hgetall(LOGINS)) if one.address.startswith(f"{_LOOPBACK}:"))
+    return next(usual, None) or address_text(_LOOPBACK, free_port())
+
+
+def _choose_address(redis: Any, arguments: argparse.Namespace) -> str:
     if arguments.socket is None:
-        usual = (one.address for one in others if one.address.startswith(f"{_LOOPBACK}:"))
-        return arguments.listen or next(usual, None) or address_text(_LOOPBACK, free_port())
+        return arguments.listen or usual_address(redis)
     path = str(arguments.socket.absolute())
     if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX or not path.isprintable():
         raise ValueError(f"a socket's path must be printable text of at most {SOCKET_PATH_BYTES_MAX} bytes")
-    if any(one.address == path and one.group != arguments.group for one in others):
+    if any(one.address == path and one.group != arguments.group for one in read_logins(redis.hgetall(LOGINS))):
         raise ValueError(f"{path} is for another group: choose another path")
     return path
 
@@ -196,15 +215,21 @@ def _list(redis: Any, arguments: argparse.Namespace, _data: Path, _is_alone: boo
 
 
 def _remove(redis: Any, arguments: argparse.Namespace, _data: Path, _is_alone: bool) -> None:
-    existed = redis.hdel(LOGINS, arguments.name)
+    if not remove_login(redis, arguments.name):
+        raise ValueError(f"there is no login {arguments.name}: see `{PROG} list`")
+    print(f"removed {arguments.name}")
+
+
+def remove_login(redis: Any, name: str) -> bool:
+    """Revoke a login in the embedded Redis, and end its connections. Return whether it existed."""
+    existed = bool(redis.hdel(LOGINS, name))
     _apply(redis)
-    while redis.hdel(LOGINS, arguments.name):  # the gateway has written it back after a flush
+    while redis.hdel(LOGINS, name):  # the gateway has written it back after a flush
         existed = True
         _apply(redis)
-    if not existed:
-        raise ValueError(f"there is no login {arguments.name}: see `{PROG} list`")
-    redis.acl_deluser(USER_PREFIX + arguments.name)
-    print(f"removed {arguments.name}")
+    if existed:
+        redis.acl_deluser(USER_PREFIX + name)
+    return existed
 
 
 def _external(url: str, arguments: argparse.Namespace) -> None:
@@ -218,16 +243,22 @@ def _external(url: str, arguments: argparse.Namespace) -> None:
     if arguments.action == "list":
         raise ValueError(f"{there}. Its logins begin with {USER_PREFIX} in the output of: ACL USERS")
     user = USER_PREFIX + arguments.name
-    password = secrets.token_hex(24)
     if arguments.action == "remove":
         raise ValueError(f"{there}. Run this on it and on each replica: ACL DELUSER {user}")
     if arguments.listen or arguments.socket:
         raise ValueError(f"{there}, so its own settings decide where it listens")
+    print_secret(PROG, external_login(url, user, secrets.token_hex(24), ("db",), there), arguments.output)
+
+
+def external_login(url: str, user: str, password: str, parameters: Collection[str], reason: str) -> str:
+    """Return a login's URL for the external Redis at `url`, with these of its `parameters`.
+
+    It prints `reason` and the command that the administrator must run there.
+    """
     line = acl_command(url, user, digest_of(password.encode()))
-    complain(PROG, f"{printable(there)}. Run this on it and on each replica, then ACL SAVE or CONFIG REWRITE:\n{line}")
-    kept = [pair for pair in parse_qsl(normal_url(url).partition("?")[2]) if pair[0] == "db"]
-    own = _with_login(public_url(url), user, password) + (f"?{urlencode(kept)}" if kept else "")
-    print_secret(PROG, own, arguments.output)
+    complain(PROG, f"{printable(reason)}. Run this on it and on each replica, then ACL SAVE or CONFIG REWRITE:\n{line}")
+    kept = [pair for pair in parse_qsl(normal_url(url).partition("?")[2]) if pair[0] in parameters]
+    return _with_login(public_url(url), user, password) + (f"?{urlencode(kept)}" if kept else "")
 
 
 def acl_command(url: str, user: str, digest: str) -> str:

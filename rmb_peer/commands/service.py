@@ -38,9 +38,10 @@ from rmb_peer.commands.systemd.programs import (
 )
 from rmb_peer.commands.systemd.units import network_key_of
 from rmb_peer.commands.systemd.units import unit_for as unit_for
+from rmb_peer.commands.systemd.worker_redis import revoke_login, with_site_redis
 from rmb_peer.runtime.configuration.arguments import DiscreetParser
 from rmb_peer.runtime.configuration.setting_values import file_path
-from rmb_peer.runtime.configuration.site_files import named_config, nearby_config
+from rmb_peer.runtime.configuration.site_files import config_above, named_config, nearby_config
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.processes.installed_units import (
     InstalledUnit,
@@ -75,8 +76,9 @@ All but gateway and bridge are followed by the program's own arguments. If the s
 install stops it and starts the service in its place. Existing data stays where it is. New data goes to /var/lib/NAME
 unless the settings say otherwise. remove deletes no data.
 
-A worker is any program of yours. It runs in this directory, and a stop sends SIGTERM only to its main process.
-install does not stop a worker that is running by hand.
+A worker is any program of yours. It runs in this directory, and gets the site's Redis in RMB_REDIS: as another user
+than the gateway, with a login of its own. A stop sends SIGTERM only to its main process. install does not stop a worker
+that is running by hand.
 
 exit codes:
   0  done
@@ -135,6 +137,8 @@ def _select_config(arguments: argparse.Namespace) -> None:
         require_config(arguments)
     elif kind in GATEWAY_CLIENTS:
         arguments.config = named_config(arguments.config) or nearby_config()
+        if kind is WORKER:
+            arguments.config = arguments.config or config_above()
     elif arguments.config is not None:
         arguments.config = file_path(arguments.config)
 
@@ -147,7 +151,9 @@ def main(argv: list[str]) -> int:
         if arguments.action == "remove":
             is_forward = KINDS[arguments.kind] is FORWARD
             subject = "/".join(arguments.words).split("/")[-2:] if is_forward else arguments.words[:1]
-            manager.remove(_name(arguments, subject))
+            variables = manager.variables(name := _name(arguments, subject))
+            manager.remove(name)
+            revoke_login(variables, name)
         else:
             _install(arguments, manager)
     except ValueError as error:
@@ -178,10 +184,13 @@ def _install(arguments: argparse.Namespace, manager: Manager) -> None:
             f"--name {name}"
         )
     unit = unit_for(kind, name, config, arguments.user, is_root=manager.is_root, words=program.words, running=running)
-    if arguments.action == "show":
-        print(unit.text(), end="")
-        return
-    manager.install(unit, replaces=running)
+    with with_site_redis(unit, manager, creates=arguments.action == "install") as unit:
+        if arguments.action == "show":
+            print(unit.text(), end="")
+            return
+        manager.install(unit, replaces=running)
+    if unit.variables_file:
+        print(printable(f"Its RMB_REDIS is in the private file {unit.variables_file}"))
     if key := network_key_of(unit, config) if kind is RELAY else "":
         manager.update(replace(unit, network_key=key))
         print("From now on, it starts only with the data of its present network.")

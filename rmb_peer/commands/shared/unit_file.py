@@ -82,6 +82,9 @@ class Unit:
         secrets: the content of private files that it needs, by path. They are not part of the unit file.
         is_foreign: whether the program is the user's, which does not notify systemd and has its own exit codes.
         site: the configuration file that it gets in RMB_CONFIG.
+        redis: the URL that it gets in RMB_REDIS. Every user can read it.
+        variables_file: a private file with further variables, which override those of the unit and its drop-ins.
+        variables: the content of that file.
     """
 
     name: str
@@ -106,6 +109,9 @@ class Unit:
     secrets: Mapping[Path, str] = field(default_factory=dict, repr=False, compare=False)
     is_foreign: bool = False
     site: Path | None = None
+    redis: str | None = None
+    variables_file: Path | None = None
+    variables: str = field(default="", repr=False)
 
     def text(self) -> str:
         """Return the content of the unit file.
@@ -119,6 +125,10 @@ class Unit:
         reload = f"ExecReload={command} $MAINPID\n" if self.reloads else ""
         network = f"Environment={_value(f'RMB_RELAY_NETWORK_KEY={self.network_key}')}\n" if self.network_key else ""
         site = f"Environment={_value(f'RMB_CONFIG={self.site}')}\n" if self.site else ""
+        if self.redis:
+            site += f"Environment={_value(f'RMB_REDIS={self.redis}')}\n"
+        if self.variables_file:  # this setting takes no quotes
+            site += f"EnvironmentFile={str(self.variables_file).replace('%', '%%')}\n"
         if self.check:  # after the signal, so that the program's own status shows the failure too
             reload += f"ExecReload={' '.join(map(quoted, self.check))}\n"
         if self.reloads and self.gateway is not None:

@@ -2,6 +2,7 @@
 
 import os
 import pwd
+import re
 import shutil
 import subprocess
 import sys
@@ -93,11 +94,13 @@ class Manager:
         if loaded := self._systemctl("show", "--property=FragmentPath", "--value", unit.name):
             _check_ours(Path(loaded))  # ours would override a unit of the distribution
         previous = path.read_text(encoding="utf-8") if path.exists() else ""
+        previous_variables = self.variables(unit.name)
         make_directory(self.folder, 0o777)
         _prepare_files(unit)
         began_s = time.time()
         stopped = ""
         try:
+            self._write_variables(unit.name, unit.variables)
             self._write(path, unit.text())
             self._systemctl("enable", unit.name)
             for link in self.folder.glob(f"*.wants/{path.name}"):
@@ -111,6 +114,7 @@ class Manager:
             self._systemctl("restart", unit.name)
         except CannotServe as error:
             log = self._log(unit.name, began_s)
+            self._write_variables(unit.name, previous_variables)
             self._undo(path, previous)
             sys.stderr.write(log)
             raise CannotServe(f"{error}; the unit was not installed{stopped}") from None
@@ -129,6 +133,28 @@ class Manager:
     def update(self, unit: Unit) -> None:
         """Rewrite an installed unit, for the next start of its service."""
         self._write(self.folder / f"{unit.name}.service", unit.text())
+
+    def variables_file(self, name: str) -> Path:
+        """Return the private file for the variables of a service."""
+        return self.folder / f"{name}.rmb.env"
+
+    def variables(self, name: str) -> str:
+        """Return the content of `variables_file`; an empty string if there is none."""
+        file = self.variables_file(name)
+        return file.read_text(encoding="utf-8") if file.exists() else ""
+
+    def overrides(self, name: str, variable: str) -> bool:
+        """Return whether the operator has set a service's variable with `systemctl edit`."""
+        setting = re.compile(rf"^\s*Environment\s*=.*\b{variable}=", re.MULTILINE)
+        drop_ins = (self.folder / f"{name}.service.d").glob("*.conf")
+        return any(setting.search(file.read_text(encoding="utf-8", errors="replace")) for file in drop_ins)
+
+    def _write_variables(self, name: str, text: str) -> None:
+        if not text:
+            self.variables_file(name).unlink(missing_ok=True)
+            return
+        with replacing(self.variables_file(name)) as part:
+            part.write_text(text, encoding="utf-8")
 
     def _log(self, name: str, since_s: float) -> str:
         """Return the last lines of a service's log, which say why it did not start."""
@@ -158,7 +184,7 @@ class Manager:
             self._systemctl("daemon-reload")
 
     def remove(self, name: str) -> None:
-        """Stop and disable a service and delete its unit. Its data is kept.
+        """Stop and disable a service and delete its unit and variables. Its data is kept.
 
         Raises:
             CannotServe: the unit does not exist, or `systemctl` failed.
@@ -170,6 +196,7 @@ class Manager:
         _check_ours(path)
         self._systemctl("disable", "--now", name)
         path.unlink()
+        self._write_variables(name, "")
         self._systemctl("daemon-reload")
 
     def _systemctl(self, *words: str) -> str:

@@ -2,12 +2,14 @@
 
 from tests.deployment import image
 from tests.deployment.lab import Lab
-from tests.deployment.scenarios.systemd import tunnels, tutorial, upgrade
+from tests.deployment.scenarios.systemd import tunnels, tutorial, upgrade, workers
 
 STEPS = (
     tutorial.start_a_relay_by_hand,
     tutorial.start_a_site_by_hand,
     tutorial.hand_over,
+    workers.install_as_the_same_user,
+    workers.install_as_another_user,
     tutorial.add_a_second_site,
     tutorial.add_a_user_service,
     tutorial.fail_to_install,
@@ -20,6 +22,7 @@ STEPS = (
     tutorial.reboot,
     tutorial.use_the_sites,
     tunnels.use_the_tunnels,
+    workers.use_and_remove_the_workers,
     tutorial.remove_the_services,
     upgrade.install_the_earlier_release,
     upgrade.upgrade_and_install_again,
@@ -29,6 +32,7 @@ STEPS = (
 
 
 def run(lab: Lab) -> None:
+    workers.build(lab)
     image.install_product(lab.opt)
     image.install_product(lab.opt / "earlier", upgrade.RELEASE)
     guest = lab.boot(own_clock=True)

@@ -27,7 +27,7 @@ def start_a_relay_by_hand(guest: Shell) -> None:
 
 
 def start_a_site_by_hand(guest: Shell) -> None:
-    admin(guest, f"{RELAY}; rmb-relay invite --for lisbon --once > ../lisbon/lisbon.txt")
+    admin(guest, f"{RELAY}; rmb-relay invite --for lisbon --once --output ../lisbon/lisbon.txt")
     admin(guest, "cd lisbon; rmb-peer join - < lisbon.txt", "lisbon")
     _by_hand(guest, "cd lisbon", "rmb-peer", "now connected")
     _by_hand(guest, "cd lisbon", f"rmb-peer {GREET}", "serving")
@@ -43,7 +43,7 @@ def hand_over(guest: Shell) -> None:
 
 
 def add_a_second_site(guest: Shell) -> None:
-    admin(guest, f"{RELAY}; sudo rmb-relay invite --for ghent --once > ../ghent/ghent.txt")
+    admin(guest, f"{RELAY}; sudo rmb-relay invite --for ghent --once --output ../ghent/ghent.txt")
     admin(guest, "cd ghent; rmb-peer join - < ghent.txt", "ghent")
     admin(guest, "cd ghent; sudo rmb-peer service install --name ghent")
     admin(guest, "cd ghent; sudo rmb-peer service install proxy --listen 7000")
