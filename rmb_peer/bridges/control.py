@@ -14,6 +14,7 @@ import orjson
 from rmb_peer.bridges.restarts import unexpected
 from rmb_peer.protocol.errors import BadRequest, OtherError
 from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.files.git_ignore import make_ignored_directory
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.network.unix_socket import socket_address
 
@@ -72,7 +73,7 @@ async def serve_commands(data: Path, handle: Handler) -> AsyncIterator[None]:
                     await listen()
 
     try:
-        await asyncio.to_thread(data.mkdir, parents=True, exist_ok=True, mode=0o700)
+        await asyncio.to_thread(make_ignored_directory, data)
         await listen()
     except OSError as error:
         text = "cannot open the control socket, so operator commands such as `bridge skip` will fail"

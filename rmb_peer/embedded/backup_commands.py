@@ -20,6 +20,7 @@ from rmb_peer.runtime.configuration.quantities import read_duration
 from rmb_peer.runtime.configuration.settings import flag_type, path_type
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.files.directory_owner import as_owner
+from rmb_peer.runtime.files.git_ignore import GIT_IGNORE
 from rmb_peer.runtime.files.output_files import ownership_advice
 from rmb_peer.store.backup import PAUSE_S_DEFAULT, BackupScope, CopyResult, NotEmpty, back_up, restore
 from rmb_peer.store.errors import reason_of
@@ -225,10 +226,11 @@ async def with_embedded(folder: Path, work: "Callable[[Redis, bool], T]") -> T:
 def _removed_on_failure(folder: Path) -> Iterator[None]:
     """Context manager that cleans up the data directory `folder` if the block raises an exception.
 
-    It deletes the embedded Redis's data. It also deletes the log file, lock file and directories, if the block created
-    them.
+    It deletes the embedded Redis's data. It also deletes the log file, lock file, `.gitignore` and directories, if the
+    block created them.
     """
-    files = [folder / name for name in (f"{EmbeddedValkey.name}.log", "lock") if not os.path.lexists(folder / name)]
+    names = (f"{EmbeddedValkey.name}.log", "lock", GIT_IGNORE)
+    files = [folder / name for name in names if not os.path.lexists(folder / name)]
     directories = [path for path in (folder, *folder.parents) if not path.exists()]
     try:
         yield

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from rmb_peer.runtime.files.directory_owner import as_owner, owner_of
-from rmb_peer.runtime.files.output_files import make_directory
+from rmb_peer.runtime.files.git_ignore import make_ignored_directory
 from rmb_peer.runtime.files.ownership import planted
 from rmb_peer.runtime.network.ports import free_port as free_port
 
@@ -27,7 +27,7 @@ def folder_problem(folder: Path) -> str | None:
 
 
 def make_folder(folder: Path) -> Path:
-    """Create the directory with mode 0700 if it is missing, and return its absolute path.
+    """Create the directory with mode 0700 and a `.gitignore` if it is missing, and return its absolute path.
 
     Raises:
         EmbeddedServerFailed: the path is relative, as the default ones are, and any user could have prepared it.
@@ -35,7 +35,7 @@ def make_folder(folder: Path) -> Path:
     owner = owner_of(folder)
     if not folder.is_dir():
         with as_owner(folder):
-            make_directory(folder)
+            make_ignored_directory(folder)
     resolved = folder.resolve()
     if not folder.is_absolute() and (reason := planted(folder)):
         raise EmbeddedServerFailed(f"{reason}: use another directory, or give its absolute path with --data")

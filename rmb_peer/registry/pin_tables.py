@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.runtime.files.output_files import make_directory
+from rmb_peer.runtime.files.git_ignore import make_ignored_directory
 
 if TYPE_CHECKING:
     from rmb_peer.registry.persistent_cache import Call  # imports redis
@@ -187,7 +187,7 @@ class FilePinTable(PinTable):
     def _execute(self, statement: str, values: Sequence[str]) -> list[Any]:
         import sqlite3
 
-        make_directory(self._path.parent)
+        make_ignored_directory(self._path.parent)
         if not self._path.exists():  # closing a file that is in use would drop the locks of this process
             os.close(os.open(self._path, os.O_CREAT, 0o600))
         try:

@@ -172,7 +172,9 @@ def _run(notes: StderrWriter, settings: Settings, start: Callable[[list[str]], C
 def _main(argv: Sequence[str], notes: StderrWriter) -> int:
     flags = _flags(options.MAIN, argv)
     if flags.on("C"):
-        return _example()
+        return _example(flags, notes)
+    if "output" in flags.given:
+        _usage_error(notes, "--output needs -C")
     try:
         chosen = options.main_options(flags)
     except options.BadOptions as error:
@@ -198,11 +200,22 @@ def _check_script(argv: Sequence[str], script: Sequence[str], notes: StderrWrite
     notes.say(f"WARNING: `{name}` is run as a script for each message. Otherwise, {advice}")
 
 
-def _example() -> int:
+def _example(flags: Parsed, notes: StderrWriter) -> int:
     import secrets
 
-    print(configuration.show(configuration.example(secrets.token_bytes(_SEED_BYTES))))
+    _print_secret(configuration.show(configuration.example(secrets.token_bytes(_SEED_BYTES))), flags, notes)
     return OK
+
+
+def _print_secret(text: str, flags: Parsed, notes: StderrWriter) -> None:
+    from argparse import ArgumentTypeError
+
+    from rmb_peer.runtime.files.secret_output import new_file, print_secret
+
+    try:
+        print_secret("remaphore", text, new_file(flags.text("output")) if "output" in flags.given else None)
+    except ArgumentTypeError as error:
+        _usage_error(notes, f"--output: {error}")
 
 
 def _send(chosen: options.Main, settings: Settings, notes: StderrWriter) -> int:
@@ -337,8 +350,8 @@ def _keys(argv: Sequence[str], notes: StderrWriter) -> int:
     if flags.arguments or not destination or any(character.isspace() or character == "#" for character in destination):
         _usage_error(notes, "keys new takes no arguments, and a destination without whitespace or #")
     identity = configuration.new_identity(secrets.token_bytes(_SEED_BYTES), options.verb_list(flags.text("v").lower()))
-    print("# for [ Identities ] of the new node; the second word is its private key")
-    print(configuration.identity_line(identity))
+    comment = "# for [ Identities ] of the new node; the second word is its private key"
+    _print_secret(f"{comment}\n{configuration.identity_line(identity)}", flags, notes)
     print("# for [ Peers ] of the others")
     print(configuration.peer_line(Peer(to_bytes(destination), identity.public, identity.verbs)))
     return OK

@@ -26,9 +26,11 @@ _RETENTION = Flag("retention", "duration", "With --durable: how long messages ar
 _NAME = Flag("u", "string", "UUID to send/filter for")
 _DESTINATION = Flag("D", "string", "Specify destination to match")
 _ANY_DESTINATION = Flag("d", "switch", "Do not match for destination")
+_OUTPUT = Flag("output", "string", "With -C or keys new: write the private key's text to this new file of mode 600")
 
 MAIN: Sequence[Flag] = (
     Flag("C", "switch", "Print example config file"),
+    _OUTPUT,
     _CONFIG,
     _SUBJECT,
     Flag("v", "string", "-v <verb>[,verb...]: Verb to send or match filter for"),
@@ -71,6 +73,7 @@ LOCK: Sequence[Flag] = (
 KEYS: Sequence[Flag] = (
     Flag("D", "string", "Destination of the new node, for the line that others need", "all"),
     Flag("v", "string", "-v <verb>[,verb...]: Verbs of the new identity", DEFAULT_VERB),
+    _OUTPUT,
 )
 
 CHECK: Sequence[Flag] = (

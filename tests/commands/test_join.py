@@ -35,6 +35,7 @@ async def test_a_guest_joins(tmp_path: Path) -> None:
         told = json.loads(joined.out)
         assert told["twin"] == 1 and told["start"] == f"rmb-peer --config '{folder}/gateway.toml'"
         assert {path.name: path.stat().st_mode & 0o77 for path in folder.iterdir()} == {
+            ".gitignore": 0,
             "gateway.toml": 0,
             "me.mnemonic": 0,
             "ticket": 0,
@@ -46,7 +47,7 @@ async def test_a_guest_joins(tmp_path: Path) -> None:
             rejected = await run_here(join.main, wrong, "--folder", str(place), "--redis", "embedded:0")
             assert rejected.code != 0 and "ticket" in rejected.err
         assert (folder / "ticket").read_text() == good
-        assert [path.name for path in tmp_path.glob("new/*")] == ["me.mnemonic"]
+        assert {path.name for path in tmp_path.glob("new/*")} == {".gitignore", "me.mnemonic"}
         registry = read_invitation(text).relay.replace("ws://", "http://")
         named = replace(read_invitation(text), registry=(registry,)).text()
         (tmp_path / "named").mkdir()

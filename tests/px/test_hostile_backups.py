@@ -26,7 +26,8 @@ class Backup:
         members = Members(folder / "cluster")
         members.make("ab")
         compacted(data := members.settings("a").data)
-        self.files = {path.name: path.read_bytes() for path in sorted(data.iterdir()) if path.name != "lock"}
+        paths = [path for path in sorted(data.iterdir()) if path.name not in ("lock", ".gitignore")]
+        self.files = {path.name: path.read_bytes() for path in paths}
         self.path, self.target, self.capsys = folder / "backup", members.settings("b"), capsys
 
     def write(self, files, compression=zipfile.ZIP_STORED) -> None:

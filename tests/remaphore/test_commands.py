@@ -181,6 +181,18 @@ def test_the_example_configuration(run: Run) -> None:
     assert configuration.parse(other.out)[0].identities != ours.identities
 
 
+def test_private_keys_can_go_to_a_new_private_file(run: Run, tmp_path: Path) -> None:
+    """The line for the peers is still printed."""
+    example, key = tmp_path / "example.conf", tmp_path / "key"
+    assert run("-C", "--output", str(example)).out == b""
+    made = run("keys", "new", "--output", str(key))
+    public, private = key.read_bytes().splitlines()[1].split()[:2]
+    assert public in made.out and private not in made.out
+    assert run("-C", "--output", str(key)).code == 2 and private in key.read_bytes()
+    assert configuration.parse(example.read_bytes())[0].identities
+    assert {file.stat().st_mode & 0o777 for file in (example, key)} == {0o600}
+
+
 def test_new_keys_are_lines_that_can_be_pasted(run: Run) -> None:
     """The identity line and the peer line belong together and are accepted."""
     made = run("keys", "new", "-D", "com.example.x", "-v", "ping,Deploy")

@@ -5,7 +5,10 @@ from contextlib import redirect_stdout
 
 import pytest
 
+from rmb_peer.cli import main
 from rmb_peer.runtime.files.secret_output import add_output_flag, print_secret
+
+SEED = "0x" + "11" * 32
 
 
 def output(path):
@@ -45,3 +48,18 @@ def test_a_redirection_keeps_its_mode(tmp_path, capsys, mode, is_secret, warns):
         print_secret("tool", "secret", None, is_secret=is_secret)
     assert (file.read_text(), file.stat().st_mode & 0o777) == ("secret\n", mode)
     assert ("other users can read" in capsys.readouterr().err) == warns
+
+
+@pytest.mark.parametrize("line", ["keys new", "keys new --json", "keys show --secret", "topic ticket news"])
+def test_commands_warn_of_a_readable_file(tmp_path, capsys, monkeypatch, line):
+    monkeypatch.setenv("RMB_MNEMONIC", SEED)
+    with (file := tmp_path / "file").open("w") as redirected, redirect_stdout(redirected):
+        file.chmod(0o644)
+        assert main(line.split()) == 0
+    assert "other users can read" in capsys.readouterr().err
+
+
+def test_a_shown_secret_goes_only_to_the_file(tmp_path, capsys, monkeypatch):
+    monkeypatch.setenv("RMB_MNEMONIC", SEED)
+    assert main(["keys", "show", "--secret", "--output", str(file := tmp_path / "new")]) == 0
+    assert SEED in file.read_text() and capsys.readouterr() == ("", "")

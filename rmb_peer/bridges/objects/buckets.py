@@ -33,6 +33,7 @@ from rmb_peer.bridges.s3.write_guard import WriteGuard
 from rmb_peer.direct.core.path_choice import Route
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.files.git_ignore import make_ignored_directory
 from rmb_peer.runtime.logs import event, get_logger
 
 if TYPE_CHECKING:
@@ -72,6 +73,8 @@ class Buckets:
         self._authors = authors
         self._compression = compression
         self._metered = metered
+        with suppress(OSError):  # opening the databases reports it
+            make_ignored_directory(data)
         self._folder = data / "objects"
         self._scratch: TemporaryDirectory[str] | None = None
         if settings.single_run is not None and settings.single_run.planned is not None:
@@ -263,7 +266,6 @@ def _scratch_copy(directory: Path, parent: Path) -> TemporaryDirectory[str]:
 
     A dry run works on this copy, so that the real database stays unchanged.
     """
-    parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     scratch = TemporaryDirectory(prefix="dry-run-", dir=parent)
     if (directory / FILE).exists():
         with closing(open_subscribed(directory)) as database:

@@ -16,6 +16,7 @@ from typing import Any, BinaryIO
 from rmb_peer.bridges.core.progress import as_restored
 from rmb_peer.bridges.state.positions import FILE, KEY, OWNER, STATUS
 from rmb_peer.runtime.files.directory_owner import as_owner
+from rmb_peer.runtime.files.git_ignore import make_ignored_directory
 from rmb_peer.runtime.files.output_files import make_directory, replacing
 from rmb_peer.store.archive import BackupBad, file_parts
 
@@ -111,7 +112,7 @@ def restore_files(backup: Path, data: Path) -> list[str]:
     names = names_in(backup)
     with file_parts(backup) as parts, as_owner(data), ExitStack() as stack:
         kept = [name for name in names if os.path.lexists(data / name)]
-        make_directory(data)
+        make_ignored_directory(data)
         written = {name: stack.enter_context(_new_file(data / name)) for name in names if name not in kept}
         for name, part in parts:
             if name in written:

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from rmb_peer.protocol.errors import OtherError
-from rmb_peer.runtime.files.output_files import make_directory, replacing
+from rmb_peer.runtime.files.git_ignore import make_ignored_directory
+from rmb_peer.runtime.files.output_files import replacing
 from rmb_peer.runtime.files.unfinished_files import remove_unfinished
 
 if TYPE_CHECKING:
@@ -120,7 +121,7 @@ class FilePositions:
         Raises:
             ValueError: the file is not a positions file.
         """
-        make_directory(path.parent)
+        make_ignored_directory(path.parent)
         self._path = path
         self._writing = threading.Lock()
         self._changes = 0

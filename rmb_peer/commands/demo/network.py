@@ -18,6 +18,7 @@ from rmb_peer.commands.shared.secret import read_secret, write_secret
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.secret import mnemonic_of
 from rmb_peer.protocol.signatures import KeyType
+from rmb_peer.runtime.files.git_ignore import make_ignored_directory
 from rmb_peer.runtime.processes.interpreter import PYTHON
 
 READY_S_MAX = 30.0
@@ -207,7 +208,7 @@ def _prepare(folder: Path, keep_identities: bool) -> list[str]:
 
     With `keep_identities`, they are stored in `folder` and reused on later runs.
     """
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_ignored_directory(folder)
     return [_secret(folder / f"gateway-{side}.mnemonic" if keep_identities else None) for side in _SIDES]
 
 

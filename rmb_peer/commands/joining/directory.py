@@ -32,7 +32,8 @@ from rmb_peer.runtime.configuration.site_files import (
     relay_file,
 )
 from rmb_peer.runtime.files.directory_owner import as_owner
-from rmb_peer.runtime.files.output_files import check_output, make_directory, replacing
+from rmb_peer.runtime.files.git_ignore import SITE, make_ignored_directory
+from rmb_peer.runtime.files.output_files import check_output, replacing
 from rmb_peer.runtime.files.ownership import foreign_control
 from rmb_peer.runtime.files.text_file import read_text_file
 from rmb_peer.runtime.network.relay_trust import BY_CA, RelayTrust
@@ -153,7 +154,7 @@ class SiteDirectory:
         self._check_owner()
         is_new = self._mnemonic_file is not None and not self._mnemonic_file.exists()
         with as_owner(self._folder):
-            make_directory(self._folder)
+            make_ignored_directory(self._folder, SITE)
             self._check_owner()  # another user may have created the directory meanwhile
             if self._mnemonic_file is not None and is_new:
                 write_secret(self._mnemonic_file, self._secret)

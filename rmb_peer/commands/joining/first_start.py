@@ -39,7 +39,7 @@ from rmb_peer.runtime.configuration.site_files import (
     nearby_config,
 )
 from rmb_peer.runtime.files.directory_owner import as_owner
-from rmb_peer.runtime.files.output_files import make_directory
+from rmb_peer.runtime.files.git_ignore import SITE, make_ignored_directory
 from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
 from rmb_peer.runtime.network.relay_trust import BY_CA
@@ -182,7 +182,7 @@ def _discard_empty(file: Path) -> None:
 def _locked(folder: Path) -> Iterator[None]:
     """Create the site directory, and let one process at a time work in it."""
     with as_owner(folder):
-        make_directory(folder)
+        make_ignored_directory(folder, SITE)
     descriptor = os.open(folder, os.O_RDONLY)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX)

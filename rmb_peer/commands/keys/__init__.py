@@ -4,8 +4,10 @@ It prints a secret only for `new` and `show --secret`.
 """
 
 import argparse
+import io
 import json
 import os
+from contextlib import redirect_stdout
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,6 +17,7 @@ from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_acti
 from rmb_peer.commands.shared.secret import add_secret_flags, read_secret, write_secret
 from rmb_peer.commands.shared.site import add_site_defaults
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
+from rmb_peer.runtime.files.secret_output import add_output_flag, print_secret, warn_if_readable
 from rmb_peer.runtime.former_names import keep_former_names
 
 keep_former_names(__name__)
@@ -67,6 +70,7 @@ def build_parser() -> argparse.ArgumentParser:
     add_secret_flags(show)
     add_site_defaults(show, relays=False)
     show.add_argument("--secret", action="store_true", help="show the secret parts, too")
+    add_output_flag(show, "the result")
     for action in (new, show):
         action.add_argument(
             "-k",
@@ -97,6 +101,13 @@ def main(argv: list[str]) -> int:
     except OSError as error:
         complain(PROG, f"cannot write {error.filename}: {error.strerror}")
         return EXIT_FAILED
+    if arguments.action == "show" and arguments.output:
+        with redirect_stdout(io.StringIO()) as text:
+            _print(fields, as_json=arguments.json)
+        print_secret(PROG, text.getvalue().rstrip("\n"), arguments.output)
+        return EXIT_OK
+    if "mnemonic" in fields:
+        warn_if_readable(PROG, "--out" if arguments.action == "new" else "--output")
     _print(fields, as_json=arguments.json)
     return EXIT_OK
 

@@ -27,6 +27,7 @@ from rmb_peer.commands.topic.iroh_join import PROG, add_join, join
 from rmb_peer.protocol.site_names import names_a_site, twin_labels
 from rmb_peer.runtime.configuration.settings import path_type
 from rmb_peer.runtime.files.directory_owner import open_output
+from rmb_peer.runtime.files.secret_output import warn_if_readable
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.store_reader import StoreReader
@@ -254,6 +255,7 @@ def _ticket(arguments: argparse.Namespace) -> int:
         peers = tuple(twin_ids(PROG, arguments.peer, arguments.config))
         text = Ticket(arguments.topic, os.urandom(SECRET_BYTES), peers).to_text()
         if arguments.out is None:
+            warn_if_readable(PROG, "--out")
             print(text)
             return EXIT_OK
         if arguments.out.is_file() or not arguments.out.exists():  # appending to a pipe or device harms nothing

@@ -16,6 +16,7 @@ from rmb_peer.commands.shared.command_line import EXIT_OK, add_redis_flag, compl
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.runtime.configuration.setting_values import plain
 from rmb_peer.runtime.configuration.settings import path_type
+from rmb_peer.runtime.files.secret_output import add_output_flag, print_secret
 from rmb_peer.runtime.network.address import address_text, parse_address
 from rmb_peer.runtime.processes.signal_copies import without_copies
 
@@ -51,6 +52,7 @@ def add_join(parser: argparse.ArgumentParser) -> None:
         metavar="ID[@HOST:PORT]",
         help="bootstrap node; repeatable. Without one, other nodes must connect to this one",
     )
+    add_output_flag(parser, "this node's ticket")
     parser.add_argument("--direct-listen", default=":0", metavar="[IP]:PORT", help="UDP port (default: any)")
     parser.add_argument("--iroh-relay", action="append", default=[], metavar="URL", help="a self-hosted iroh relay")
     parser.add_argument(
@@ -121,8 +123,9 @@ async def join(arguments: argparse.Namespace) -> int:
             )
         iroh.changed = lambda peer: _report(f"neighbor {'up' if peer in iroh.neighbors else 'down'}: {peer:064x}")
         at = " ".join(f"{iroh.address.key.hex()}@{address}" for address in iroh.address.addresses)
-        _report(f"topic {name!r} joins {identity.hex()}; others can join {at}, or by this ticket:")
-        print(iroh.ticket, flush=True)
+        ticket = f"the ticket in {arguments.output}" if arguments.output else "this ticket:"
+        _report(f"topic {name!r} joins {identity.hex()}; others can join {at}, or by {ticket}")
+        print_secret("rmb-peer topic", iroh.ticket, arguments.output)
     return EXIT_OK
 
 

@@ -19,6 +19,7 @@ from rmb_peer.px.storage.verify import Content, check, recovered_from
 from rmb_peer.px.storage.writer import ROOM_BYTES, Journal
 from rmb_peer.runtime.display.progress import progress
 from rmb_peer.runtime.files.directory_owner import as_owner
+from rmb_peer.runtime.files.git_ignore import DATA
 from rmb_peer.runtime.files.output_files import check_file_name, replacing
 
 COPY_BYTES = 1 << 20
@@ -149,7 +150,7 @@ def restore(settings: Settings, source: Path) -> tuple[str, int]:
     with (
         _opened(source) as backup,
         as_owner(folder),
-        new_directory(folder, 0o700),
+        new_directory(folder, 0o700, DATA),
         tempfile.TemporaryDirectory(dir=folder, prefix=".restoring.") as scratch,  # the directory may be a mount point
     ):
         _unpack(backup, Path(scratch))

@@ -5,7 +5,8 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from rmb_peer.runtime.files.output_files import make_directory, replacing
+from rmb_peer.runtime.files.git_ignore import GIT_IGNORE, KEYS, make_ignored_directory
+from rmb_peer.runtime.files.output_files import replacing
 
 
 def write_files(contents: Mapping[Path, bytes], private: Collection[Path] = ()) -> None:
@@ -25,17 +26,19 @@ def write_files(contents: Mapping[Path, bytes], private: Collection[Path] = ()) 
 
 
 @contextmanager
-def new_directory(directory: Path, mode: int = 0o777) -> Iterator[None]:
-    """Create a directory and its missing parents on entering a `with` statement.
+def new_directory(directory: Path, mode: int = 0o777, rules: str = KEYS) -> Iterator[None]:
+    """Create a directory and its missing parents on entering a `with` statement. `rules` are for its `.gitignore`.
 
     If the body of the statement raises, remove the directories that were created here and are still empty.
     """
     missing = [path for path in (directory, *directory.parents) if not path.exists()]
     try:
-        make_directory(directory, mode)
+        make_ignored_directory(directory, rules, mode)
         yield
     except BaseException:
         for path in missing:
             with suppress(OSError):
+                if list(path.iterdir()) == [path / GIT_IGNORE]:
+                    (path / GIT_IGNORE).unlink()
                 path.rmdir()
         raise

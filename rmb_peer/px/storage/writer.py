@@ -33,7 +33,7 @@ from rmb_peer.px.storage.reader import (
     file_name,
 )
 from rmb_peer.runtime.files.disk_sync import sync_file
-from rmb_peer.runtime.files.output_files import make_directory
+from rmb_peer.runtime.files.git_ignore import make_ignored_directory
 from rmb_peer.runtime.files.unfinished_files import remove_unfinished
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -79,7 +79,7 @@ class Journal:
         self.archive = Archive(folder)
         if name is None:
             self.archive.identity()
-        make_directory(folder)
+        make_ignored_directory(folder)
         self._lock = os.open(folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         self._file = -1
         self._preallocated_end = 0

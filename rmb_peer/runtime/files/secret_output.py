@@ -16,7 +16,7 @@ from rmb_peer.runtime.files.ownership import is_shared, is_trusted
 def add_output_flag(parser: argparse.ArgumentParser, secret: str) -> None:
     """Add `--output`. The parser checks the file, so a mistake ends the command before it has created its `secret`."""
     text = f"write {secret} to a new file of mode 600 instead of printing it"
-    parser.add_argument("--output", type=_new_file, metavar="FILE", help=text)
+    parser.add_argument("--output", type=new_file, metavar="FILE", help=text)
 
 
 def print_secret(prog: str, text: str, output: Path | None, *, is_secret: bool = True) -> None:
@@ -56,7 +56,8 @@ def redirected_file() -> os.stat_result | None:
     return None
 
 
-def _new_file(text: str) -> Path:
+def new_file(text: str) -> Path:
+    """Parse the value of `--output`, and raise `argparse.ArgumentTypeError` unless that file can be created."""
     path = path_type(text)
     try:
         check_file_name(path)

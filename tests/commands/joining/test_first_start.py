@@ -73,7 +73,7 @@ async def test_a_new_identity_never_takes_the_redis_of_another(tmp_path, monkeyp
         for flags, found in [({"redis": redis}, f"twin {twin}"), ({"data": tmp_path / "store"}, "a gateway")]:
             with pytest.raises(JoinFailed, match=f"holds the data of {found}, .* RMB_MNEMONIC"):
                 await start(new, **flags)
-            assert not list(new.iterdir())
+            assert [path.name for path in new.iterdir()] == [".gitignore"]
         monkeypatch.setenv("RMB_MNEMONIC", (old / MNEMONIC).read_text())
         await start(new, redis=redis)
         await start(new)
