@@ -136,7 +136,7 @@ def test_power_loss_before_each_sync(tmp_path, monkeypatch) -> None:
     assert len(images) > 90
     for image, slot in images:
         acceptor = restarted(image).acceptor
-        assert [path.name for path in image.glob(".*")] == [".gitignore"], "temporary files were left behind"
+        assert {path.name for path in image.glob(".*")} <= {".gitignore"}, "temporary files were left behind"
         assert [report.slot for report in acceptor.open()] == [slot][:slot]
         assert acceptor.promised == BALLOT or not slot
 
