@@ -60,7 +60,7 @@ examples:
   sudo rmb-peer service install relay --network acme --domain 203.0.113.7:8443
   sudo rmb-peer service install relay --config /etc/rmb/relay.toml --user rmb
   sudo rmb-peer service install tunnels                 the services, forwards and proxies in its settings
-  sudo rmb-peer service install serve greet --keep-children -- sh greet.sh
+  sudo rmb-peer service install serve greet -- sh greet.sh
   sudo rmb-peer service install worker --name orders -- .venv/bin/python worker.py
   sudo rmb-peer service install proxy --listen 7000
   sudo rmb-peer service install forward 15432 lisbon pg
