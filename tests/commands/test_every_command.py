@@ -9,6 +9,7 @@ import os
 import re
 import shlex
 import shutil
+import sys
 from argparse import ArgumentParser, _SubParsersAction
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -91,7 +92,7 @@ AT_THE_SITE = {
     "reload": ("", "reloaded the gateway"),
 }
 
-STARTED = {"run", "bridge run", "join", "serve", "proxy", "forward"}
+STARTED = {"run", "bridge run", "join", "exec", "serve", "proxy", "forward"}
 """These have steps of their own in the test."""
 
 PARSED = {
@@ -100,7 +101,6 @@ PARSED = {
     "order listen": ("jobs", "waits for a px member"),
     "keys verify": ("", "reads standard input"),
     "service install": ("", "changes this machine"),
-    "exec": ("-- true", "replaces its process; see test_exec.py"),
 }
 
 BY_NAME = {
@@ -287,7 +287,7 @@ async def test_every_command_takes_a_name_the_site_directory_and_a_working_key(n
     await until_slowly(lambda: _has(net, "bridge status", "OUT2:0"))
     await net.start(f"topic listen chat --peer lisbon --config {porto}", "")
     await net.start("topic listen chat --peer porto", "")
-    await net.start("serve echo -- cat", "echo")
+    await net.start(f"exec -- {sys.executable} -m rmb_peer serve echo -- cat", "echo")
     await net.must("send faro note")
     await until_slowly(lambda: _has(net, "queues", r"faro \(twin 3\)"))
     await net.must("call porto rmb.version")
