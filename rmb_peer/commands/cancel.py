@@ -83,7 +83,7 @@ def build_parser() -> argparse.ArgumentParser:
         default=TIMEOUT_S_DEFAULT,
         help=f"how long to wait for the site's or the gateway's confirmation (default {TIMEOUT_S_DEFAULT:g})",
     )
-    add_store_flags(parser, is_administrative=True)
+    add_store_flags(parser)
     return parser
 
 

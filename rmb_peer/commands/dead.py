@@ -121,7 +121,7 @@ def build_parser() -> argparse.ArgumentParser:
             action.add_argument(
                 "--kind", choices=("request", "response", "received", "record", "unfinished"), help="only this kind"
             )
-        add_store_flags(action, is_administrative=True)
+        add_store_flags(action)
     return parser
 
 

@@ -73,7 +73,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "name", metavar="UID|REF", nargs="?", help="a message's id, or the reference its sender gave it"
     )
-    add_store_flags(parser, is_administrative=True)
+    add_store_flags(parser)
     return parser
 
 

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
 from urllib.parse import unquote, urlsplit
@@ -12,7 +13,7 @@ from rmb_peer.runtime.configuration.setting_values import file_path, plain, vari
 from rmb_peer.runtime.configuration.site_files import named_config, nearby_config, read_config_file, with_service_data
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.store.replica_setting import REPLICAS_VARIABLE, has_replicas, read_replicas, with_replicas
-from rmb_peer.store.url import DATA_DEFAULT, embedded_port, is_embedded
+from rmb_peer.store.url import DATA_DEFAULT, embedded_port, is_embedded, normal_url
 
 
 class EmbeddedUrl(str):
@@ -78,7 +79,7 @@ def site_redis(redis_url: str | None = None, config: str | Path | None = None, r
 
 def redis_and_site(redis_url: str | None, config: str | Path | None, replicas: int | None) -> tuple[str, Path | None]:
     """Return the result of `site_redis`, and the site's configuration file if that has decided it."""
-    given = redis_url or variable(REDIS_VARIABLE)
+    given = redis_url or (None if config and repeats_config_variable() else variable(REDIS_VARIABLE))
     if replicas is None and not has_replicas(redis_url or ""):
         replicas = _replicas_of_environment()
     if given and not is_embedded(given) and not config:
@@ -93,6 +94,17 @@ def configured_redis(site: Path) -> str | None:
         ValueError, BadRequest: the configuration cannot be used.
     """
     return _select(None, site, _replicas_of_environment())[0] if read_config_file(site).get("redis") else None
+
+
+def repeats_config_variable() -> bool:
+    """Return whether `RMB_REDIS` only repeats the Redis of the site in `RMB_CONFIG`, as after `rmb-peer exec`.
+
+    A site that is named explicitly then wins over both.
+    """
+    with suppress(ValueError, BadRequest):  # the variable decides, as it does without a site
+        if (given := variable(REDIS_VARIABLE)) and (site := named_config()) and (own := configured_redis(site)):
+            return normal_url(own) == given
+    return False
 
 
 def _replicas_of_environment() -> int | None:

@@ -124,9 +124,6 @@ def test_the_url_of_an_own_redis(site, started, monkeypatch, setting, given, exp
 ADMINISTRATIVE = [
     (status, []),
     (queues, []),
-    (where, []),
-    (cancel, ["--site", "7"]),
-    (dead, ["list"]),
     (backup, ["file"]),
     (app, ["list"]),
 ]
@@ -138,9 +135,24 @@ def test_an_administrative_command_ignores_a_login(site, monkeypatch, command, w
     assert command.build_parser().parse_args(words).redis == f"unix://{site}/store/valkey.sock"
 
 
-def test_a_call_uses_the_login(monkeypatch):
+@pytest.mark.parametrize(
+    ("command", "words"), [(call, ["7", "echo"]), (cancel, ["--site", "7"]), (dead, ["list"]), (where, [])]
+)
+def test_a_command_that_a_login_may_run_uses_it(monkeypatch, command, words):
     monkeypatch.setenv("RMB_REDIS", LOGIN)
-    assert call.build_parser().parse_args(["7", "echo"]).redis == LOGIN
+    assert command.build_parser().parse_args(words).redis == LOGIN
+
+
+@pytest.mark.parametrize(("command", "words"), [*ADMINISTRATIVE, (call, ["7", "echo"]), (None, [])])
+def test_a_named_site_wins_over_the_one_from_exec(site, started, monkeypatch, command, words):
+    other = make_site(site.parent / "other")
+    for name, value in started("true")[1].items():
+        monkeypatch.setenv(name, value)
+    if command is None:
+        assert run.load_gateway({"config": other}, None)[0].redis == "embedded:2"
+    else:
+        selected = command.build_parser().parse_args([*words, "--config", str(other)]).redis
+        assert selected == f"unix://{other}/store/valkey.sock"
 
 
 @pytest.mark.parametrize("given", [LOGIN, "unix://{site}/store/valkey.sock"])
