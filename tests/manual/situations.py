@@ -229,7 +229,7 @@ async def the_site_is_in_a_network(reader, code):
 
 @before(r"^rmb-relay sites", source="manage-sites", once=True)
 async def the_sites_have_joined(reader, code):
-    await reader.world.join("porto", 6412, re.search(r"rmbjoin\S+", reader.last.output)[0])
+    await reader.world.join("porto", 6412, (reader.directory / "porto.txt").read_text().strip())
     await reader.world.join("lisbon", 6407)
     await reader.world.join(HOME, 6379)
 
