@@ -28,6 +28,7 @@ from rmb_peer.embedded.backup_commands import with_embedded
 from rmb_peer.embedded.folder import EmbeddedServerFailed
 from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.runtime.configuration.settings import flag_type, path_type
+from rmb_peer.runtime.configuration.site_files import advice_on_site_above
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.files.secret_output import add_output_flag, print_secret, redirected_file
 from rmb_peer.runtime.network.address import address_text, parse_address
@@ -235,7 +236,8 @@ def remove_login(redis: Any, name: str) -> bool:
 def _external(url: str, arguments: argparse.Namespace) -> None:
     """Say what the administrator of a Redis that is not embedded must run. Nothing connects to that server."""
     if arguments.is_redis_guessed:
-        raise ValueError("found no site: give its directory with --config, or your own Redis server with --redis")
+        advice = "found no site: give its directory with --config, or your own Redis server with --redis"
+        raise ValueError(". ".join(filter(None, [advice, advice_on_site_above()])))
     parts = parse_url(split_primary(url)[0])  # type: ignore[no-untyped-call]
     if parts.get("username", "").startswith(USER_PREFIX):
         raise ValueError("that Redis URL is an application's login: unset RMB_REDIS, and give the site with --config")

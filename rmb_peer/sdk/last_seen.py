@@ -64,6 +64,8 @@ def explain(error: NoAnswer, events: Sequence[Event], site: str) -> None:
             error.last_seen_s = event.at_ms / 1000
             clock = time.strftime("%H:%M:%S", time.localtime(error.last_seen_s))
             error.explanation = _SENTENCES[event.code].format(time=clock, site=site)
+        elif event.code == "postponed" and concerns and event.fields.get("offline"):
+            error.explanation = f"{site} was offline, so the request waited in the local gateway"
 
 
 def service_state(listed: CommandList, command: str) -> str | None:

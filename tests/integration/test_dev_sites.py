@@ -12,7 +12,7 @@ from fnmatch import fnmatch
 
 import pytest
 
-from rmb_peer.commands import dev
+from rmb_peer.commands import app, dev
 from rmb_peer.gateway.configuration.config import load_site
 from tests.integration.test_dev import processes_of
 from tests.support.processes import background, run_peer, start_peer
@@ -69,6 +69,10 @@ async def test_two_days_of_a_network(here):
         assert "rmb-peer --config office\n" in shown
         assert "already running" in (await run_peer("dev", "--sites", "office")).err
         assert (await run_peer("send", "office", "note", "waited", "--config", "shop")).code == 0
+        called = await run_peer("call", "office", "note", "--config", "shop", "--timeout", "3")
+        assert "office was offline" in called.err
+        status = (await run_peer("status", "--config", "shop")).out.decode()
+        assert "destination offline" in status and "e2e error" not in status, status
         async with background(await start_peer("--config", "office")) as by_hand:
             serve = await start_peer("serve", "note", "--config", "office", "--", "tee", "got")
             async with background(serve):
@@ -122,6 +126,25 @@ def test_files_of_the_user_are_not_adopted(here, capsys, name):
     assert dev.main(["--sites", "shop,office"]) == 1
     assert "./office" in capsys.readouterr().err
     assert (list(here.iterdir()), file.read_text()) == ([here / "office"], "mine")
+
+
+def test_a_clone_is_told_which_files_to_move(here, capsys):
+    for name in ("office", "shop"):
+        (here / name).mkdir()
+        (here / name / "gateway.toml").write_text('mnemonic-file = "me.mnemonic"\n')
+    before = set(here.rglob("*"))
+    assert dev.main(["--sites", "office,shop"]) == 1
+    advice = capsys.readouterr().err
+    assert all(f"mv -i {name}/gateway.toml {name}/gateway.old.toml" in advice for name in ("office", "shop"))
+    assert set(here.rglob("*")) == before
+
+
+def test_app_add_names_the_site_above(here, capsys, monkeypatch):
+    (here / "gateway.toml").write_text('mnemonic-file = "me.mnemonic"\n')
+    (here / "below").mkdir()
+    monkeypatch.chdir("below")
+    assert app.main(["add", "shop"]) != 0
+    assert f"To use the site {here}" in capsys.readouterr().err
 
 
 async def test_a_site_of_another_network_is_not_adopted(here):

@@ -7,7 +7,9 @@ from contextlib import closing
 import pytest
 
 from rmb_peer.bridges.state.positions import open_file
+from rmb_peer.commands import join
 from rmb_peer.embedded.folder import make_folder
+from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.px.cli import main as px
 from rmb_peer.px.storage.writer import Journal
 from rmb_peer.runtime.files.git_ignore import SITE, make_ignored_directory
@@ -27,6 +29,18 @@ def test_a_site_shows_only_its_settings(tmp_path):
     for name in ("gateway.toml", "me.mnemonic", "ticket", "shop.url", "store/dump.rdb"):
         (site / name).touch()
     assert taken(tmp_path) == {"site/.gitignore", "site/gateway.toml"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("own", ["app.py", "store/index.js"])
+def test_join_hides_the_keys_in_an_existing_directory(tmp_path, own):
+    (tmp_path / own).parent.mkdir(exist_ok=True)
+    (tmp_path / own).touch()
+    (tmp_path / "build").touch()
+    (tmp_path / ".gitignore").write_text("build")
+    invitation = Invitation("ws://127.0.0.1:1", bytes(32), ticket="secret").text()
+    assert join.main([invitation, "--folder", str(tmp_path), "--redis", "redis://127.0.0.1:1", "--offline"]) == 0
+    assert taken(tmp_path) == {".gitignore", "gateway.toml", own}
 
 
 def test_data_directories_are_hidden(tmp_path):

@@ -1,6 +1,7 @@
 """`--output` writes a new private file, and a redirection to a readable one gets a warning."""
 
 import argparse
+import sys
 from contextlib import redirect_stdout
 
 import pytest
@@ -9,6 +10,13 @@ from rmb_peer.cli import main
 from rmb_peer.runtime.files.secret_output import add_output_flag, print_secret
 
 SEED = "0x" + "11" * 32
+
+
+@pytest.fixture
+def public(tmp_path):
+    """A directory whose mode lets all users enter."""
+    tmp_path.chmod(0o755)
+    return tmp_path
 
 
 def output(path):
@@ -42,18 +50,27 @@ def test_a_file_that_appears_after_the_check_is_kept(tmp_path, capsys):
 @pytest.mark.parametrize(
     ("mode", "is_secret", "warns"), [(0o644, True, True), (0o600, True, False), (0o644, False, False)]
 )
-def test_a_redirection_keeps_its_mode(tmp_path, capsys, mode, is_secret, warns):
-    with (file := tmp_path / "file").open("w") as redirected, redirect_stdout(redirected):
+def test_a_redirection_keeps_its_mode(public, capsys, mode, is_secret, warns):
+    with (file := public / "file").open("w") as redirected, redirect_stdout(redirected):
         file.chmod(mode)
         print_secret("tool", "secret", None, is_secret=is_secret)
     assert (file.read_text(), file.stat().st_mode & 0o777) == ("secret\n", mode)
     assert ("other users can read" in capsys.readouterr().err) == warns
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="the file is found by /proc")
+def test_a_file_in_a_private_directory_gets_no_warning(public, capsys):
+    public.chmod(0o700)
+    with (file := public / "file").open("w") as redirected, redirect_stdout(redirected):
+        file.chmod(0o644)
+        print_secret("tool", "secret", None)
+    assert capsys.readouterr().err == ""
+
+
 @pytest.mark.parametrize("line", ["keys new", "keys new --json", "keys show --secret", "topic ticket news"])
-def test_commands_warn_of_a_readable_file(tmp_path, capsys, monkeypatch, line):
+def test_commands_warn_of_a_readable_file(public, capsys, monkeypatch, line):
     monkeypatch.setenv("RMB_MNEMONIC", SEED)
-    with (file := tmp_path / "file").open("w") as redirected, redirect_stdout(redirected):
+    with (file := public / "file").open("w") as redirected, redirect_stdout(redirected):
         file.chmod(0o644)
         assert main(line.split()) == 0
     assert "other users can read" in capsys.readouterr().err

@@ -2,7 +2,7 @@
 
 import json
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -11,6 +11,7 @@ from rmb_peer.commands.joining import MNEMONIC, STATUS_TOKEN, STORE, TICKET
 from rmb_peer.commands.joining.toml_edit import with_settings
 from rmb_peer.embedded.folder import EmbeddedServerFailed, lock_folder
 from rmb_peer.gateway.configuration.config import load_site
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.configuration.settings import CONFIG_BYTES_MAX
 from rmb_peer.runtime.configuration.site_files import (
     CONFIG_NAME,
@@ -19,7 +20,7 @@ from rmb_peer.runtime.configuration.site_files import (
     read_config_file,
     relay_file,
 )
-from rmb_peer.runtime.files.output_files import make_directory, replacing
+from rmb_peer.runtime.files.output_files import replacing
 from rmb_peer.runtime.files.text_file import read_text_file
 from rmb_peer.runtime.network.ports import free_port, is_free
 
@@ -27,16 +28,6 @@ RELAY_DATA = Path("rmb-dev-relay")
 """The relay's data directory, beside the sites."""
 
 HOST = "127.0.0.1"
-
-_IGNORED = f"""\
-# The site's keys, logins and stored data must not be committed.
-/{MNEMONIC}
-/{TICKET}
-/{STATUS_TOKEN}
-/{STORE}/
-/gateway.*.json
-/*.url
-"""
 
 _ADVICE = "Choose another site name, or run this in another directory"
 
@@ -69,13 +60,24 @@ def check_usable(name: str, pin: str | None) -> None:
             raise PartFailed(f"./{found} exists, and a new site would use or hide it. {_ADVICE}")
 
 
-def keep_out_of_git(name: str) -> None:
-    """Create a site's directory, and append its keys and data to its `.gitignore`, which leaves programs visible."""
-    make_directory(Path(name))
-    with Path(name, ".gitignore").open("a+b") as file:
-        file.seek(0)
-        if f"/{MNEMONIC}".encode() not in (before := file.read()).split():
-            file.write((b"\n" if before else b"") + _IGNORED.encode())
+def check_not_cloned(names: Iterable[str]) -> None:
+    """Raise `PartFailed` with the way out if sites have only their settings, as in a clone of a git repository."""
+    moves = [f"  mv -i {config_of_site(name)} {name}/gateway.old.toml" for name in names if _lacks_its_key(name)]
+    if moves:
+        raise PartFailed(
+            f"a site has settings but no {MNEMONIC}, as in a fresh clone. Restore that file, or else move the settings "
+            "aside, run this again, and copy the lines that you had added to the new files:\n" + "\n".join(moves)
+        )
+
+
+def _lacks_its_key(name: str) -> bool:
+    file = config_of_site(name)
+    if not file.is_file() or os.path.lexists(Path(name, MNEMONIC)):
+        return False
+    try:
+        return read_config_file(file).get("mnemonic-file") == MNEMONIC
+    except BadRequest:  # `check_usable` rejects it
+        return False
 
 
 def is_in_use(data: Path) -> bool:

@@ -10,10 +10,10 @@ from rmb_peer.commands.demo.network import READY_S_MAX, Network
 from rmb_peer.commands.demo.part import Part, PartFailed, output_of, together
 from rmb_peer.commands.demo.site_directories import (
     RELAY_DATA,
+    check_not_cloned,
     check_usable,
     config_of_site,
     is_in_use,
-    keep_out_of_git,
     move_status_page,
     pending_invitation,
     relay_address,
@@ -21,6 +21,7 @@ from rmb_peer.commands.demo.site_directories import (
 from rmb_peer.commands.joining import STORE
 from rmb_peer.commands.shared.secret import write_secret
 from rmb_peer.gateway.configuration.config import load_site
+from rmb_peer.runtime.files.output_files import make_directory
 
 NETWORK = "dev"
 
@@ -54,6 +55,7 @@ class SiteNetwork:
         """
         if is_in_use(RELAY_DATA):
             raise PartFailed(f"the relay in ./{RELAY_DATA} is already running: stop the other `rmb-peer dev` first")
+        check_not_cloned(self._names)
         for name in self._names:
             check_usable(name, None)
         self._address = relay_address(report)
@@ -105,7 +107,7 @@ class SiteNetwork:
             if not (file.exists() or pending.exists()):
                 write_secret(pending, await _invite_site(name))
             if pending.exists():
-                keep_out_of_git(name)
+                make_directory(Path(name))  # so that `join` hides only the site's files, and no later programs
                 invitation = pending.read_text()
             elif f"wss://{self._address}" not in load_site(file).relay:
                 invitation = await _invite("--address")

@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from rmb_peer.commands.joining import AUTHORITIES, MNEMONIC, STATUS_TOKEN, STORE, TICKET, ports
+from rmb_peer.commands.joining.ignored_files import keep_out_of_git
 from rmb_peer.commands.joining.invitations import check_invitation
 from rmb_peer.commands.joining.toml_edit import Value, with_settings
 from rmb_peer.commands.shared.file_kinds import is_relay_ticket
@@ -156,6 +157,8 @@ class SiteDirectory:
         with as_owner(self._folder):
             make_ignored_directory(self._folder, SITE)
             self._check_owner()  # another user may have created the directory meanwhile
+            if self.before is None:
+                keep_out_of_git(self._folder)
             if self._mnemonic_file is not None and is_new:
                 write_secret(self._mnemonic_file, self._secret)
         if (

@@ -8,6 +8,7 @@ from rmb_peer.endpoint.drafts import Sending
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.sealing.keyring import Contact
 from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.causes import Cause
 from rmb_peer.protocol.envelope import has_fail_fast
 from rmb_peer.protocol.errors import CannotEncrypt
 
@@ -49,7 +50,8 @@ class OfflineReceivers:
             if not self._limit.enter(item.payload_bytes, sender=contact.address.twin):
                 return False
             self.sizes[item] = item.payload_bytes
-            item.postponed(CannotEncrypt(f"twin {contact.address} is offline, and no prekey of it is known"))
+            reason = f"twin {contact.address} is offline, and no prekey of it is known"
+            item.postponed(CannotEncrypt(reason, Cause.OFFLINE))
         if contact.address not in self.paused:
             self.paused[contact.address] = []
             self._tasks.create_task(self._resume_after(min(max(age_s / 4, PAUSE_S_MIN), PAUSE_S_MAX), contact))

@@ -11,6 +11,7 @@ from rmb_peer.gateway.sending.outbox_writer import OutboxEntryTracker, OutboxWri
 from rmb_peer.gateway.sending.outgoing import Outgoing
 from rmb_peer.gateway.sending.parked_responses import ParkedResponses
 from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.causes import Cause
 from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, OtherError, RefusedByRelay, RmbError
 from rmb_peer.protocol.ids import once_id, request_uid
 from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
@@ -130,7 +131,8 @@ class SendOutcomes:
     def postponed(self, copy: Copy, error: RmbError) -> None:
         """Record that a relay makes a copy wait. It stays in the outbox and is retried."""
         plan = copy.plan
-        self._journal.note(plan.uid, "postponed", twin=plan.twin(copy.index), why=str(error))
+        offline = {"offline": True} if error.cause is Cause.OFFLINE else {}
+        self._journal.note(plan.uid, "postponed", twin=plan.twin(copy.index), why=str(error), **offline)
         self.leave(plan, copy.index)  # first, because `leave` skips the copies that are marked as postponed
         plan.postponed = plan.postponed or set()
         plan.postponed.add(copy.index)

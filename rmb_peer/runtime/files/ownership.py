@@ -45,7 +45,7 @@ def is_trusted(user: int) -> bool:
 
 
 def is_shared(status: os.stat_result, right: int = stat.S_IWOTH) -> bool:
-    """Return whether users other than the owner and root have `right`, which is `S_IWOTH` or `S_IROTH`.
+    """Return whether users other than the owner and root have `right`, which is `S_IWOTH`, `S_IROTH` or `S_IXOTH`.
 
     A group of the owner alone does not count.
     """

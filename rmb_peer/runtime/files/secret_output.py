@@ -43,9 +43,17 @@ def print_secret(prog: str, text: str, output: Path | None, *, is_secret: bool =
 
 def warn_if_readable(prog: str, flag: str = "--output") -> None:
     """Warn if standard output is a file that other users can read. Its mode stays, since one of them may need it."""
-    if (file := redirected_file()) and is_shared(file, stat.S_IROTH):
+    if (file := redirected_file()) and is_shared(file, stat.S_IROTH) and not _is_in_private_directory():
         advice = f"Restrict it with chmod 600, or use {flag} FILE"
         sys.stderr.write(f"{prog}: warning: other users can read the file that gets this secret. {advice}\n")
+
+
+def _is_in_private_directory() -> bool:
+    """Return whether standard output is in a directory that other users cannot enter. Only Linux tells its path."""
+    with suppress(OSError):
+        path = Path(f"/proc/self/fd/{sys.stdout.fileno()}").readlink()
+        return not is_shared(path.parent.stat(), stat.S_IXOTH)
+    return False
 
 
 def redirected_file() -> os.stat_result | None:
