@@ -165,7 +165,7 @@ class Intake:
             for site in sites:
                 record.destination = str(site)
                 record.member = members.get(site, "")
-                change.tell(record.reply_to, reply_entry(record, error=(problem.code, str(problem))))
+                change.tell(record.reply_to, reply_entry(record, error=(problem.code, str(problem)), is_rejected=True))
             change.bury(DeadLetter("request", offer.taken.raw, str(problem)))
             change.note("refused", ref=offer.request.reference, code=problem.code, why=str(problem))
             return change
@@ -258,7 +258,7 @@ def _sites(offer: Offer) -> list[int | str]:
 
 
 def _reject(change: Change, record: Record, code: int, text: str) -> None:
-    change.tell(record.reply_to, reply_entry(record, error=(code, text)))
+    change.tell(record.reply_to, reply_entry(record, error=(code, text), is_rejected=True))
     if record.message.one_way:
         change.bury(DeadLetter("request", request_entry(record), text))
     change.note("not-sent", twin=record.destination, code=code, why=text)

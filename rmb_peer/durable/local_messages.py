@@ -17,6 +17,7 @@ from rmb_peer.queues.codec.destinations import with_destination
 from rmb_peer.queues.codec.durable_fields import KEEP_S_MAX, STAGES, Stage
 from rmb_peer.queues.codec.messages import API_VERSION, OutgoingRequest, OutgoingResponse, incoming_response
 from rmb_peer.queues.codec.plain_json import PAYLOAD_BYTES_MAX, with_json
+from rmb_peer.queues.keys import LIBRARY_LIST_PREFIX
 
 _VERSION_AT = 14
 
@@ -128,10 +129,12 @@ def reply_entry(
     error: tuple[int, str] | None = None,
     response: Message | None = None,
     last_seen: str = "",
+    is_rejected: bool = False,
 ) -> bytes:
     """Serialise a receipt, an error or a response for the program's `ret` list. `source` 0 is this gateway.
 
-    `last_seen` says how far the message got. It becomes the `explanation` of a timeout.
+    `last_seen` says how far the message got. It becomes the `explanation` of a timeout. `is_rejected` says that this
+    gateway has not accepted the message.
     """
     body = response or Message()
     entry = incoming_response(
@@ -149,6 +152,8 @@ def reply_entry(
         extra["receipt"] = stage
     if last_seen and error is not None and error[0] in (NoAnswer.code, RequestExpired.code):
         extra["explanation"] = f"{last_seen}; see `rmb-peer where {record.message.uid}`"
+    if is_rejected and record.reply_to.startswith(LIBRARY_LIST_PREFIX):
+        extra["not_run"] = True
     if record.duplicate:
         extra["duplicate"] = True
     if record.payload_differs:

@@ -31,7 +31,7 @@ from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.network.relay_trust import PinMismatch
 from rmb_peer.sdk.errors import BAD_REQUEST, TOOK_TOO_LONG, ServiceError
-from rmb_peer.sdk.handling import Request
+from rmb_peer.sdk.handling import NotForwarded, Request
 
 BAD_GATEWAY = 502
 DROPPED = "the request has run, but its response was dropped: {}"
@@ -182,7 +182,7 @@ class Upstream:
                 raise ServiceError(BAD_REQUEST, f"invalid HTTP request: {error}") from None
             except aiohttp.ClientConnectorError as error:
                 outcome = "with --retries, an earlier attempt may have run" if self.has_retries else _NOT_SENT
-                raise ServiceError(BAD_GATEWAY, f"{_describe(error)}; {outcome}") from None
+                raise NotForwarded(BAD_GATEWAY, f"{_describe(error)}; {outcome}") from None
             except (aiohttp.ClientError, HttpProcessingError, ConnectionError) as error:
                 raise ServiceError(BAD_GATEWAY, _describe(error)) from None
             except TimeoutError:

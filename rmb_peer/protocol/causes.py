@@ -4,6 +4,7 @@ Released programs send and recognise these texts, so they must not be reworded.
 
 The wire does not say whether an error of a site comes from its gateway or from a service. A text of a site therefore
 counts only if it is one of rmb-peer's own sentences, from its start to its end, and has that sentence's code.
+The called site keeps a handler from writing one that means "not run"; see `handlers_error`.
 """
 
 import re
@@ -24,11 +25,15 @@ class Cause(StrEnum):
     EXPIRED = "expired"
     NO_ANSWER = "no-answer"
     RESPONSE_LIMIT = "response-limit"
+    REJECTED = "rejected"
 
     @property
     def may_have_run(self) -> bool:
         """False only if this cause shows that no handler got the request."""
-        return self not in (Cause.OFFLINE, Cause.UNKNOWN_TWIN, Cause.DELETED_TWIN, Cause.NO_WORKER, Cause.NOT_STARTED)
+        return self not in _NOT_RUN
+
+
+_NOT_RUN = (Cause.OFFLINE, Cause.UNKNOWN_TWIN, Cause.DELETED_TWIN, Cause.NO_WORKER, Cause.NOT_STARTED, Cause.REJECTED)
 
 
 OFFLINE = "destination offline"
@@ -72,6 +77,8 @@ _OF_LOCAL_GATEWAY: _Sentences = (
     (502, "this site's gateway has stopped: try again; the request was not run", Cause.NOT_STARTED),
     (None, f"(remote relay rejected permanently: )?{OFFLINE}", Cause.OFFLINE),
     (None, ".*(message|request)( has)? expired.*", Cause.EXPIRED),  # other implementations use other codes
+    (400, ".*", Cause.REJECTED),
+    (413, ".*", Cause.REJECTED),
 )
 
 _NO_WORKER = "no worker for '.*': check the command, or start its service; the request was not run"
@@ -85,6 +92,11 @@ def relay_cause(text: str) -> Cause:
 def site_cause(code: int, text: str) -> Cause:
     """Classify an error of the called site. A service's own text is `OTHER`."""
     return Cause.NO_WORKER if is_without_worker(code, text) else _find(_OF_SITES, code, text)
+
+
+def handlers_error(code: int, text: str) -> tuple[int, str]:
+    """Return a handler's error, extended if its caller would otherwise conclude that no handler has run."""
+    return code, text if site_cause(code, text).may_have_run else f"{text} (passed on by the handler)"
 
 
 def cause_of(source: str, code: int, text: str) -> Cause:

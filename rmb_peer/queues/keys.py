@@ -402,6 +402,16 @@ STOPPING = "rmb:alive:gateway:stopping"
 Every worker's ACL covers its prefix, and no worker's name has a colon.
 """
 
+KILLED_CHILDREN = "rmb:alive:serve:killed-children"
+LATE_HANDLERS = "rmb:alive:handlers:late"
+"""Expiring sorted sets, named like `STOPPING` for the same reason. See `leasing/worker_reports.py`."""
+
+LATE_S = 10
+"""Seconds for which a handler may outlast its deadline, timeout or cancellation before it is reported."""
+
+LATE_KEPT_S = 20
+"""Seconds for which that report counts. A worker repeats it after a quarter of them."""
+
 WORKER_SCRIPT = "rmb:worker-script"
 """String. The source of `worker.lua`, which the gateway stores and workers run with EVAL."""
 

@@ -169,6 +169,7 @@ class DurableMessage:
         if entry.uid is None and entry.source == "" and error.cause is Cause.EXPIRED:  # see `entry`
             text = "the message was not sent: the gateway on this Redis does not support durable messages; upgrade it"
             return GatewayError(text, code=NOT_SUPPORTED, twin=self._twin, name=self._name)
-        error.may_have_run |= entry.uid is not None  # an earlier attempt may have arrived
+        if entry.uid is not None:  # if it was accepted, an earlier attempt may have arrived
+            error.may_have_run = not entry.not_run
         error.uid = entry.uid
         return error

@@ -9,6 +9,7 @@ from contextvars import copy_context
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
+from rmb_peer.protocol.causes import handlers_error
 from rmb_peer.protocol.discovery import check_description
 from rmb_peer.protocol.errors import CommandRefused
 from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
@@ -44,6 +45,10 @@ RetryOn = type[Exception] | tuple[type[Exception], ...]
 
 F = TypeVar("F", bound=Handler)
 _LOG = get_logger("service")
+
+
+class NotForwarded(ServiceError):
+    """A handler of our own could not pass a request on to the real service, so its text may say that it has not run."""
 
 
 class NotStarted(RetryLater):
@@ -221,8 +226,10 @@ class Command:
                 return HandlerResult(encode(value))
         except RetryLater as retry:
             return self._retry(request, retry, retry)
-        except ServiceError as error:
+        except NotForwarded as error:
             return HandlerResult(Payload(b""), (error.code, error.text))
+        except ServiceError as error:
+            return HandlerResult(Payload(b""), handlers_error(error.code, error.text))
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if task is not None and task.cancelling():
@@ -293,7 +300,8 @@ class Command:
         event(_LOG, logging.WARNING, "a handler asks for a retry", **fields)
         if cause is not retry and request.attempt == 1:
             _LOG.warning("the cause of the retry", exc_info=cause, extra=self._log_fields(request))
-        return HandlerResult(Payload(b""), (STOPPED, retry.reason or "the service asked for a retry"), retry=retry)
+        error = handlers_error(STOPPED, retry.reason or "the service asked for a retry")
+        return HandlerResult(Payload(b""), error, retry=retry)
 
     def _log_fields(self, request: Request) -> dict[str, object]:
         return {"fields": {"command": self.name, "uid": request.uid, "source": request.source}}

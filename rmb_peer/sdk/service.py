@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Self
 
 from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.causes import site_cause
 from rmb_peer.protocol.discovery import check_description
 from rmb_peer.queues.codec.program_side import Request as Entry
 from rmb_peer.queues.codec.program_side import ReturnTo, UnreadableRequest, answer_json, read_request
@@ -463,5 +464,6 @@ def _request(entry: Entry) -> Request:
 
 
 def _error(return_to: ReturnTo, code: int, text: str) -> LeaseResult:
-    answer = answer_json(return_to, payload=b"", schema=None, now_s=_NOW, error=(code, text))
+    not_run = not site_cause(code, text).may_have_run  # `Command` has extended such a text of a handler
+    answer = answer_json(return_to, payload=b"", schema=None, now_s=_NOW, error=(code, text), not_run=not_run)
     return LeaseResult(return_to.reply_list, answer)

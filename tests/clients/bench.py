@@ -58,9 +58,19 @@ class Bench:
         self._programs.append(terminal)
         return terminal
 
-    async def start_worker(self, url, lease_s=NEVER_S):
-        line = f"exec env {self.language.driver} serve"
-        return await self.start(line, RMB_REDIS=url, LEASE_SECONDS=str(lease_s), CONCURRENCY=str(self.handlers))
+    async def start_worker(self, url, lease_s=NEVER_S, prefix="", **variables):
+        defaults = {"RMB_REDIS": url, "LEASE_SECONDS": str(lease_s), "CONCURRENCY": str(self.handlers)}
+        return await self.start(f"exec {prefix} env {self.language.driver} serve", **defaults | variables)
+
+    async def stop_worker(self):
+        if self.worker and self.worker.runs:
+            self.worker.process.terminate()
+            await self.worker.end()
+
+    async def replace_worker(self, url=None, **settings):
+        await self.stop_worker()
+        self.worker = await self.start_worker(url or self.porto.direct_url, **settings)
+        return self.worker
 
     async def serve(self):
         if not (self.worker and self.worker.runs):

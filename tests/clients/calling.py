@@ -6,6 +6,7 @@ from base64 import b64encode
 
 import pytest
 
+from rmb_peer.queues.lists.no_worker import NO_WORKER_TEXT
 from tests.support.waiting import until
 
 VALUES = ({"text": 'a "b"\n5 € 🙂', "list": [1, 2.5, None]}, "12", "", 0, False, [], "x" * 100_000)
@@ -14,6 +15,13 @@ TIMEOUTS_S = (2, 8, 40)
 """For a call that must time out after its request has arrived: try the next one if the machine was too slow."""
 TIMED_OUT = {(408, True), (504, True)}
 """The library's timeout or the gateway's, whichever comes first."""
+TRACEPARENT = f"00-{'ab' * 16}-{'cd' * 8}-01"
+NOT_RUN = (
+    (404, NO_WORKER_TEXT.format("stock")),
+    (102, "request expired before the service took it"),
+    (503, "the service or its gateway has stopped: try again; the request was not run"),
+)
+"""Errors with which a gateway or worker says that no handler has run."""
 
 
 def failure(outcome):
@@ -72,7 +80,10 @@ async def call_times_out(bench):
         if popped:
             break
     assert failure(outcome) in TIMED_OUT
-    await bench.respond(json.loads(popped[1]), json="late")
+    request = json.loads(popped[1])
+    assert outcome["error"]["uid"] == request["ref"]
+    assert request["ref"] in outcome["error"]["message"]
+    await bench.respond(request, json="late")
     await bench.round_trip()
 
 
@@ -113,10 +124,13 @@ async def group_has_one_outcome_per_member(bench):
 
 
 async def send_returns_the_receipt(bench):
-    receipt = await bench.ask("send", json=[1], keep=7200, key="order-1", ordering_key="customer-1")
+    receipt = await bench.ask(
+        "send", json=[1], keep=7200, key="order-1", ordering_key="customer-1", traceparent=TRACEPARENT
+    )
     request = await bench.request()
     assert receipt == {"uid": request["ref"]}
     assert (request["json"], request["key"], request["one_way"]) == ([1], "order-1", True)
+    assert request["traceparent"] == TRACEPARENT
     pushed = b"".join(bench.lisbon.line.sent.values())
     assert b'"keep":7200' in pushed
     assert b'"ordering_key":"customer-1"' in pushed
@@ -134,7 +148,12 @@ async def repeated_key_is_delivered_once(bench):
 
 
 async def unknown_site_has_not_run(bench):
-    assert failure(await bench.ask("call", site="nowhere", json=1)) == (103, False)
+    for op in ("call", "send"):
+        assert failure(await bench.ask(op, site="nowhere", json=1)) == (103, False)
+
+
+async def missing_worker_has_not_run(bench):
+    assert failure(await bench.ask("call", command="missing", json=1, need_worker=True)) == (404, False)
 
 
 async def error_of_a_service_may_have_run(bench):
@@ -144,3 +163,7 @@ async def error_of_a_service_may_have_run(bench):
     outcome = await bench.outcome()
     assert failure(outcome) == (103, True)
     assert "destination offline" in outcome["error"]["message"]
+    for code, message in NOT_RUN:
+        bench.begin("call", json=1)
+        await bench.respond(await bench.request(), err={"code": code, "message": message})
+        assert failure(await bench.outcome()) == (code, True)

@@ -13,7 +13,7 @@ import pytest
 from tests.clients.calling import failure
 from tests.support.ipv6 import needs_ipv6
 from tests.support.ports import CLOSED, server_port
-from tests.support.waiting import NEVER_S, until, until_slowly
+from tests.support.waiting import until, until_slowly
 from tests.workers.site import LEASE_S, kill
 
 
@@ -60,11 +60,8 @@ async def url_with_a_socket(bench):
 
 async def exec_leads_a_program_to_its_site(bench):
     """The variable that it inherits is another site's."""
-    if bench.worker:
-        await kill(bench.worker)
     words = shlex.join((sys.executable, "-m", "rmb_peer", "exec", "--config", str(bench.porto.home / "rmb-gateway")))
-    line = f"exec {words} -- env {bench.language.driver} serve"
-    bench.worker = await bench.start(line, LEASE_SECONDS=str(NEVER_S), CONCURRENCY=str(bench.handlers))
+    await bench.replace_worker(bench.lisbon.url, prefix=f"{words} --")
     assert await bench.work("json", "here") == {"result": "here"}
 
 

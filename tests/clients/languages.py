@@ -18,7 +18,10 @@ _BUILD_OUTPUT = shutil.ignore_patterns("node_modules", "vendor", "target", "dist
 
 @dataclass(frozen=True)
 class Language:
-    """`probe`, `build` and `driver` are shell lines. `probe` succeeds if the toolchain is installed."""
+    """`probe`, `build` and `driver` are shell lines. `probe` succeeds if the toolchain is installed.
+
+    `ends_handlers`: no handler can ignore the command's timeout.
+    """
 
     name: str
     probe: str
@@ -26,6 +29,8 @@ class Language:
     driver: str
     concurrent: bool = True
     sockets: bool = True
+    ends_handlers: bool = False
+    replaces_invalid_text: bool = False
 
 
 class Project:

@@ -1,24 +1,25 @@
 """Behaviours of `serve`. tests/workers has the faults of a worker's connection."""
 
 import json
+import time
 
-from tests.clients.calling import BINARY, VALUES, failure
+from tests.clients.calling import BINARY, NOT_RUN, TRACEPARENT, VALUES, failure
 from tests.support.waiting import NEVER_S, until
 from tests.workers.site import LEASE_S, kill
 
 
-async def _push_jobs(bench, name, count):
+async def push_jobs(bench, name, count, **fields):
     """Return the jobs' ids, and the file for which their handlers wait."""
     release = bench.new_path()
     ids = [f"{name}-{number}" for number in range(count)]
     for one in ids:
-        job = {"id": one, "until": str(release), "do": "json", "value": one}
+        job = {"id": one, "until": str(release), "do": "json", "value": one} | fields
         request = {"cmd": "work", "dst": "porto", "json": job, "ret": name, "exp": NEVER_S}
         await bench.lisbon.redis.lpush("msgbus.system.local", json.dumps(request))
     return ids, release
 
 
-async def _expect_results(bench, name, ids):
+async def expect_results(bench, name, ids):
     await until(lambda: bench.lisbon.redis.llen(name), equals=len(ids))
     responses = await bench.lisbon.redis.rpop(name, len(ids))
     assert {json.loads(response).get("json") for response in responses} == set(ids)
@@ -50,6 +51,28 @@ async def handler_knows_the_caller(bench):
     assert await bench.work("caller") == {"result": "lisbon"}
 
 
+async def handler_knows_the_deadline_and_the_trace(bench):
+    before_s = time.time()
+    deadline_s = (await bench.work("deadline", timeout=600))["result"]
+    assert before_s + 590 < deadline_s < time.time() + 610
+    assert await bench.work("trace", traceparent=TRACEPARENT) == {"result": TRACEPARENT}
+    assert await bench.work("trace") == {"result": None}
+
+
+async def passed_on_error_may_have_run(bench):
+    await bench.serve()
+    for code, text in NOT_RUN:
+        outcome = await bench.ask("call", command="work", json={"do": "fail", "code": code, "value": text})
+        assert failure(outcome) == (code, True)
+
+
+async def named_error_is_retried_up_to_the_limit(bench):
+    assert await bench.work("flaky", 2) == {"result": 2}
+    outcome = await bench.work("flaky", 3)
+    assert failure(outcome) == (503, True)
+    assert "(not retried: 2 attempts)" in outcome["error"]["message"]
+
+
 async def errors_of_a_handler_reach_the_caller(bench):
     assert failure(await bench.work("crash")) == (500, True)
     outcome = await bench.work("fail", "no such item")
@@ -63,25 +86,25 @@ async def retry_later_runs_the_job_again(bench):
 
 async def worker_takes_one_job_per_free_handler(bench):
     await bench.serve()
-    ids, release = await _push_jobs(bench, "busy", bench.handlers + 3)
+    ids, release = await push_jobs(bench, "busy", bench.handlers + 3)
     await until(lambda: bench.runs("busy"), equals=ids[: bench.handlers])
     await bench.round_trip()
     await until(lambda: bench.porto.redis.llen("msgbus.work"), equals=3)
     release.touch()
-    await _expect_results(bench, "busy", ids)
+    await expect_results(bench, "busy", ids)
     assert bench.runs("busy") == ids
 
 
 async def stop_finishes_the_running_jobs(bench):
     await bench.serve()
-    ids, release = await _push_jobs(bench, "last", bench.handlers)
+    ids, release = await push_jobs(bench, "last", bench.handlers)
     await until(lambda: bench.runs("last"), equals=ids)
     bench.worker.process.terminate()
     await bench.round_trip()
     assert bench.worker.runs
     release.touch()
     assert await bench.worker.end() == 0
-    await _expect_results(bench, "last", ids)
+    await expect_results(bench, "last", ids)
     assert not await bench.porto.redis.keys("rmb:lease:*")
 
 
@@ -94,10 +117,8 @@ async def lease_is_renewed_and_ends_after_a_crash(bench):
             deadlines.add(await redis.pexpiretime(b"rmb:alive:" + lease.split(b":")[2]))
         return sum(deadline > 0 for deadline in deadlines) > 1
 
-    if bench.worker and bench.worker.runs:
-        bench.worker.process.terminate()
-        await bench.worker.end()
-    ids, release = await _push_jobs(bench, "crashed", bench.handlers)  # a free handler would also set the heartbeat
+    await bench.stop_worker()
+    ids, release = await push_jobs(bench, "crashed", bench.handlers)  # a free handler would also set the heartbeat
     doomed = await bench.start_worker(bench.porto.direct_url, LEASE_S)
     await until(lambda: len(bench.runs("crashed")), equals=len(ids))
     if bench.language.concurrent:
@@ -105,4 +126,4 @@ async def lease_is_renewed_and_ends_after_a_crash(bench):
     await kill(doomed)
     release.touch()
     await bench.serve()
-    await _expect_results(bench, "crashed", ids)
+    await expect_results(bench, "crashed", ids)

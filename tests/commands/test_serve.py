@@ -19,7 +19,7 @@ from redis.asyncio import Redis
 from rmb_peer.cli import main
 from rmb_peer.commands.serving.handler import ProgramHandler
 from rmb_peer.embedded.valkey import EmbeddedValkey
-from rmb_peer.queues.leasing import killed_children
+from rmb_peer.queues.leasing.worker_reports import KILLED_CHILDREN
 from rmb_peer.sdk import Payload, Request
 from tests.support.ports import CLOSED
 from tests.support.processes import background, exit_code, run_peer, start_peer, with_constants
@@ -243,9 +243,9 @@ async def test_the_output_for_a_one_way_message_has_no_size_limit(redis_url: str
 @pytest.mark.slow
 async def test_killed_children_are_recorded_until_serve_keeps_them(tmp_path, redis_url, redis) -> None:
     async def recorded():
-        return await killed_children.recent(redis.execute_command)
+        return await KILLED_CHILDREN.recent(redis.execute_command)
 
-    await redis.zadd(killed_children.KEY, {"long ago": 1})
+    await redis.zadd(KILLED_CHILDREN.key, {"long ago": 1})
     async with serving(redis_url, "--", "sh", "-c", "sleep 300 &"):
         await ask(redis, request())
         await until(recorded, equals=["x"])

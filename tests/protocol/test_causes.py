@@ -9,7 +9,7 @@ from relay.federation.outbound.post_responses import REJECTED
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.gateway.receiving.incoming_openings import _STOPPED
 from rmb_peer.protocol import errors
-from rmb_peer.protocol.causes import OFFLINE, Cause, cause_of
+from rmb_peer.protocol.causes import OFFLINE, Cause, cause_of, handlers_error
 from rmb_peer.queues.lists.no_worker import NO_WORKER, NO_WORKER_TEXT
 from rmb_peer.sdk.errors import call_error
 
@@ -37,6 +37,9 @@ OF_SITES = [
         ("", *sent(errors.UnknownDestination(7)), "unknown-twin", False),
         ("", *sent(errors.DestinationDeleted(7)), "deleted-twin", False),
         ("", *sent(errors.NoAnswer(7, 5)), "no-answer", True),
+        ("", *sent(errors.BadRequest("no such field")), "rejected", False),
+        ("", *sent(errors.MessageTooLarge("too large")), "rejected", False),
+        ("7", 400, "no such field", "other", True),
         ("", 500, f"given up; last error: {OFFLINE}", "other", True),
     ],
 )
@@ -47,7 +50,12 @@ def test_the_cause_of_a_failed_call_survives_pickling(source, code, text, cause,
 
 @pytest.mark.parametrize(("code", "text"), [row[:2] for row in OF_SITES])
 def test_a_service_that_quotes_an_error_does_not_take_its_cause(code, text):
-    quoted = [(500, text), (code, f"order saved, but {text}"), (code, f"{text}; order saved")]
+    quoted = [
+        (500, text),
+        (code, f"order saved, but {text}"),
+        (code, f"{text}; order saved"),
+        handlers_error(code, text),
+    ]
     assert {cause_of("7", *error) for error in quoted} == {Cause.OTHER}
 
 

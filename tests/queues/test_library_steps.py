@@ -12,6 +12,7 @@ from rmb_peer.queues.base import Delivery
 from rmb_peer.queues.codec.messages import local_error
 from rmb_peer.queues.deliver_script import deliver_arguments
 from rmb_peer.queues.leasing.lease_upkeep import publish_script
+from rmb_peer.queues.leasing.worker_reports import LATE_HANDLERS
 from rmb_peer.queues.scripts import with_constants
 from tests.support.requests import entry
 from tests.support.services import valkey
@@ -92,3 +93,30 @@ async def test_only_the_list_of_a_library_expires_and_gets_not_run(redis):
     assert await redis.ttl(RET) > 0 > await redis.ttl("own")
     errors = await redis.rpop(RET, 2) + await redis.rpop("own", 2)
     assert [json.loads(error).get("not_run") for error in errors] == [True, None, None, None]
+
+
+async def test_watch_renews_only_when_due_and_names_cancelled_requests(redis):
+    await redis.zadd(keys.CANCELLED, {"7 u-1": 2**40})
+    watch = (SLOTS[:2], "watch", 600, "7", "u-0", 0, "7", "u-1", keys.LATE_S)
+    await redis.set("rmb:alive:w", "recent", ex=900)
+    assert await step(redis, *watch[:-1], keys.LATE_S - 1) == [0, 1]
+    assert (await redis.get("rmb:alive:w"), await LATE_HANDLERS.recent(redis.execute_command)) == (b"recent", [])
+    assert await step(redis, *watch) == [0, 1]
+    assert await LATE_HANDLERS.recent(redis.execute_command) == ["x"]
+    await redis.expire("rmb:alive:w", 590)
+    await redis.delete(keys.LATE_HANDLERS)
+    await log_in_to_full(redis)
+    assert await step(redis, *watch) == [0, 1]
+    assert await redis.get("rmb:alive:w") == b"script"
+    with pytest.raises(ResponseError, match="use watch"):
+        await step(redis, *watch[:-1])
+
+
+async def test_a_uid_is_asked_for_once(redis):
+    for _ in range(2):
+        assert await step(redis, [RET], "uid", "r") == 0
+    [query] = map(json.loads, await redis.lrange(keys.CANCELLATIONS, 0, -1))
+    assert query == {"ret": RET, "ref": "r", "confirm": f"{RET}.uid.r", "dry_run": True}
+    await redis.lpush(query["confirm"], '{"results":[{"uid":"u-1"}]}')
+    await log_in_to_full(redis)
+    assert [await step(redis, [RET], "uid", ref) for ref in ("r", "other")] == [b"u-1", b""]

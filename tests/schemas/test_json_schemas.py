@@ -96,7 +96,7 @@ def test_what_we_write_has_all_keys_in_order(name: str) -> None:
     ("name", "optional"),
     [
         ("local_request", {"ref", "tag", "shm", "sign", "compress", "unordered", "stream", "traceparent"}),
-        ("outgoing_response", {"ref", "shm", "err", "more", "part", "traceparent"}),
+        ("outgoing_response", {"ref", "shm", "err", "more", "part", "traceparent", "not_run"}),
         ("error", set()),
         ("ordered_request", {"ref", "grp", "json", "shm", "ret"}),
         ("topic_publication", {"ref", "json", "shm", "ret", "via"}),

@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from rmb_peer.commands.serving.handler import ProgramHandler
-from rmb_peer.queues.leasing import killed_children
+from rmb_peer.queues.leasing.worker_reports import KILLED_CHILDREN
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.sdk.errors import ServiceError
 from rmb_peer.sdk.handling import Command, HandlerResult, Request
@@ -56,11 +56,11 @@ class ProgramService(Service):
             await end_tasks([reporting])
 
     async def _report_kills(self) -> None:
-        await self._write(killed_children.forget)
+        await self._write(KILLED_CHILDREN.forget)
         while True:
             await self._has_cut_off.wait()
             self._has_cut_off.clear()
-            await self._write(killed_children.record)
+            await self._write(KILLED_CHILDREN.record)
             await asyncio.sleep(PAUSE_S)
 
     async def _write(self, change: Callable[[Call, str], Awaitable[None]]) -> None:

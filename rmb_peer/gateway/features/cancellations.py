@@ -127,6 +127,7 @@ class Cancellations:
 
     async def _process(self, batch: Sequence[bytes]) -> None:
         by_reference: list[tuple[Cancellation, bytes]] = []
+        queries: list[Cancellation] = []
         for raw in batch:
             if await self._confirm_response(raw):
                 continue
@@ -137,12 +138,24 @@ class Cancellations:
                 await self._queues.bury([DeadLetter("record", raw, str(error))])
                 await self._confirm(error.reply_to, [CancelResult(None, None, "invalid", str(error))])
                 continue
-            if entry.uid is None:
+            if entry.is_dry_run:
+                queries.append(entry)
+            elif entry.uid is None:
                 by_reference.append((entry, raw))
             else:
                 await self._confirm(entry.confirm, await self._cancel_uid(entry, entry.uid))
         if by_reference:
             await self._cancel_by_reference(by_reference)
+        if queries:
+            await self._report_uids(queries)
+
+    async def _report_uids(self, queries: Sequence[Cancellation]) -> None:
+        """Confirm each dry run with the uids of its pending requests."""
+        records = await self._find_pending({entry.reply_address for entry in queries if entry.reply_address})
+        for entry in queries:
+            assert entry.reply_address is not None
+            results = [CancelResult(record.uid, None, "open") for record in records.get(entry.reply_address, ())]
+            await self._confirm(entry.confirm, results or [CancelResult(None, None, "unknown")])
 
     async def _cancel_uid(self, entry: Cancellation, uid: str) -> list[CancelResult]:
         if results := await self._cancel_durable(uid, entry.confirm):

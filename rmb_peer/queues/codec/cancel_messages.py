@@ -19,7 +19,7 @@ ENTRY_BYTES_MAX = 16 * 1024
 SITES_MAX = 100
 """Maximum number of sites in the `dst` of one entry."""
 
-CancelOutcome = RemoteOutcome | Literal["finished", "unknown", "sent", "unconfirmed", "invalid"]
+CancelOutcome = RemoteOutcome | Literal["finished", "unknown", "sent", "unconfirmed", "invalid", "open"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +37,7 @@ class CancelResult:
             "sent": the site has been told, and has not responded yet.
             "unconfirmed": the site could not be told, or does not support cancellation.
             "invalid": the entry in `msgbus.system.cancel` was malformed.
+            "open": only in a dry run: the local gateway waits for its response.
         detail: the reason for "unconfirmed" or "invalid".
     """
 
@@ -54,6 +55,7 @@ class Cancellation(NamedTuple):
         reply_address: the request's `ret` and `ref`.
         confirm: the list that gets the results.
         sites, command: where to cancel the request if the gateway no longer waits for its response.
+        is_dry_run: only report the uid of the request at `reply_address`.
     """
 
     uid: str | None
@@ -61,6 +63,7 @@ class Cancellation(NamedTuple):
     confirm: str | None
     sites: tuple[int | str, ...] = ()
     command: str | None = None
+    is_dry_run: bool = False
 
 
 def cancel_json(
@@ -89,13 +92,17 @@ def parse_cancellation(raw: bytes) -> Cancellation:
             raise BadRequest(f"longer than {ENTRY_BYTES_MAX} bytes")
         fields = json_fields.object_of(raw)
         confirm = _confirm_list(fields)
+        is_dry_run = fields.get("dry_run") is True
         if fields.get("uid") is not None:
+            if is_dry_run:
+                raise BadRequest("`dry_run` needs `ref` and `ret` instead of `uid`")
             uid = check_uid(fields["uid"])
             command = check_optional_command(fields.get("cmd"))
             return Cancellation(uid, None, confirm, _sites(fields), command)
         if fields.get("ref") is None:
             raise BadRequest("give the request's `uid`, or its `ref` and `ret`")
-        return Cancellation(None, (json_fields.text(fields, "ret"), json_fields.text(fields, "ref")), confirm)
+        reply_address = json_fields.text(fields, "ret"), json_fields.text(fields, "ref")
+        return Cancellation(None, reply_address, confirm, is_dry_run=is_dry_run)
     except BadRequest as error:
         raise MalformedMessage(f"malformed cancellation: {error}", reply_to=confirm) from None
 

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import orjson
 
 from rmb_peer.protocol.address import TWIN_ID_MAX, Address
+from rmb_peer.protocol.causes import handlers_error
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import is_marked_group
 from rmb_peer.protocol.lifetime import LIFETIME_S_DEFAULT
@@ -371,6 +372,8 @@ def _labels(fields: dict[str, Any]) -> tuple[int | str, ...]:
 def _response(fields: dict[str, Any]) -> OutgoingResponse:
     json_fields.integer(fields, "ver", json_fields.U64_MAX)
     error = json_fields.error_of(fields)
+    if error and fields.get("not_run") is not True:
+        error = handlers_error(*error)
     return OutgoingResponse(
         json_fields.optional_text(fields, "ref") or "",
         b"" if error else json_fields.payload(fields),

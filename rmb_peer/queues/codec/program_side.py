@@ -49,6 +49,7 @@ class Answer:
         part, more: in a stream, the number of this part and whether further parts follow.
         payload_differs: for a duplicate, whether the first message with its key had another payload.
         member, expected: for a group, the member that this is about, and the number of members.
+        not_run: the gateway says that no handler got the request.
     """
 
     source: str
@@ -66,6 +67,7 @@ class Answer:
     payload_differs: bool = False
     member: str | None = None
     expected: int = 1
+    not_run: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,10 +219,12 @@ def answer_json(
     traceparent: str | None = None,
     more: bool = False,
     part: int | None = None,
+    not_run: bool = False,
 ) -> bytes:
     """Serialise a service's response as JSON, for the Redis list that the request names in `ret` (spec rmb 5.4).
 
-    In a stream, `part` numbers the responses from 0, and `more` is set on all but the last.
+    In a stream, `part` numbers the responses from 0, and `more` is set on all but the last. `not_run` confirms that
+    the error is the worker's own report that no handler got the request.
     """
     fields = {
         "ver": API_VERSION,
@@ -235,6 +239,8 @@ def answer_json(
         fields["more"] = more
     if part is not None:
         fields["part"] = part
+    if not_run:
+        fields["not_run"] = True
     return orjson.dumps(fields if traceparent is None else fields | {"traceparent": traceparent})
 
 
@@ -258,6 +264,7 @@ def read_answer(entry: bytes) -> Answer:
             uid=_text(fields.get("uid")),
             duplicate=fields.get("duplicate") is True,
             payload_differs=fields.get("payload_differs") is True,
+            not_run=fields.get("not_run") is True,
             member=_text(fields.get("member")),
             expected=count if type(count := fields.get("expected")) is int else 1,
             part=part if type(part := fields.get("part")) is int else None,

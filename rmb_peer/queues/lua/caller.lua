@@ -3,6 +3,8 @@
 -- KEYS: reply list
 -- ARGV: "clock": returns the value for a request's `now`
 --       "read", SHA-1 of the oldest entry, count: removes that many entries; returns the next ones, the oldest first
+--       "uid", the `ref` of a call: returns its uid; "" if that is unknown; 0 while the gateway has yet to say
+local QUERIES_MAX, QUERY_S = 100, 10
 local READ_MAX, READ_BYTES_MAX = 64, 1048576
 local REPLACED = "NOSCRIPT the gateway has replaced rmb:worker-script: load it again"
 
@@ -15,6 +17,18 @@ if ARGV[1] == "clock" then
   if is_replaced() then return redis.error_reply(REPLACED) end
   local now = gateway_time()
   return now and math.floor(now) + 2 or 0 -- rounded up, and the caller may use it for a second
+end
+
+if ARGV[1] == "uid" and #KEYS == 1 and #ARGV == 2 then
+  if is_replaced() then return redis.error_reply(REPLACED) end -- a gateway of 0.7.0 would cancel the request
+  local confirm = KEYS[1] .. ".uid." .. ARGV[2]
+  local confirmation = redis.call("LINDEX", confirm, 0)
+  if confirmation then return confirmation:match('"uid":"([^"]+)"') or "" end
+  if redis.call("EXISTS", confirm .. ".asked") == 1 then return 0 end
+  if redis.call("LLEN", keys.CANCELLATIONS) >= QUERIES_MAX then return "" end -- mass timeouts must not add to an overload
+  if redis.pcall("SET", confirm .. ".asked", 1, "EX", QUERY_S).err then return "" end
+  redis.call("LPUSH", keys.CANCELLATIONS, cjson.encode({ ret = KEYS[1], ref = ARGV[2], confirm = confirm, dry_run = true }))
+  return 0
 end
 
 if ARGV[1] == "read" then

@@ -43,7 +43,7 @@ local function selects(entry, from, place)
   local needs = not request.is_durable and (" " .. request.tags .. " "):find("[%s,]need%-worker[%s,]")
   if needs and waits and redis.call("EXISTS", TRIES .. redis.sha1hex(entry)) == 0 then -- a retried one may have run
     if no_worker ~= "" then -- the error exists if and only if the request is gone
-      local response = { ver = 1, ref = uid, dst = source, dat = "", now = 0, err = cjson.decode(no_worker) }
+      local response = { ver = 1, ref = uid, dst = source, dat = "", now = 0, err = cjson.decode(no_worker), not_run = true }
       redis.call("LPUSH", REPLIES, cjson.encode(response))
       found[#found + 1] = { "no-worker", command, source, uid, #entry }
       return true

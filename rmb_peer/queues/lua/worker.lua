@@ -9,6 +9,8 @@
 --       "next", seconds, SHA-1 of the request, response: finishes and takes; returns 0 if the lease lacks that request
 -- The steps of the libraries in clients/ take several lease lists of one worker and command:
 --       "work", seconds, 1 to take or 0, then SHA-1 and response for the first lists: returns a result of "next" for each list
+--       "watch", seconds, then `src`, `ref` and the seconds since its signal for each list's running handler:
+--         renews the heartbeat if that is due, reports late handlers, and returns 1 for each cancelled request, else 0
 --       "leave": requeues what the lists hold, deletes the heartbeat, and returns 1
 local SLOTS_MAX, TAKEN_BYTES_MAX = 1000, 1048576
 local REPLIES, RESPONSES_MAX = "msgbus.system.reply", 16
@@ -93,7 +95,7 @@ local function give_back(list, count)
   for _ = 1, count do redis.call("LMOVE", list, queue, "LEFT", "RIGHT") end
 end
 
-local lists = (step == "work" or step == "leave") and KEYS or { lease }
+local lists = (step == "work" or step == "leave" or step == "watch") and KEYS or { lease }
 for index = 2, #lists do
   local its_worker, its_slot, its_command = lists[index]:match(NAME)
   if its_worker ~= worker or its_command ~= command or #its_slot > 16 or index > SLOTS_MAX then
@@ -105,6 +107,31 @@ if step == "leave" then
   redis.call("DEL", alive) -- first, because a full Redis then runs the rest
   for index = #lists, 1, -1 do give_back(lists[index], redis.call("LLEN", lists[index])) end
   return 1
+end
+
+local function report_late_handler()
+  local time = redis.call("TIME")[1]
+  if time - (redis.call("ZSCORE", keys.LATE_HANDLERS, command) or 0) < keys.LATE_KEPT_S / 4 then return end
+  redis.call("ZADD", keys.LATE_HANDLERS, time, command)
+  redis.call("EXPIRE", keys.LATE_HANDLERS, keys.LATE_KEPT_S)
+end
+
+local ARGV, renewed = ARGV, 1
+if step == "watch" then
+  local lease_ms = 1000 * (tonumber(ARGV[2] or "") or 0)
+  if #ARGV ~= 2 + 3 * #lists or lease_ms < 1000 then
+    return redis.error_reply("ERR use watch SECONDS (1 to 86400), and SRC REF LATE for each lease list")
+  end
+  if is_replaced() then return redis.error_reply(REPLACED) end
+  renewed = {}
+  for index = 1, #lists do
+    local source, uid, late_s = unpack(ARGV, 3 * index, 3 * index + 2)
+    renewed[index] = type(redis.pcall("ZSCORE", keys.CANCELLED, source .. " " .. uid)) == "string" and 1 or 0
+    if (tonumber(late_s) or 0) >= keys.LATE_S then pcall(report_late_handler) end -- Redis may be full
+  end
+  -- Each renewal is a write to disk. A short lease has no time to spare.
+  if redis.call("PTTL", alive) > lease_ms - math.min(10000, lease_ms / 3 - 1000) then return renewed end
+  step, ARGV = "renew", { step, ARGV[2] }
 end
 
 local is_batch = step == "work"
@@ -148,7 +175,7 @@ end
 redis.call("SADD", LEASES, unpack(lists))
 redis.call("SADD", "rmb:commands", command)
 redis.pcall("HSETNX", "rmb:retries", command, 3) -- the default; it marks a command with leases (`offered_commands.py`)
-if step == "renew" then return 1 end
+if step == "renew" then return renewed end
 
 for index = 1, responses do -- after the heartbeat, because only the first write shows whether Redis is full
   local digest, response = unpack(ARGV, pairs_at + 2 * index - 2, pairs_at + 2 * index - 1)

@@ -11,7 +11,7 @@ from redis.asyncio import Redis
 from rmb_peer.commands import app, dead, queues
 from rmb_peer.inspection.waiting_work import LISTED_MAX
 from rmb_peer.queues import keys
-from rmb_peer.queues.leasing import killed_children
+from rmb_peer.queues.leasing.worker_reports import KILLED_CHILDREN, LATE_HANDLERS
 from tests.gateway.stories.steps import (
     WEEK_S,
     comes,
@@ -65,9 +65,13 @@ async def test_workers_are_absent_or_lose_a_request(network):
     async with background(await start_peer("serve", "--redis", hq.config.redis, "x", "--", "sh", "-c", "sleep 300 &")):
         await hq.send("hq", "x", exp=900, ret="served")
         with clock().real_time():
-            await until(lambda: hq.redis.exists(killed_children.KEY))
+            await until(lambda: hq.redis.exists(KILLED_CHILDREN.key))
     await comes(hq, "service_children_killed")
     clock().leap(86400)
+    await healthy(hq)
+
+    await LATE_HANDLERS.record(hq.redis.execute_command, "export")
+    assert "export" in (await comes(hq, "handler_late")).cause
     await healthy(hq)
 
 

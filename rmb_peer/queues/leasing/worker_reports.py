@@ -1,0 +1,45 @@
+"""What workers report about their commands, for the gateway's status."""
+
+from typing import NamedTuple
+
+from rmb_peer.queues import keys
+from rmb_peer.store.full import Call
+
+LISTED_MAX = 10
+
+
+class ReportedCommands(NamedTuple):
+    """An expiring sorted set of commands, scored by Redis's Unix time of their last report.
+
+    Attributes:
+        key: its name.
+        kept_s: seconds for which a report counts.
+    """
+
+    key: str
+    kept_s: int
+
+    async def record(self, call: Call, command: str) -> None:
+        """Report a command."""
+        now_s, _ = await call("TIME")
+        await call("ZADD", self.key, now_s, command)
+        await call("EXPIRE", self.key, self.kept_s)
+
+    async def forget(self, call: Call, command: str) -> None:
+        """Withdraw a command's report."""
+        await call("ZREM", self.key, command)
+
+    async def recent(self, call: Call) -> list[str]:
+        """Return the commands with the latest reports."""
+        if not await call("EXISTS", self.key):
+            return []
+        now_s, _ = await call("TIME")
+        names = await call("ZREVRANGEBYSCORE", self.key, "+inf", int(now_s) - self.kept_s, "LIMIT", 0, LISTED_MAX)
+        return sorted(name[:256].decode(errors="replace") for name in names)
+
+
+KILLED_CHILDREN = ReportedCommands(keys.KILLED_CHILDREN, 24 * 3600)
+"""The commands for which `serve` has killed a program's children. A day lets an operator see that of a nightly job."""
+
+LATE_HANDLERS = ReportedCommands(keys.LATE_HANDLERS, keys.LATE_KEPT_S)
+"""The commands with a handler that still runs `keys.LATE_S` after its deadline, timeout or cancellation."""

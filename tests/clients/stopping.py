@@ -1,0 +1,109 @@
+"""Behaviours of a handler that should stop, and of a worker's lease and stop."""
+
+import json
+
+import pytest
+
+from rmb_peer.queues.leasing.worker_reports import LATE_HANDLERS
+from tests.clients.calling import TIMEOUTS_S, failure
+from tests.clients.serving import expect_results, push_jobs
+from tests.support.waiting import until
+from tests.workers.site import kill
+
+
+async def _heartbeats(redis):
+    """The heartbeat keys of the workers that hold a request."""
+    return {b"rmb:alive:" + lease.split(b":")[2] for lease in await redis.keys("rmb:lease:*")}
+
+
+async def cancellation_signals_the_handler(bench):
+    await bench.serve()
+    trigger = bench.new_path()
+    bench.begin("call", command="work", json={"id": "cancelled", "do": "signal"}, cancel_when=str(trigger))
+    await until(lambda: bench.runs("cancelled"))
+    trigger.touch()
+    assert failure(await bench.outcome()) == (499, True)
+    await bench.worker.until("stopped cancelled")
+
+
+async def deadline_signals_the_handler(bench):
+    await bench.serve()
+    for timeout_s in TIMEOUTS_S:
+        name = f"overdue{timeout_s}"
+        await bench.ask("call", command="work", json={"id": name, "do": "signal"}, timeout=timeout_s)
+        if bench.runs(name):
+            break
+    await bench.worker.until(f"stopped {name}")
+
+
+async def timeout_fails_the_call_and_a_hung_handler_is_reported_and_abandoned(bench):
+    worker = await bench.replace_worker(TIMEOUT_SECONDS="1", GRACE_SECONDS="1")
+    outcome = await bench.ask("call", command="work", json={"do": "hang"})
+    assert failure(outcome) == (504, True)
+    assert "took too long" in outcome["error"]["message"]
+    if not bench.language.ends_handlers:
+        await until(lambda: LATE_HANDLERS.recent(bench.porto.redis.execute_command), equals=["work"])
+    worker.process.terminate()
+    assert await worker.end() == 0, str(worker)
+    assert bench.language.ends_handlers or "abandon" in worker.output
+
+
+async def stopping_worker_holds_no_request_that_it_has_not_started(bench):
+    if not bench.language.concurrent:
+        pytest.skip("this library has one slot")
+    await bench.serve()
+    stopping = bench.worker
+    long_job, release = await push_jobs(bench, "long", 1)
+    await until(lambda: bench.runs("long"))
+    stopping.process.terminate()
+    quick, release_quick = await push_jobs(bench, "quick", 2 * bench.handlers)
+    release_quick.touch()
+    bench.worker = await bench.start_worker(bench.porto.direct_url)
+    await expect_results(bench, "quick", quick)
+    assert stopping.runs
+    release.touch()
+    await expect_results(bench, "long", long_job)
+    assert await stopping.end() == 0
+
+
+async def long_lease_outlives_an_outage(bench):
+    """After an outage, a janitor leaves each heartbeat 20 s, which is less than a third of this lease."""
+    redis, line = bench.porto.redis, bench.porto.line
+    worker = await bench.replace_worker(bench.porto.url, LEASE_SECONDS="900")
+    ids, release = await push_jobs(bench, "outage", 1)
+    await until(lambda: bench.runs("outage"))
+    [heartbeat] = await _heartbeats(redis)
+    line.cut()
+    await redis.expire(heartbeat, 20)
+
+    async def is_renewed():
+        left_s = await redis.ttl(heartbeat)
+        assert left_s >= 0, "the lease has ended"
+        return left_s > 20
+
+    await until(is_renewed)
+    release.touch()
+    await expect_results(bench, "outage", ids)
+    assert bench.runs("outage") == ids
+    await kill(worker)
+
+
+async def lease_outlives_a_batch_of_short_blocking_jobs(bench):
+    if not bench.language.concurrent:
+        pytest.skip("this library has one slot")
+    redis = bench.porto.redis
+    await bench.stop_worker()
+    ids, release = await push_jobs(bench, "batch", 20, block=0.4)
+    release.touch()
+    await until(lambda: redis.llen("msgbus.work"), equals=len(ids))
+    worker = await bench.replace_worker(LEASE_SECONDS="6", CONCURRENCY=str(len(ids)))
+
+    async def is_done():
+        for heartbeat in await _heartbeats(redis):
+            assert await redis.exists(heartbeat), "the lease has ended"
+        return await bench.lisbon.redis.llen("batch") == len(ids)
+
+    await until(is_done)
+    assert {json.loads(one).get("json") for one in await bench.lisbon.redis.rpop("batch", len(ids))} == set(ids)
+    assert bench.runs("batch") == sorted(ids)
+    await kill(worker)
