@@ -106,7 +106,7 @@ def test_the_examples_can_be_parsed(page: str) -> None:
         if example.language == "python":
             compile(example.code, page, "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
         elif example.language == "sh" and example.code.startswith(PROGRAMS):
-            check_command_line(shlex.split(example.code.partition(" > ")[0]))
+            check_command_line(shlex.split(re.split(" [<>] ", example.code)[0]))
 
 
 @pytest.mark.parametrize(
