@@ -16,6 +16,7 @@ const (
 	codeFailed      = 500
 	codeOldGateway  = 501
 	codeUnavailable = 503
+	codeTooLong     = 504
 )
 
 // Error says why a request failed. Get it with errors.As.
@@ -24,7 +25,9 @@ type Error struct {
 	Message string
 	// MayHaveRun is false only if the request has not run and will not run, so that it is safe to repeat.
 	MayHaveRun bool
-	cause      error
+	// UID names a request that has timed out, for `rmb-peer where`. It is empty if the gateway does not say.
+	UID   string
+	cause error
 }
 
 func (e *Error) Error() string {
@@ -75,9 +78,9 @@ func unavailable(cause error) *Error {
 // interrupted returns the error for a request whose context has ended.
 func interrupted(ctx context.Context, mayHaveRun bool) *Error {
 	if ctx.Err() == context.Canceled {
-		return &Error{codeCancelled, "the request was cancelled, or the client was closed", mayHaveRun, ctx.Err()}
+		return &Error{Code: codeCancelled, Message: "the request was cancelled, or the client was closed", MayHaveRun: mayHaveRun, cause: ctx.Err()}
 	}
-	return &Error{codeTimeout, "no response before the timeout", mayHaveRun, ctx.Err()}
+	return &Error{Code: codeTimeout, Message: "no response before the timeout", MayHaveRun: mayHaveRun, cause: ctx.Err()}
 }
 
 // isPermanent reports whether waiting would not help.

@@ -2,14 +2,16 @@ package rmb
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"runtime/debug"
+	"time"
 )
 
-// failedText has no details, because errors travel unencrypted.
-const failedText = "the handler failed: see the worker's log"
+const (
+	failedText  = "the handler failed: see the worker's log" // no details, because errors travel unencrypted
+	tooLongText = "the service took too long"
+)
 
 // Request is what a Handler gets.
 type Request struct {
@@ -22,56 +24,92 @@ type Request struct {
 	Attempt int `json:"attempt"`
 	// Key is the idempotency key of a durable message, if it has one.
 	Key string `json:"key"`
+	// Traceparent is the caller's W3C trace context, if it has sent one.
+	Traceparent string `json:"traceparent"`
+	// Deadline is when the request expires.
+	Deadline time.Time `json:"-"`
+	signal   context.Context
+}
+
+// Context returns a context that ends when the caller cancels, the Deadline passes, or the command's Timeout ends.
+func (r *Request) Context() context.Context {
+	if r.signal == nil {
+		return context.Background()
+	}
+	return r.signal
 }
 
 // Handler returns the result of a request; see Payload for the types.
 // A panic, or an error other than a *ServiceError or a *RetryLater, gives the caller error 500.
+//
+// Its ctx is request.Context() if the command has a Timeout. Otherwise it never ends.
 type Handler func(ctx context.Context, request *Request) (any, error)
 
-// handle returns the response to an entry, and the handler's wish for a retry, if any.
-func (w *worker) handle(ctx context.Context, entry string) (response []byte, retry *RetryLater) {
-	var incoming struct {
-		Request
-		Src    string
-		OneWay bool `json:"one_way"`
-	}
-	incoming.Attempt = 1
-	err := json.Unmarshal([]byte(entry), &incoming)
-	if incoming.Caller == "" {
-		incoming.Caller = incoming.Src
-	}
-	var fields message
-	if err == nil {
-		fields, err = w.callHandler(ctx, incoming.Request, incoming.OneWay)
-	}
-	var failure *ServiceError
-	switch {
-	case errors.As(err, &retry):
-		fields = message{"err": ServiceError{codeUnavailable, retry.Reason}}
-	case errors.As(err, &failure):
-		fields = message{"err": failure}
-	case err != nil:
-		w.OnError(fmt.Errorf("request %s failed: %w", incoming.UID, err))
-		fields = message{"err": ServiceError{codeFailed, failedText}}
-	}
-	fields["ref"] = incoming.UID
-	fields["dst"] = incoming.Src
-	return fields.encode(), retry
+// outcome is a handler's result, or else its error and its wish for a retry.
+type outcome struct {
+	result  content
+	failure *ServiceError
+	retry   *RetryLater
 }
 
-func (w *worker) callHandler(ctx context.Context, request Request, oneWay bool) (fields message, err error) {
+func failed(code int64, text string) outcome {
+	return outcome{failure: &ServiceError{code, text}}
+}
+
+// response returns the entry for the gateway.
+func (o outcome) response(to *job) []byte {
+	fields := message{"err": o.failure}
+	if o.failure == nil {
+		fields = o.result.message()
+	}
+	fields["ref"] = to.UID
+	fields["dst"] = to.Src
+	return fields.encode()
+}
+
+func (w *worker) handle(ctx context.Context, request Request, oneWay bool) (handled outcome) {
+	hasReturned := false
 	defer func() {
-		if fields == nil && err == nil { // only a panic leaves both unset
-			err = fmt.Errorf("panic: %v\n%s", recover(), debug.Stack())
+		if !hasReturned {
+			handled = w.unexpected(fmt.Errorf("panic: %v\n%s", recover(), debug.Stack()), request)
 		}
 	}()
-	result, failure := w.handler(ctx, &request)
-	if failure != nil {
-		_ = failure.Error() // an error that is a nil pointer panics here, where it fails only this request
-		return nil, failure
+	copied := request // the handler may change it
+	result, err := w.handler(ctx, &copied)
+	if err != nil {
+		_ = err.Error() // an error that is a nil pointer panics here, where it fails only this request
+		handled = w.outcomeOf(err, request)
+	} else if !oneWay { // otherwise the work is done, even if its result cannot be encoded
+		if handled.result, err = contentOf(result); err != nil {
+			handled = w.unexpected(err, request)
+		}
 	}
-	if oneWay { // the work is done, even if its result cannot be encoded
-		return newMessage(nil)
+	hasReturned = true
+	return handled
+}
+
+func (w *worker) outcomeOf(err error, request Request) outcome {
+	var retry *RetryLater
+	var failure *ServiceError
+	switch signal := request.Context().Err(); {
+	case errors.As(err, &retry):
+	case errors.As(err, &failure):
+		return outcome{failure: failure}
+	case signal != nil && errors.Is(err, signal):
+		return failed(codeTooLong, tooLongText)
+	case w.RetryOn != nil && w.RetryOn(err):
+		w.OnError(fmt.Errorf("attempt %d of request %s failed: %w", request.Attempt, request.UID, err))
+		retry = &RetryLater{Reason: fmt.Sprintf("the service failed: %T", err)}
+	default:
+		return w.unexpected(err, request)
 	}
-	return newMessage(result)
+	if w.MaxAttempts > 0 && request.Attempt >= w.MaxAttempts {
+		return failed(codeUnavailable, fmt.Sprintf("%s (not retried: %d attempts)", retry.Reason, request.Attempt))
+	}
+	return outcome{failure: &ServiceError{codeUnavailable, retry.Reason}, retry: retry}
+}
+
+func (w *worker) unexpected(err error, request Request) outcome {
+	w.OnError(fmt.Errorf("request %s failed: %w", request.UID, err))
+	return failed(codeFailed, failedText)
 }

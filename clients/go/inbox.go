@@ -3,8 +3,11 @@ package rmb
 import (
 	"context"
 	"encoding/json"
+	"regexp"
 	"sync"
 )
+
+var explainedUID = regexp.MustCompile("`rmb-peer where (\\S+)`$")
 
 // response is an entry of the reply list.
 type response struct {
@@ -23,9 +26,12 @@ func (r response) failure() error {
 	if r.Err == nil {
 		return nil
 	}
-	failure := &Error{Code: r.Err.Code, Message: r.Err.Message, MayHaveRun: !r.NotRun}
+	failure := &Error{Code: r.Err.Code, Message: r.Err.Message, MayHaveRun: !r.NotRun, UID: r.UID}
 	if r.Explanation != "" {
 		failure.Message += ": " + r.Explanation
+	}
+	if named := explainedUID.FindStringSubmatch(r.Explanation); named != nil {
+		failure.UID = named[1]
 	}
 	return failure
 }

@@ -68,11 +68,12 @@ func (o *outbox) push(ctx context.Context, r *request) (*attempt, error) {
 	if ctx.Err() == context.Canceled {
 		return nil, interrupted(ctx, false)
 	}
-	return nil, &Error{codeUnavailable, "not sent before the timeout: " + reason, false, ctx.Err()}
+	return nil, &Error{Code: codeUnavailable, Message: "not sent before the timeout: " + reason, cause: ctx.Err()}
 }
 
 // withdraw tries to take back a request whose context has ended, and returns the error for its caller.
 func (o *outbox) withdraw(ended context.Context, one *attempt) *Error {
+	uids := make(chan string, 1)
 	isRemoved := cleanUp(func(ctx context.Context) bool {
 		<-one.done
 		removed, _ := o.link.do(ctx, "LREM", requestList, -1, one.entry)
@@ -81,10 +82,32 @@ func (o *outbox) withdraw(ended context.Context, one *attempt) *Error {
 		}
 		if ended.Err() == context.Canceled && !one.isDurable {
 			o.link.do(ctx, "LPUSH", cancelList, message{"ref": one.ref, "ret": o.replyList}.encode())
+		} else if !one.isDurable {
+			uids <- o.uidOf(ctx, one.ref)
 		}
 		return false
 	})
-	return interrupted(ended, !isRemoved)
+	failure := interrupted(ended, !isRemoved)
+	if len(uids) > 0 {
+		failure.UID = <-uids
+	}
+	if failure.UID != "" {
+		failure.Message += "; see `rmb-peer where " + failure.UID + "`"
+	}
+	return failure
+}
+
+// uidOf asks the gateway for the uid of a pending call, and returns "" if it does not say within a second.
+func (o *outbox) uidOf(ctx context.Context, ref string) string {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	for {
+		reply := o.link.step(ctx, []string{o.replyList}, "uid", ref).Val()
+		if reply != int64(0) || !pause(ctx, 50*time.Millisecond) {
+			uid, _ := reply.(string)
+			return uid
+		}
+	}
 }
 
 func (o *outbox) run(ctx context.Context) {

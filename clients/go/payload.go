@@ -35,27 +35,40 @@ func (p Payload) String() string {
 // message is a request or a response for one of the gateway's lists.
 type message map[string]any
 
-func newMessage(payload any) (message, error) {
-	switch payload := payload.(type) {
+// content is a payload to send.
+type content struct {
+	Payload
+	isJSON bool // encoded here, so that it can travel in the short form
+}
+
+func contentOf(value any) (content, error) {
+	switch value := value.(type) {
 	case nil:
-		return newMessage(Payload{})
+		return content{}, nil
 	case []byte:
-		return newMessage(Payload{payload, "application/octet-stream"})
+		return content{Payload: Payload{value, "application/octet-stream"}}, nil
 	case Payload:
-		fields := message{"ver": 1, "now": 0, "dat": base64.StdEncoding.EncodeToString(payload.Data)}
-		if payload.ContentType != "" {
-			fields["shm"] = payload.ContentType
-		}
-		return fields, nil
+		return content{Payload: value}, nil
 	}
-	text, err := json.Marshal(payload)
+	text, err := json.Marshal(value)
 	if err != nil {
-		return nil, invalid("cannot encode the payload: " + err.Error())
+		return content{}, invalid("cannot encode the payload: " + err.Error())
 	}
-	return message{"json": json.RawMessage(text)}, nil
+	return content{Payload{text, "application/json"}, true}, nil
+}
+
+func (c content) message() message {
+	if c.isJSON {
+		return message{"json": json.RawMessage(c.Data)}
+	}
+	fields := message{"ver": 1, "now": 0, "dat": base64.StdEncoding.EncodeToString(c.Data)}
+	if c.ContentType != "" {
+		fields["shm"] = c.ContentType
+	}
+	return fields
 }
 
 func (m message) encode() []byte {
-	entry, _ := json.Marshal(m) // only the payload can fail, and newMessage has encoded it
+	entry, _ := json.Marshal(m) // only the payload can fail, and contentOf has encoded it
 	return entry
 }

@@ -24,6 +24,8 @@ type CallOptions struct {
 	NeedWorker bool
 	// ExplainTimeout waits up to 10 seconds after Timeout for the gateway's error 504, which names the cause.
 	ExplainTimeout bool
+	// Traceparent is the W3C trace context for the handler.
+	Traceparent string
 }
 
 // SendOptions are the options of Send. Nil gives the defaults.
@@ -36,6 +38,8 @@ type SendOptions struct {
 	Key string
 	// OrderingKey keeps the message in order only with those that have the same one.
 	OrderingKey string
+	// Traceparent is the W3C trace context for the handler.
+	Traceparent string
 }
 
 // request is a message for a site or a group.
@@ -47,10 +51,14 @@ type request struct {
 	grace     time.Duration // how much longer the caller waits for responses
 }
 
-func newRequest(ctx context.Context, site, command string, payload any, timeout time.Duration) (*request, error) {
-	fields, err := newMessage(payload)
+func newRequest(ctx context.Context, site, command string, payload any, timeout time.Duration, traceparent string) (*request, error) {
+	sent, err := contentOf(payload)
 	if err != nil {
 		return nil, err
+	}
+	fields := sent.message()
+	if traceparent != "" {
+		fields["traceparent"] = traceparent
 	}
 	ref := randomName()
 	fields["ref"] = ref
@@ -71,7 +79,7 @@ func newCall(ctx context.Context, site, command string, payload any, options *Ca
 	if options == nil {
 		options = &CallOptions{}
 	}
-	call, err := newRequest(ctx, site, command, payload, options.Timeout)
+	call, err := newRequest(ctx, site, command, payload, options.Timeout, options.Traceparent)
 	if err != nil {
 		return nil, err
 	}
@@ -111,7 +119,7 @@ func newDurable(ctx context.Context, site, command string, payload any, options 
 	if options.Keep < 0 {
 		return nil, invalid("Keep must not be negative")
 	}
-	durable, err := newRequest(ctx, site, command, payload, options.Timeout)
+	durable, err := newRequest(ctx, site, command, payload, options.Timeout, options.Traceparent)
 	if err != nil {
 		return nil, err
 	}

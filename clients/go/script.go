@@ -13,41 +13,49 @@ import (
 
 // script is the Lua script that the gateway provides.
 type script struct {
-	sha atomic.Pointer[string]
+	loaded atomic.Pointer[loadedScript]
 }
 
+type loadedScript struct {
+	sha      string
+	canWatch bool
+}
+
+// run returns the reply of a step. That is nil for a step that a gateway of 0.7.0 lacks.
 func (s *script) run(ctx context.Context, client *redis.Client, keys []string, arguments []any) (any, error) {
-	sha, err := s.load(ctx, client)
-	if err != nil {
+	loaded, err := s.load(ctx, client)
+	if err != nil || !loaded.canWatch && (arguments[0] == "watch" || arguments[0] == "uid") {
 		return nil, err
 	}
-	reply, err := client.EvalSha(ctx, sha, keys, arguments...).Result()
+	reply, err := client.EvalSha(ctx, loaded.sha, keys, arguments...).Result()
 	if err != nil {
-		s.sha.Store(nil) // another version of the gateway may have started
+		s.loaded.Store(nil) // another version of the gateway may have started
 	}
 	return reply, err
 }
 
-func (s *script) load(ctx context.Context, client *redis.Client) (string, error) {
-	if sha := s.sha.Load(); sha != nil {
-		return *sha, nil
+func (s *script) load(ctx context.Context, client *redis.Client) (*loadedScript, error) {
+	if loaded := s.loaded.Load(); loaded != nil {
+		return loaded, nil
 	}
 	source, err := client.Get(ctx, "rmb:worker-script").Result()
 	if err == redis.Nil {
-		return "", errNoGateway
+		return nil, errNoGateway
 	}
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	firstLine, _, _ := strings.Cut(source, "\n")
 	if !strings.Contains(firstLine, "libraries") {
-		return "", errOldGateway
+		return nil, errOldGateway
 	}
 	sha, err := client.ScriptLoad(ctx, source).Result()
-	if err == nil {
-		s.sha.Store(&sha)
+	if err != nil {
+		return nil, err
 	}
-	return sha, err
+	loaded := &loadedScript{sha, strings.Contains(firstLine, "can watch")}
+	s.loaded.Store(loaded)
+	return loaded, nil
 }
 
 // digest identifies an entry to the script, so that the entry need not be sent back.

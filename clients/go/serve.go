@@ -17,6 +17,15 @@ type ServeOptions struct {
 	Concurrency int
 	// Lease is how long a crashed worker keeps its requests. The default is 30 seconds. A handler may run longer.
 	Lease time.Duration
+	// Timeout ends a handler's context, and gives the caller error 504. There is none by default.
+	Timeout time.Duration
+	// StopGrace is how long a stop waits for a handler whose request.Context() has ended. The default is 25 seconds;
+	// a negative one has no limit.
+	StopGrace time.Duration
+	// RetryOn selects the errors that count as RetryLater.
+	RetryOn func(error) bool
+	// MaxAttempts makes the error of that attempt final. By default, retries go on until the request expires.
+	MaxAttempts int
 	// OnError gets the errors that the worker survives, from several goroutines. The default logs them.
 	OnError func(error)
 }
@@ -30,10 +39,11 @@ type worker struct {
 	renewals *link        // an upload must not delay them
 	idle     sync.Mutex   // held by the one free slot that waits in Redis
 	busy     atomic.Int32 // the slots that need renewals
+	jobs     sync.Map     // by lease list, the *job whose handler runs
 }
 
-// Serve runs a handler for each request of a command, until ctx ends. It then waits for the running handlers, whose
-// context is not cancelled, and returns nil if it has delivered their responses.
+// Serve runs a handler for each request of a command, until ctx ends. It then waits for the running handlers, without
+// cancelling them, and returns nil if it has delivered their responses.
 //
 // It waits while Redis is unreachable. At the start, a rejected login or a gateway before 0.7.0 is an error.
 func Serve(ctx context.Context, command string, handler Handler, options *ServeOptions) error {
@@ -77,6 +87,9 @@ func (w *worker) configure(options *ServeOptions) error {
 	if w.Lease == 0 {
 		w.Lease = 30 * time.Second
 	}
+	if w.StopGrace == 0 {
+		w.StopGrace = 25 * time.Second
+	}
 	if w.OnError == nil {
 		w.OnError = func(err error) { log.Printf("rmb: serving %s: %v", w.command, err) }
 	}
@@ -85,6 +98,8 @@ func (w *worker) configure(options *ServeOptions) error {
 		return invalid("Serve needs a command and a handler")
 	case w.Concurrency < 1 || w.Concurrency > 1000:
 		return invalid("Concurrency must be from 1 to 1000")
+	case w.Timeout < 0 || w.MaxAttempts < 0:
+		return invalid("Timeout and MaxAttempts must not be negative")
 	case w.Lease < time.Second || w.Lease > 24*time.Hour:
 		return invalid("Lease must be from time.Second to 24 * time.Hour")
 	}
@@ -107,7 +122,7 @@ func (w *worker) register(ctx context.Context, leases []string) (failure error) 
 func (w *worker) runSlots(ctx context.Context, leases []string) (failure error) {
 	renewing, stopRenewing := context.WithCancel(context.Background())
 	defer stopRenewing()
-	go w.keepRenewing(renewing, leases)
+	go w.keepWatching(renewing, leases)
 	ended := make(chan error)
 	for _, lease := range leases {
 		go func(one slot) { ended <- one.run(ctx) }(slot{w, []string{lease}})
@@ -118,19 +133,6 @@ func (w *worker) runSlots(ctx context.Context, leases []string) (failure error) 
 		}
 	}
 	return failure
-}
-
-func (w *worker) keepRenewing(ctx context.Context, leases []string) {
-	for pause(ctx, w.Lease/3) {
-		if w.busy.Load() > 0 {
-			w.repeat(ctx, func() error { return w.renew(ctx, leases) })
-		}
-	}
-}
-
-// renew sets the heartbeat, which all slots share.
-func (w *worker) renew(ctx context.Context, leases []string) error {
-	return w.renewals.step(ctx, leases[:1], "renew", seconds(w.Lease)).Err()
 }
 
 // repeat runs an action until it succeeds, and returns false if ctx ends first.

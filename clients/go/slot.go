@@ -2,6 +2,7 @@ package rmb
 
 import (
 	"context"
+	"fmt"
 	"time"
 )
 
@@ -17,14 +18,18 @@ type slot struct {
 func (s slot) run(running context.Context) error {
 	for running.Err() == nil {
 		entry := s.await(running)
-		for entry != "" {
+		for entry != "" && running.Err() == nil {
 			next, isDelivered := s.process(running, entry)
 			if !isDelivered {
-				return &Error{codeUnavailable, "stopped before Redis confirmed a response: the request may run again", true, nil}
+				return &Error{Code: codeUnavailable, Message: "stopped before Redis confirmed a response: the request may run again", MayHaveRun: true}
 			}
 			entry = next
 		}
 	}
+	cleanUp(func(ctx context.Context) bool { // "leave" would requeue a request only after the slowest handler
+		_, err := s.finishes.do(ctx, "LMOVE", s.lease[0], "msgbus."+s.command, "LEFT", "RIGHT")
+		return err == nil
+	})
 	return nil
 }
 
@@ -62,32 +67,55 @@ func (s slot) take(running context.Context, via *link) (entry string) {
 func (s slot) process(running context.Context, entry string) (next string, isDelivered bool) {
 	s.busy.Add(1)
 	defer s.busy.Add(-1)
-	response, retry := s.handle(withoutCancel{running}, entry)
-	ctx, cancel := endAfter(context.Background(), running, stopTimeout)
-	defer cancel()
-	if retry != nil && retry.Delay > 0 {
-		return s.settle(ctx, running, "retry", entry, response, retry.Delay.Seconds())
+	one := s.start(running, entry)
+	defer one.cancel()
+	s.jobs.Store(s.lease[0], one)
+	defer s.jobs.Delete(s.lease[0])
+	var timeout <-chan time.Time
+	if s.Timeout > 0 {
+		timer := time.NewTimer(s.Timeout) // before Go 1.23, time.After would hold memory until it fires
+		defer timer.Stop()
+		timeout = timer.C
 	}
-	if retry != nil {
-		return s.settle(ctx, running, "retry", entry, response)
+	hasReturned := one.await(running, s.StopGrace, timeout)
+	hasTimedOut := s.Timeout > 0 && time.Since(one.began) >= s.Timeout
+	if hasReturned && !hasTimedOut {
+		return s.deliver(running, entry, one, one.outcome, true)
 	}
-	var replies []any
-	hasReplied := s.repeat(ctx, func() (err error) {
-		takesNext := running.Err() == nil
-		replies, err = s.finishes.step(ctx, s.lease, "work", seconds(s.Lease), takesNext, digest(entry), response).Slice()
-		return err
-	})
-	if !hasReplied {
-		return "", false
+	_, isDelivered = s.deliver(running, entry, one, failed(codeTooLong, tooLongText), false)
+	if !hasTimedOut || !one.await(running, s.StopGrace, nil) {
+		s.OnError(fmt.Errorf("abandoned the handler of request %s, which has not stopped at its signal", one.UID))
 	}
-	if next, wasHeld := replies[0].(string); wasHeld {
-		return next, true
-	}
-	return s.settle(ctx, running, "finish", entry, response)
+	return "", isDelivered
 }
 
-// settle runs a step that ends a request. It then takes: after a lost reply, the lease may hold the next request.
-func (s slot) settle(ctx, running context.Context, step ...any) (next string, isDelivered bool) {
+func (s slot) deliver(running context.Context, entry string, one *job, handled outcome, mayTake bool) (next string, isDelivered bool) {
+	ctx, cancel := endAfter(context.Background(), running, stopTimeout)
+	defer cancel()
+	response := handled.response(one)
+	step := []any{"finish", entry, response}
+	if handled.retry != nil {
+		step[0] = "retry"
+		if handled.retry.Delay > 0 {
+			step = append(step, handled.retry.Delay.Seconds())
+		}
+	} else {
+		var replies []any
+		hasReplied := s.repeat(ctx, func() (err error) {
+			takesNext := mayTake && running.Err() == nil
+			replies, err = s.finishes.step(ctx, s.lease, "work", seconds(s.Lease), takesNext, digest(entry), response).Slice()
+			return err
+		})
+		if !hasReplied {
+			return "", false
+		}
+		if next, wasHeld := replies[0].(string); wasHeld {
+			return next, true
+		}
+	}
 	isDelivered = s.repeat(ctx, func() error { return s.finishes.step(ctx, s.lease, step...).Err() })
-	return s.take(running, s.finishes), isDelivered
+	if mayTake { // after a lost reply, the lease may hold the next request
+		next = s.take(running, s.finishes)
+	}
+	return next, isDelivered
 }

@@ -1,7 +1,6 @@
 package rmb
 
 import (
-	"crypto/x509"
 	"net/url"
 	"os"
 	"regexp"
@@ -11,7 +10,15 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-var sentinelURL = regexp.MustCompile(`^(rediss?)\+sentinel://([^/?]*@)?([^/?@]+)/([^/?@]+)([/?].*)?$`)
+// Only the value of a parameter such as sentinel_password may contain an @.
+const addressPattern = `[^@/?#]*(?:/[^@?#]*)?(?:\?(?:[^@#]*|[^#]*(?:username|password|client_name)=[^#]*))?`
+
+var (
+	serverURL   = regexp.MustCompile(`(?is)^((?:redis|valkey)s?(?:\+sentinel)?)://(?:(.*?)@)??(` + addressPattern + `)$`)
+	socketURL   = regexp.MustCompile(`(?is)^(unix)://(?:(.*?)@)??(/.*)$`)
+	sentinelURL = regexp.MustCompile(`^(rediss?)\+sentinel://([^/?]*@)?([^/?@]+)/([^/?@]+)([/?].*)?$`)
+	escape      = regexp.MustCompile(`%[0-9A-Fa-f]{2}`)
+)
 
 // server is what the links to one Redis share.
 type server struct {
@@ -38,7 +45,7 @@ func parseURL(text string) (*server, error) {
 	if text == "" {
 		text = os.Getenv("RMB_REDIS")
 	}
-	text, watchers := splitSentinels(strings.TrimSpace(text))
+	text, watchers := splitSentinels(normalised(strings.TrimSpace(text)))
 	address, err := url.Parse(text)
 	if err != nil || address.Fragment != "" || address.Opaque != "" {
 		return nil, badURL()
@@ -55,7 +62,7 @@ func parseURL(text string) (*server, error) {
 	if err != nil {
 		return nil, invalid("`replicas` in the Redis URL must be 0 or more")
 	}
-	if err := trustCertificates(options, query.Get("ssl_ca_certs")); err != nil {
+	if err := configureTLS(options.TLSConfig, query); err != nil {
 		return nil, err
 	}
 	limitSilence(options)
@@ -65,42 +72,49 @@ func parseURL(text string) (*server, error) {
 	return &server{options: options, replicas: replicas}, nil
 }
 
+// normalised returns a URL with the scheme as go-redis knows it, and with its login percent-encoded.
+// The login ends at the first @ that an address follows, so a password may contain any character.
+func normalised(text string) string {
+	parts := serverURL.FindStringSubmatch(text)
+	if parts == nil {
+		parts = socketURL.FindStringSubmatch(text)
+	}
+	if parts == nil {
+		return text
+	}
+	scheme := strings.Replace(strings.ToLower(parts[1]), "valkey", "redis", 1)
+	if parts[2] == "" {
+		return scheme + "://" + parts[3]
+	}
+	user, password, _ := strings.Cut(parts[2], ":")
+	return scheme + "://" + url.UserPassword(decoded(user), decoded(password)).String() + "@" + parts[3]
+}
+
+// decoded replaces percent escapes, and keeps any other % sign.
+func decoded(text string) string {
+	return escape.ReplaceAllStringFunc(text, func(one string) string {
+		character, _ := url.PathUnescape(one)
+		return character
+	})
+}
+
 // splitSentinels returns a URL whose scheme go-redis knows, and the Sentinels, if there are any.
 func splitSentinels(text string) (string, *sentinels) {
-	if strings.HasPrefix(text, "valkey") {
-		text = "redis" + strings.TrimPrefix(text, "valkey")
-	}
 	parts := sentinelURL.FindStringSubmatch(text)
 	if parts == nil {
 		return text, nil
 	}
 	scheme, login, hosts, name, rest := parts[1], parts[2], parts[3], parts[4], parts[5]
-	if decoded, err := url.PathUnescape(name); err == nil {
-		name = decoded
-	}
-	return scheme + "://" + login + "localhost" + rest, &sentinels{hosts: strings.Split(hosts, ","), name: name}
+	return scheme + "://" + login + "localhost" + rest, &sentinels{hosts: strings.Split(hosts, ","), name: decoded(name)}
 }
 
 func withoutOwnParameters(address url.URL) string {
 	query := address.Query()
-	for _, name := range []string{"replicas", "sentinel_username", "sentinel_password", "ssl_ca_certs"} {
-		query.Del(name)
+	for name := range query {
+		if name == "replicas" || name == "sentinel_username" || name == "sentinel_password" || strings.HasPrefix(name, "ssl_") {
+			query.Del(name)
+		}
 	}
 	address.RawQuery = query.Encode()
 	return address.String()
-}
-
-func trustCertificates(options *redis.Options, path string) error {
-	if path == "" {
-		return nil
-	}
-	if options.TLSConfig == nil {
-		return invalid("`ssl_ca_certs` needs a URL that begins with `rediss`")
-	}
-	options.TLSConfig.RootCAs = x509.NewCertPool()
-	certificates, err := os.ReadFile(path)
-	if err != nil || !options.TLSConfig.RootCAs.AppendCertsFromPEM(certificates) {
-		return invalid("`ssl_ca_certs` in the Redis URL must name a readable PEM file")
-	}
-	return nil
 }

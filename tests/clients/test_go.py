@@ -15,7 +15,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(lo
 README = (ROOT / "clients/go/README.md").read_text(encoding="utf-8")
 INSTALL = " && ".join(re.search(r"```sh\n(.*?)```", README, re.S)[1].splitlines())
 BUILD = "CGO_ENABLED=0 go build -trimpath"  # as in tests/workers, so that both use the same cached packages
-LANGUAGE = Language("go", probe="go version", build=f"{INSTALL} && {BUILD} -o bin/ ./...", driver="bin/driver")
+LANGUAGE = Language(
+    "go",
+    probe="go version",
+    build=f"{INSTALL} && {BUILD} -o bin/ ./...",
+    driver="bin/driver",
+    replaces_invalid_text=True,
+)
 
 
 @pytest.mark.parametrize("behaviour", BEHAVIOURS)
@@ -29,12 +35,15 @@ async def test_the_linters_pass(project, module):
     assert await project.run(f'"$(go env GOROOT)/bin/gofmt" -l "$CHECKOUT/{module}"') == ""
 
 
-async def test_the_code_in_the_readme_compiles(project):
-    code = "".join(re.findall(r"```go\n(.*?)```", README, re.S))
+async def test_the_code_in_the_readme_compiles_and_its_test_runs(project):
+    *blocks, fake = re.findall(r"```go\n(.*?)```", README, re.S)
+    code = "".join(blocks)
     imports = '"context"; "errors"; "fmt"; "os"; "os/signal"; "strings"; "syscall"; "rmb-peer/rmb"'
-    source = f"package readme\nimport ({imports})\nfunc run(ctx context.Context) error {{\n{code}}}\n"
+    source = f"package main\nimport ({imports})\nfunc run(ctx context.Context) error {{\n{code}}}\n"
+    source += f"func main() {{\nctx := context.Background()\n{fake}}}\n"
     (project.directory / "readme.go").write_text(source)
     await project.run(f"{BUILD} readme.go")
+    assert await project.run("./readme") == "HELLO <nil>\n"
 
 
 async def test_a_web_server_calls_a_site(bench):

@@ -14,16 +14,16 @@ import (
 type object = map[string]any
 
 type operation struct {
-	Op, URL, Site, Command, As, Key string
-	JSON, Sites                     json.RawMessage
-	Values                          []json.RawMessage
-	Text                            *string
-	Bytes                           []byte
-	Timeout, Keep                   float64
-	FailFast                        bool   `json:"fail_fast"`
-	NeedWorker                      bool   `json:"need_worker"`
-	CancelWhen                      string `json:"cancel_when"`
-	OrderingKey                     string `json:"ordering_key"`
+	Op, URL, Site, Command, As, Key, Value, Traceparent string
+	JSON, Sites                                         json.RawMessage
+	Values                                              []json.RawMessage
+	Text                                                *string
+	Bytes                                               []byte
+	Timeout, Keep                                       float64
+	FailFast                                            bool   `json:"fail_fast"`
+	NeedWorker                                          bool   `json:"need_worker"`
+	CancelWhen                                          string `json:"cancel_when"`
+	OrderingKey                                         string `json:"ordering_key"`
 }
 
 var client *rmb.Client
@@ -68,7 +68,7 @@ func (o operation) run() object {
 	case "many":
 		return o.callMany(ctx)
 	case "send":
-		options := rmb.SendOptions{Timeout: duration(o.Timeout), Keep: duration(o.Keep), Key: o.Key, OrderingKey: o.OrderingKey}
+		options := rmb.SendOptions{Timeout: duration(o.Timeout), Keep: duration(o.Keep), Key: o.Key, OrderingKey: o.OrderingKey, Traceparent: o.Traceparent}
 		receipt, err := client.Send(ctx, o.Site, o.Command, o.payload(), &options)
 		return report(object{"uid": receipt.UID}, err)
 	}
@@ -104,11 +104,13 @@ func (o operation) callMany(ctx context.Context) object {
 }
 
 func (o operation) options() *rmb.CallOptions {
-	return &rmb.CallOptions{Timeout: duration(o.Timeout), FailFast: o.FailFast, NeedWorker: o.NeedWorker}
+	return &rmb.CallOptions{Timeout: duration(o.Timeout), FailFast: o.FailFast, NeedWorker: o.NeedWorker, Traceparent: o.Traceparent}
 }
 
 func (o operation) payload() any {
 	switch {
+	case o.Value != "":
+		return value(o.Value)
 	case o.JSON != nil:
 		return o.JSON
 	case o.Text != nil:
@@ -141,7 +143,7 @@ func report(success object, err error) object {
 	}
 	var failure *rmb.Error
 	if errors.As(err, &failure) {
-		return object{"error": object{"code": failure.Code, "message": failure.Message, "may_have_run": failure.MayHaveRun}}
+		return object{"error": object{"code": failure.Code, "message": failure.Message, "may_have_run": failure.MayHaveRun, "uid": failure.UID}}
 	}
 	return object{"error": object{"code": nil, "message": err.Error(), "may_have_run": nil}}
 }

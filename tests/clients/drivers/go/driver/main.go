@@ -23,6 +23,16 @@ func awaitFile(path string) {
 	}
 }
 
+func value(name string) any {
+	switch name {
+	case "time":
+		return time.Date(2030, 1, 2, 10, 0, 0, 0, time.FixedZone("", 3600))
+	case "integer":
+		return int64(1<<63 - 1)
+	}
+	return make([]byte, 17<<20)
+}
+
 func duration(seconds float64) time.Duration {
 	return time.Duration(seconds * float64(time.Second))
 }

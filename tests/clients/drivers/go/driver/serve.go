@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"os"
 	"os/signal"
@@ -16,16 +17,32 @@ import (
 func serve() error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	lease, _ := time.ParseDuration(os.Getenv("LEASE_SECONDS") + "s")
 	concurrency, _ := strconv.Atoi(os.Getenv("CONCURRENCY"))
-	return rmb.Serve(ctx, "work", work, &rmb.ServeOptions{Lease: lease, Concurrency: concurrency})
+	return rmb.Serve(ctx, "work", work, &rmb.ServeOptions{
+		Lease:       setting("LEASE_SECONDS"),
+		Timeout:     setting("TIMEOUT_SECONDS"),
+		StopGrace:   setting("GRACE_SECONDS"),
+		Concurrency: concurrency,
+		RetryOn:     func(err error) bool { return errors.Is(err, errFlaky) },
+		MaxAttempts: 2,
+	})
+}
+
+var errFlaky = errors.New("flaky")
+
+func setting(name string) time.Duration {
+	seconds, _ := time.ParseDuration(os.Getenv(name) + "s")
+	return seconds
 }
 
 func work(ctx context.Context, request *rmb.Request) (any, error) {
 	var job struct {
 		ID, Value any
 		Do, Until string
+		Block     float64
+		Code      int64
 	}
+	job.Code = 422
 	if err := request.Decode(&job); err != nil {
 		return nil, err
 	}
@@ -33,7 +50,30 @@ func work(ctx context.Context, request *rmb.Request) (any, error) {
 	if job.Until != "" {
 		awaitFile(job.Until)
 	}
+	time.Sleep(duration(job.Block))
 	switch job.Do {
+	case "deadline":
+		return request.Deadline.Unix(), nil
+	case "trace":
+		if request.Traceparent == "" {
+			return nil, nil
+		}
+		return request.Traceparent, nil
+	case "signal":
+		<-request.Context().Done()
+		if ctx.Err() == nil { // without a Timeout, it must not end
+			fmt.Println("stopped", job.ID)
+		}
+		return nil, request.Context().Err()
+	case "hang":
+		select {}
+	case "flaky":
+		if float64(request.Attempt) < job.Value.(float64) {
+			return nil, fmt.Errorf("wrapped: %w", errFlaky)
+		}
+		return request.Attempt, nil
+	case "value":
+		return value(job.Value.(string)), nil
 	case "json":
 		return &job.Value, ctx.Err() // a graceful stop must not cancel the context
 	case "text":
@@ -47,7 +87,7 @@ func work(ctx context.Context, request *rmb.Request) (any, error) {
 	case "caller":
 		return request.Caller, nil
 	case "fail":
-		return nil, fmt.Errorf("wrapped: %w", &rmb.ServiceError{Code: 422, Message: job.Value.(string)})
+		return nil, fmt.Errorf("wrapped: %w", &rmb.ServiceError{Code: job.Code, Message: job.Value.(string)})
 	case "retry":
 		if request.Attempt == 1 {
 			return nil, &rmb.RetryLater{Reason: "not yet", Delay: duration(job.Value.(float64))}

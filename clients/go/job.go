@@ -1,0 +1,86 @@
+package rmb
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+)
+
+// job is a request whose handler runs in a goroutine of its own, so that the slot can give up on it.
+type job struct {
+	Request
+	Src                string
+	OneWay             bool `json:"one_way"`
+	Now, Received, Exp int64
+	began              time.Time
+	cancel             context.CancelFunc // fires the signal
+	signalled          time.Time          // when the watcher first saw the signal
+	done               chan struct{}      // closed when outcome is set
+	outcome            outcome
+}
+
+func (w *worker) start(running context.Context, entry string) *job {
+	j := &job{Request: Request{Attempt: 1}, began: time.Now(), done: make(chan struct{})}
+	err := json.Unmarshal([]byte(entry), j)
+	if j.Caller == "" {
+		j.Caller = j.Src
+	}
+	if j.Received == 0 {
+		j.Received = j.Now
+	}
+	j.Deadline = time.Unix(j.Received+j.Exp, 0)
+	end := j.Deadline
+	if limit := j.began.Add(w.Timeout); w.Timeout > 0 && limit.Before(end) {
+		end = limit
+	}
+	var ctx context.Context = withoutCancel{running}
+	j.signal, j.cancel = context.WithDeadline(ctx, end)
+	if w.Timeout > 0 {
+		ctx = j.signal
+	}
+	go func() {
+		defer close(j.done)
+		j.outcome = failed(codeFailed, failedText) // it stays if the handler calls runtime.Goexit
+		if err != nil {
+			j.outcome = w.unexpected(err, j.Request)
+		} else {
+			j.outcome = w.handle(ctx, j.Request, j.OneWay)
+		}
+	}()
+	return j
+}
+
+// await reports whether the handler has returned before the timeout, and before the grace after both stop and signal.
+func (j *job) await(running context.Context, grace time.Duration, timeout <-chan time.Time) bool {
+	for _, event := range []context.Context{running, j.signal} {
+		select {
+		case <-j.done:
+			return true
+		case <-timeout:
+			return false
+		case <-event.Done():
+		}
+	}
+	var abandonment <-chan time.Time
+	if grace > 0 {
+		abandonment = time.After(grace)
+	}
+	select {
+	case <-j.done:
+		return true
+	case <-timeout:
+	case <-abandonment:
+	}
+	return false
+}
+
+// late returns the whole seconds since the signal. Only the watcher calls it.
+func (j *job) late() int64 {
+	if j.signalled.IsZero() {
+		if j.signal.Err() != nil {
+			j.signalled = time.Now()
+		}
+		return 0
+	}
+	return int64(time.Since(j.signalled).Seconds())
+}

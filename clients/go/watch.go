@@ -1,0 +1,58 @@
+package rmb
+
+import (
+	"context"
+	"fmt"
+	"time"
+)
+
+// keepWatching renews the lease, and signals the handlers of cancelled requests. It reports an outage once.
+func (w *worker) keepWatching(ctx context.Context, leases []string) {
+	interval := time.Second
+	if w.Lease < 3*interval {
+		interval = w.Lease / 3
+	}
+	hasFailed := false
+	for pause(ctx, interval) {
+		if w.busy.Load() == 0 {
+			continue
+		}
+		err := w.watch(ctx, leases)
+		if err != nil && !hasFailed && ctx.Err() == nil {
+			w.OnError(fmt.Errorf("cannot renew the lease, trying again: %w", err))
+		}
+		hasFailed = err != nil
+	}
+}
+
+func (w *worker) watch(ctx context.Context, leases []string) error {
+	var held []string
+	var jobs []*job
+	step := []any{"watch", seconds(w.Lease)}
+	w.jobs.Range(func(lease, running any) bool {
+		one := running.(*job)
+		held = append(held, lease.(string))
+		jobs = append(jobs, one)
+		step = append(step, one.Src, one.UID, one.late())
+		return true
+	})
+	if jobs == nil {
+		return w.renew(ctx, leases)
+	}
+	reply, err := w.renewals.step(ctx, held, step...).Result()
+	cancelled, canWatch := reply.([]any)
+	if err == nil && !canWatch {
+		return w.renew(ctx, leases)
+	}
+	for index, isCancelled := range cancelled {
+		if isCancelled == int64(1) {
+			jobs[index].cancel()
+		}
+	}
+	return err
+}
+
+// renew sets the heartbeat, which all slots share.
+func (w *worker) renew(ctx context.Context, leases []string) error {
+	return w.renewals.step(ctx, leases[:1], "renew", seconds(w.Lease)).Err()
+}
