@@ -1,4 +1,4 @@
-"""Selects the files of rmb-peer-client: the SDK, the pytest plugin, and every module of `rmb_peer` that they import."""
+"""Selects the files of rmb-peer-client: the SDK, its test aids, and every module of `rmb_peer` that they import."""
 
 import ast
 import shutil
@@ -26,7 +26,8 @@ def imported_names(node: ast.AST) -> Iterator[str]:
 
 def modules() -> dict[Path, list[str]]:
     """Return the file of each module, with the names that it imports."""
-    waiting = {"rmb_peer.testing.plugin", *(f"rmb_peer.sdk.{path.stem}" for path in ROOT.glob("rmb_peer/sdk/*.py"))}
+    waiting = {f"rmb_peer.sdk.{path.stem}" for path in ROOT.glob("rmb_peer/sdk/*.py")}
+    waiting |= {"rmb_peer.testing.plugin", "rmb_peer.testing.fakes"}
     found: dict[Path, list[str]] = {}
     while waiting:
         name = waiting.pop()

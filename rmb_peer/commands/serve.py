@@ -59,6 +59,7 @@ It must not exceed `CONCURRENCY_MAX`.
 HTTP_WORKERS_DEFAULT = 32
 """Default of `--workers` with `--http`. A browser opens 6 connections."""
 
+ATTEMPTS_MAX = 1_000_000
 TIMEOUT_S_DEFAULT = 60.0
 OUTPUT_BYTES_DEFAULT = 8 * 2**20
 """Default response size limit: half of the largest frame between gateways (spec rmb 2.2)."""
@@ -67,7 +68,7 @@ OUTPUT_BYTES_MAX = 16 * 2**20
 
 _HTTP_ONLY = ("no_trailing_slash", "trailing_slash", "pass_header", "drop_header", "pass_redirects", "no_stream_status")
 
-_PROGRAM_ONLY = ("keep_children", "retry_exit_codes")
+_PROGRAM_ONLY = ("keep_children", "retry_exit_codes", "max_attempts")
 _MANY_WORKERS = 128
 """Above this number, the programs' pipes may not fit into the usual limit of 1024 open files."""
 
@@ -102,6 +103,7 @@ The program is started without a shell, once per request. It gets
   RMB_TAG          its tag, empty when it has none
   RMB_SCHEMA       content type of the payload, empty when it has none
   RMB_ATTEMPT      1 at first, and one more with each retry; a worker's death does not count
+  RMB_DEADLINE     the Unix time at which the request expires; it ends no program, and does not apply to a stream
 and the environment of serve, without the mnemonic, the ticket, and URLs with a password in variables called RMB_….
 
 Exit code 0: its standard output is the response, declared as application/json when it is JSON (or empty),
@@ -111,7 +113,7 @@ serve itself: 400 malformed request, 102 request expired, 413 too much output, 5
 killed by a signal, 503 the service was stopped, 504 timeout. Each failure is logged.
 A one-way message waits while the program cannot be started.
 If the program exits with one of --retry-exit-codes, the request is retried with growing pauses
-until it expires; only then does the caller get the error. Later requests overtake it.
+until it expires or reaches --max-attempts; only then does the caller get the error. Later requests overtake it.
 
 With --keep-children, the response waits until the program's children, such as >(tee), have closed standard output and
 error. A child with other outputs, as in `job >log 2>&1 &`, runs on. Otherwise, the program's process group is
@@ -263,6 +265,12 @@ def build_parser() -> argparse.ArgumentParser:
         action="extend",
         default=[],
         help="retry the request later if the program exits with one of these codes (default: an error is final)",
+    )
+    parser.add_argument(
+        "--max-attempts",
+        metavar="N",
+        type=flag_type(read_integer, 1, ATTEMPTS_MAX),
+        help="the attempt at which such a failure is final, with error 503 (default: no limit)",
     )
     parser.add_argument(
         "--keep-children",
@@ -455,7 +463,7 @@ def _program_service(arguments: argparse.Namespace, program: list[str], counts: 
     )  # fmt: skip
     return ProgramService(
         arguments.redis, arguments.command, handler, workers=arguments.workers, lease_s=arguments.lease,
-        retries=arguments.retries, description=arguments.description,
+        retries=arguments.retries, description=arguments.description, max_attempts=arguments.max_attempts,
     )  # fmt: skip
 
 

@@ -25,7 +25,7 @@ class ConnectionService(Service):
     """The wait for open connections after `stop`. A subclass sets it."""
 
     def __init__(self, redis_url: str, *, lease_s: float, retries: int) -> None:
-        super().__init__(redis_url, lease_s=lease_s, retries=retries)
+        super().__init__(redis_url, lease_s=lease_s, retries=retries, stop_grace_s=None)
         self._connections = Connections(self._url)
         self._from_socket: TaskSet[asyncio.Task[None]] = TaskSet()
 

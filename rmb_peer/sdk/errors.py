@@ -32,6 +32,7 @@ The constant above, `EXPIRED`, is the code for a message whose lifetime ran out.
 BAD_REQUEST = 400
 NOT_FOUND = 404
 TIMED_OUT = 408
+TOO_LARGE = 413
 BAD_ANSWER = 422
 FAILED = 500
 STOPPED = 503

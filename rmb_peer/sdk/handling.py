@@ -3,8 +3,11 @@
 import asyncio
 import inspect
 import logging
+import math
+import sys
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextvars import copy_context
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
@@ -17,10 +20,21 @@ from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.child_signals import can_ctrl_c_raise
 from rmb_peer.sdk.django_connections import SharedConnections, close_connections
-from rmb_peer.sdk.errors import BAD_REQUEST, FAILED, STOPPED, TEXT_CHARS_MAX, TOOK_TOO_LONG, RetryLater, ServiceError
+from rmb_peer.sdk.errors import (
+    BAD_REQUEST,
+    FAILED,
+    STOPPED,
+    TEXT_CHARS_MAX,
+    TOO_LARGE,
+    TOOK_TOO_LONG,
+    RetryLater,
+    ServiceError,
+)
 from rmb_peer.sdk.exits import TaskExited, containing_exits
-from rmb_peer.sdk.interpreter_exit import is_from_closed_pool
-from rmb_peer.sdk.payloads import Payload, decode_json, encode
+from rmb_peer.sdk.flask_contexts import JobContext
+from rmb_peer.sdk.interpreter_exit import HandlerThreads, is_from_closed_pool
+from rmb_peer.sdk.late_handlers import HandlerWatch
+from rmb_peer.sdk.payloads import Payload, PayloadTooLarge, decode_json, encode
 from rmb_peer.sdk.stream_handlers import PartSink, ThreadedIterator, send_parts
 from rmb_peer.sdk.tracing import handling
 
@@ -42,6 +56,8 @@ A generator, or a function that returns an iterator, responds in parts.
 """
 
 RetryOn = type[Exception] | tuple[type[Exception], ...]
+
+TOO_LONG = (TOOK_TOO_LONG, "the service took too long")
 
 F = TypeVar("F", bound=Handler)
 _LOG = get_logger("service")
@@ -93,6 +109,13 @@ class Request:
     key: str | None = None
     attempt: int = 1
     _interrupted: list[bool] = field(default_factory=list, init=False, repr=False, compare=False)
+    _began_s: float = field(default_factory=time.time, init=False, repr=False, compare=False)
+
+    @property
+    def should_stop(self) -> bool:
+        """Whether the request is `cancelled`, or its deadline has passed while the handler ran. A stream has none."""
+        # A request that starts after its deadline is a retried dead letter, or this machine's clock is ahead.
+        return self.cancelled or (not self.stream and self._began_s < self.ends_at_s <= time.time())
 
     @property
     def cancelled(self) -> bool:
@@ -163,6 +186,7 @@ class Command:
         retries: maximum redeliveries (see `queues.leasing`); `None` for the service's default. Used only by `Service`.
         description: one line that callers see in the site's list of commands. Used only by `Service`.
         retry_on: the exceptions that count as `RetryLater`.
+        max_attempts: the attempt at which a request for a retry is a final error; `None` for no limit.
     """
 
     name: str
@@ -170,13 +194,16 @@ class Command:
     concurrency: int = 1
     timeout_s: float | None = None
     retries: int | None = None
-    _threads: ThreadPoolExecutor | None = field(default=None, repr=False)
+    _threads: HandlerThreads | None = field(default=None, repr=False)
     description: str | None = None
     retry_on: RetryOn = ()
+    max_attempts: int | None = None
     _abandoned: set[Future[Any]] = field(default_factory=set, init=False, repr=False)
     _django: SharedConnections = field(default_factory=SharedConnections, init=False, repr=False, compare=False)
 
-    async def answer(self, request: Request, sink: PartSink | None = None) -> HandlerResult:
+    async def answer(
+        self, request: Request, sink: PartSink | None = None, watch: HandlerWatch | None = None
+    ) -> HandlerResult:
         """Call the function registered for this command with `request`, and return its response payload or error.
 
         Exceptions, timeouts and `sys.exit` become error results. A synchronous function that times out keeps running,
@@ -186,7 +213,7 @@ class Command:
         error.
         """
         with handling(request.command, request.source, request.traceparent) as span:
-            result = await self._run_handler(request, sink)
+            result = await self._run_handler(request, sink, watch)
             if result.error is not None:
                 span.failed(*result.error)
         return replace(result, traceparent=span.traceparent)
@@ -200,30 +227,23 @@ class Command:
         event(_LOG, logging.WARNING, "an interrupted handler is still running; its worker waits", command=self.name)
         return thread
 
-    async def _run_handler(self, request: Request, sink: PartSink | None) -> HandlerResult:
-        thread: Future[Any] | None = None
+    async def _run_handler(self, request: Request, sink: PartSink | None, watch: HandlerWatch | None) -> HandlerResult:
+        job = JobContext()
         retry_on = self.retry_on
         try:
             async with asyncio.timeout(self.timeout_s) as limit:
-                if self.is_async():
-                    value = self.handler(request)
-                else:
-                    thread = self._start_thread(request)
-                    value = await _ungrouped(asyncio.wrap_future(thread), retry_on)
-                if inspect.isawaitable(value) or isinstance(value, AsyncIterator):
-                    await self._django.queue_check()
-                if inspect.isawaitable(value):  # also from an async function under a plain decorator
-                    value = await containing_exits(_ungrouped(value, retry_on))
-                if _is_discarded(value, request):
-                    value = b""
-                if isinstance(value, Iterator):
-                    value = ThreadedIterator(value, self._pool())
-                    thread = value.thread
-                if isinstance(value, AsyncIterator):
-                    await containing_exits(_ungrouped(send_parts(value, sink, limit, self.timeout_s), retry_on))
-                    value = b""
+                if watch is not None:
+                    watch.follow(request, limit)
+                with job:
+                    value = await self._value(request, job, watch)
+                    if isinstance(value, Iterator):
+                        value = ThreadedIterator(value, self._pool(), job.close)
+                        job.thread = value.thread
+                    if isinstance(value, AsyncIterator):
+                        await containing_exits(_ungrouped(send_parts(value, sink, limit, self.timeout_s), retry_on))
+                        value = b""
                 retry_on = ()  # the handler has finished, so an unusable result must not repeat it
-                return HandlerResult(encode(value))
+                return _result(value)
         except RetryLater as retry:
             return self._retry(request, retry, retry)
         except NotForwarded as error:
@@ -242,7 +262,7 @@ class Command:
                 raise
             if isinstance(error, TimeoutError) and limit.expired():
                 request._interrupted.append(True)
-                return HandlerResult(Payload(b""), (TOOK_TOO_LONG, "the service took too long"))
+                return HandlerResult(Payload(b""), TOO_LONG)
             if is_from_closed_pool(error):
                 return self._retry(request, NotStarted("the service's program is exiting"), error)
             if isinstance(error, retry_on):
@@ -250,14 +270,29 @@ class Command:
             _LOG.exception("a handler failed", extra=self._log_fields(request))
             return _internal_error("SystemExit" if isinstance(error, TaskExited) else type(error).__name__)
         finally:
-            if thread is not None and not thread.done():
-                self._abandoned.add(thread)
-                thread.add_done_callback(self._abandoned.discard)
+            if job.thread is not None and not job.thread.done():
+                self._abandoned.add(job.thread)
+                job.thread.add_done_callback(self._abandoned.discard)
 
-    def close(self) -> None:
-        """Shut down the thread pool that runs this command's synchronous function; do not wait for its threads."""
+    async def _value(self, request: Request, job: JobContext, watch: HandlerWatch | None) -> object:
+        """Return the handler's result, or the iterator of its parts."""
+        if self.is_async():
+            value = self.handler(request)
+        else:
+            job.thread = self._start_thread(request, job)
+            value = await _ungrouped(asyncio.wrap_future(job.thread), self.retry_on)
+        if _runs_in_loop(value):
+            await self._django.queue_check()
+            if watch is not None:
+                await watch.pace()
+        if inspect.isawaitable(value):  # also from an async function under a plain decorator
+            value = await containing_exits(_ungrouped(value, self.retry_on))
+        return b"" if _is_discarded(value, request) else value
+
+    def close(self, until_s: float = math.inf) -> None:
+        """Shut down this command's threads without waiting. Python's exit waits until the monotonic time `until_s`."""
         if self._threads is not None:
-            self._threads.shutdown(wait=False, cancel_futures=True)
+            self._threads.close(until_s)
             self._threads = None
 
     def is_async(self) -> bool:
@@ -268,19 +303,19 @@ class Command:
             or inspect.isasyncgenfunction(self.handler)
         )
 
-    def _pool(self) -> ThreadPoolExecutor:
+    def _pool(self) -> HandlerThreads:
         if self._threads is None:
-            self._threads = ThreadPoolExecutor(self.concurrency, thread_name_prefix=f"rmb-{self.name[:32]}")
+            self._threads = HandlerThreads(self.concurrency, self.name)
         return self._threads
 
-    def _start_thread(self, request: Request) -> Future[object]:
+    def _start_thread(self, request: Request, job: JobContext) -> Future[object]:
         try:
-            return self._pool().submit(copy_context().run, self._in_thread, request)
+            return self._pool().submit(copy_context().run, self._in_thread, request, job)
         except RuntimeError as error:
             request._interrupted.append(True)  # the pool may have queued the call
             raise NotStarted(f"the service could not start its handler: {error}") from None
 
-    def _in_thread(self, request: Request) -> object:
+    def _in_thread(self, request: Request, job: JobContext) -> object:
         if request.cancelled:
             return None
         value = None
@@ -290,6 +325,8 @@ class Command:
         except StopIteration as error:  # a future cannot hold StopIteration and would never complete
             raise RuntimeError("the handler raised StopIteration") from error
         finally:
+            if not (isinstance(value, Iterator) or _runs_in_loop(value)):
+                job.close(sys.exception())
             if not (request.stream and isinstance(value, Iterator)):  # which may read from an open cursor
                 close_connections()
         return value
@@ -297,10 +334,15 @@ class Command:
     def _retry(self, request: Request, retry: RetryLater, cause: BaseException) -> HandlerResult:
         """Log the cause of a retry. An exception's message stays in the log; see `_internal_error`."""
         fields = {"command": self.name, "uid": request.uid, "attempt": request.attempt, "reason": repr(cause)}
-        event(_LOG, logging.WARNING, "a handler asks for a retry", **fields)
+        is_last = request.attempt >= (self.max_attempts or math.inf) and not isinstance(retry, NotStarted)
+        text = "a handler's last attempt failed" if is_last else "a handler asks for a retry"
+        event(_LOG, logging.WARNING, text, **fields)
         if cause is not retry and request.attempt == 1:
             _LOG.warning("the cause of the retry", exc_info=cause, extra=self._log_fields(request))
         error = handlers_error(STOPPED, retry.reason or "the service asked for a retry")
+        if is_last:
+            suffix = f" (not retried: {request.attempt} attempts)"
+            return HandlerResult(Payload(b""), (STOPPED, error[1][: TEXT_CHARS_MAX - len(suffix)] + suffix))
         return HandlerResult(Payload(b""), error, retry=retry)
 
     def _log_fields(self, request: Request) -> dict[str, object]:
@@ -322,6 +364,18 @@ def _leaves(error: Exception) -> list[Exception]:
     if isinstance(error, ExceptionGroup):
         return [leaf for inner in error.exceptions for leaf in _leaves(inner)]
     return [error]
+
+
+def _runs_in_loop(value: object) -> bool:
+    return inspect.isawaitable(value) or isinstance(value, AsyncIterator)
+
+
+def _result(value: object) -> HandlerResult:
+    try:
+        return HandlerResult(encode(value))
+    except PayloadTooLarge as error:
+        event(_LOG, logging.ERROR, "a handler's result is too large", reason=str(error))
+        return HandlerResult(Payload(b""), (TOO_LARGE, f"the service has run, but {error}"))
 
 
 def _is_discarded(value: object, request: Request) -> bool:
@@ -365,6 +419,8 @@ class Commands:
             raise ValueError(f"concurrency is a number from 1 to {CONCURRENCY_MAX}, not {command.concurrency}")
         if command.timeout_s is not None and not command.timeout_s > 0:
             raise ValueError(f"a timeout is a number of seconds above 0, not {command.timeout_s}")
+        if command.max_attempts is not None and not command.max_attempts >= 1:
+            raise ValueError(f"max_attempts is a number from 1 up, not {command.max_attempts}")
         for kind in command.retry_on if isinstance(command.retry_on, tuple) else (command.retry_on,):
             is_exception = isinstance(kind, type) and issubclass(kind, Exception)
             if not is_exception or issubclass(kind, ServiceError):

@@ -2,31 +2,78 @@
 
 Python closes all thread pools, then joins the threads that are not daemons, and only then runs `atexit` functions.
 Handlers need the pools, so a service stops before the first step, through the hook that the pools themselves use.
+The same hook limits the wait for handlers that hang.
 """
 
 import asyncio
 import atexit
+import logging
+import math
 import os
+import sys
 import threading
 import time
 import traceback
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from concurrent.futures import thread as pools
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import cache
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from rmb_peer.runtime.logs import event, get_logger
 
 _POLL_S = 0.02
+_IDLE_ENDS_S = 0.5
+_LEAVE_S = 4.0  # after the grace, for a handler's cleanup and the deletion of the heartbeat
+_LOG = get_logger("serve")
 
 
 @dataclass(frozen=True, slots=True)
 class _Serving:
     stop: Callable[[], None]
+    leave: Callable[[], None]
+    grace_s: float
     needs_threads: bool
     loop: asyncio.AbstractEventLoop
     pid: int
 
 
 _serving: list[_Serving] = []
+_closed: WeakKeyDictionary[threading.Thread, tuple[str, float]] = WeakKeyDictionary()
+_queues: Any = pools._threads_queues  # the threads that the pools join at exit
+
+
+class HandlerThreads(pools.ThreadPoolExecutor):
+    """The threads of one command. Unlike those of other pools, they can be abandoned.
+
+    They start as daemons, so only the pool's own hook waits for them. A handler's threads do not inherit that.
+    """
+
+    def __init__(self, count: int, command: str) -> None:
+        is_daemon = threading.current_thread().daemon
+        super().__init__(count, f"rmb-{command[:32]}", _set_daemon, (is_daemon,))
+        self._command = command
+
+    def submit(self, work: Callable[..., Any], /, *arguments: Any, **options: Any) -> Future[Any]:
+        is_daemon = threading.current_thread().daemon
+        _set_daemon(True)  # a pool has no option for that, but its threads inherit it
+        try:
+            return super().submit(work, *arguments, **options)
+        finally:
+            _set_daemon(is_daemon)
+
+    def close(self, until_s: float) -> None:
+        """Take no more work. The exit waits for running work until the monotonic time `until_s`."""
+        self.shutdown(wait=False, cancel_futures=True)
+        if until_s < math.inf:
+            _closed.update(dict.fromkeys(self._threads, (self._command, until_s)))
+
+
+def _set_daemon(is_daemon: bool) -> None:
+    threading.current_thread()._daemonic = is_daemon  # type: ignore[attr-defined]
 
 
 def are_pools_closed() -> bool:
@@ -41,12 +88,15 @@ def is_from_closed_pool(error: BaseException) -> bool:
 
 
 @contextmanager
-def finished_at_exit(stop: Callable[[], None], *, needs_threads: bool) -> Iterator[None]:
+def finished_at_exit(
+    stop: Callable[[], None], leave: Callable[[], None], grace_s: float, *, needs_threads: bool
+) -> Iterator[None]:
     """If Python exits during the block, call `stop` and delay the exit until the block ends.
 
+    If the main thread has failed, also call `leave`, and wait little longer than `grace_s`: a handler may depend on it.
     A service that needs no threads outlives the main thread if another thread keeps the program running.
     """
-    serving = _Serving(stop, needs_threads, asyncio.get_running_loop(), os.getpid())
+    serving = _Serving(stop, leave, grace_s, needs_threads, asyncio.get_running_loop(), os.getpid())
     with suppress(RuntimeError):  # the main thread has ended already
         threading._register_atexit(_finish)  # type: ignore[attr-defined]
     atexit.unregister(_finish)
@@ -60,9 +110,35 @@ def finished_at_exit(stop: Callable[[], None], *, needs_threads: bool) -> Iterat
 
 def _finish() -> None:
     others = set(threading.enumerate()) - {threading.main_thread(), threading.current_thread()}
-    continues = any(not one.daemon and one not in pools._threads_queues for one in others)
+    continues = any(not one.daemon and one not in _queues for one in others)
     ending = [one for one in _serving.copy() if one.pid == os.getpid() and (one.needs_threads or not continues)]
+    has_failed = isinstance(getattr(sys, "last_value", None), Exception)
+    until_s = math.inf
     for one in ending:
         one.stop()
-    while any(one in _serving and one.loop.is_running() for one in ending):
+        if has_failed:
+            one.leave()
+    if has_failed and ending:
+        until_s = _failed_at_s() + max(one.grace_s for one in ending)
+    _wait(lambda: any(one in _serving and one.loop.is_running() for one in ending), until_s + _LEAVE_S)
+    idle_until_s = time.monotonic() + _IDLE_ENDS_S
+    for thread, (command, own_until_s) in list(_closed.items()):
+        del _closed[thread]
+        _wait(thread.is_alive, max(own_until_s, idle_until_s))
+        if thread.is_alive():
+            event(_LOG, logging.ERROR, "the program exits, and abandons a handler's thread", command=command)
+            _queues.pop(thread, None)
+    if time.monotonic() >= until_s:  # a handler may also hang in `asyncio.to_thread`
+        for thread in [one for one in list(_queues) if one.daemon]:
+            _queues.pop(thread, None)
+
+
+@cache
+def _failed_at_s() -> float:
+    """Return the time of the first call. `_finish` runs several times, and must not wait again."""
+    return time.monotonic()
+
+
+def _wait(is_busy: Callable[[], bool], until_s: float) -> None:
+    while is_busy() and time.monotonic() < until_s:
         time.sleep(_POLL_S)  # unlike a lock, this lets greenlets run even if threads are not patched

@@ -17,7 +17,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from hashlib import sha1
-from itertools import chain
+from itertools import chain, count
 from typing import Any
 
 from redis.asyncio import Redis
@@ -31,6 +31,7 @@ from rmb_peer.queues.lists.cancel_search import mark_of
 from rmb_peer.queues.scripts import script_source, with_constants
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.sdk.late_handlers import HandlerWatch
 from rmb_peer.sdk.reconnect import PAUSE_S_MAX, RedisRetryBackoff
 from rmb_peer.sdk.request_reader import OrderedReader, RequestReader
 from rmb_peer.store.address import Command, StoreAddress
@@ -45,6 +46,9 @@ keep_former_names(__name__)
 
 BEATS_PER_LEASE = 3
 """Number of heartbeats that a worker sends per lease period, so that one failed heartbeat does not end its leases."""
+
+LOOK_S_MAX = 10.0
+"""Longest pause between looks at a heartbeat. After an outage, a janitor leaves it only 20 s, whatever the lease."""
 
 WATCH_S = 0.25
 """Seconds between checks that long-running requests still have their leases. A cancelled request loses its lease.
@@ -116,9 +120,10 @@ class Slot:
         lease: LeaseList,
         heart: "LeaseHeartbeat",
         handle: Callable[[bytes], Coroutine[Any, Any, LeaseResult]],
-        stopped: Callable[[bytes], LeaseResult],
+        stopped: Callable[[bytes, bool], LeaseResult],
         reader: RequestReader | None = None,
         busy_thread: Callable[[], Future[Any] | None] = lambda: None,
+        grace_s: float = math.inf,
     ) -> None:
         """Create a worker that processes one request at a time. `run` starts it.
 
@@ -127,9 +132,10 @@ class Slot:
             lease: the Redis list, used only by this worker, that holds the request while it is processed.
             heart: the heartbeat that keeps this process's leases alive.
             handle: processes a request. It must not raise, and is cancelled if the lease is lost.
-            stopped: returns the result for a request whose processing was interrupted by `abort`.
+            stopped: returns the result for a request that `abort` has interrupted or, with true, whose handler is late.
             reader: the source of requests, if the command's workers share one.
             busy_thread: returns work that must end before this worker takes another request.
+            grace_s: how long a stop waits for a late handler.
         """
         self.lease = lease
         self.entry: bytes | None = None
@@ -139,7 +145,7 @@ class Slot:
         self.is_shared = False
         """Whether another worker has taken the current request too. Only heartbeats then check for its outcome."""
         self._busy_thread = busy_thread
-        self._stopped_at_s = math.inf
+        self.watch = HandlerWatch(lease.command, grace_s, heart.keep_pace)
         self._url = url
         self._queue = keys.command_list(lease.command)
         self._store = heart.store
@@ -174,11 +180,14 @@ class Slot:
                 await self._work(self.entry)
                 self.entry = None
                 if thread := self._busy_thread():
+                    self.watch.signal()
+                    self.watch.has_thread = True
                     await self._reader.rest(asyncio.wrap_future(thread))
+                    self.watch.has_thread = False
 
     async def stop(self) -> None:
         """Stop this worker's reader. `run` returns once the current request is finished."""
-        self._stopped_at_s = time.monotonic()
+        self.watch.stopped_at_s = time.monotonic()
         await self._reader.stop()
 
     def abort(self) -> None:
@@ -188,12 +197,14 @@ class Slot:
         """
         self._aborting.set()
         if self._task is not None:
+            self.watch.signal()
             self._task.cancel()
 
     def lost(self) -> None:
         """Cancel the processing of the current request, as its lease was lost and another worker may get it."""
         if self._task is not None:
             self._lost = True
+            self.watch.signal()
             if not self._task.cancelling():  # a second cancellation would interrupt the handler's cleanup
                 self._task.cancel()
 
@@ -215,21 +226,22 @@ class Slot:
 
     async def _work(self, entry: bytes) -> None:
         self._lost = self.is_shared = False
-        self._task = asyncio.create_task(self._handle(entry))
+        self.watch.begin()
+        task = self._task = asyncio.create_task(self._handle(entry))
         try:
-            ending = await self._task
-        except asyncio.CancelledError:
-            if (own := asyncio.current_task()) and own.cancelling():
-                raise
-            if self._lost:
-                await self._log_loss(entry, "lease lost; abandoning the request")
-                return
-            if not self._aborting.is_set():
-                raise
-            ending = self._stopped(entry)
+            await self.watch.wait(task)
         finally:
             self._task = None
-        await self._finish(entry, ending)
+        is_late = not task.done()
+        is_interrupted = is_late or (task.cancelled() and (self._lost or self._aborting.is_set()))
+        if not is_interrupted:
+            await self._finish(entry, task.result())
+        elif self._lost:
+            await self._log_loss(entry, "lease lost; abandoning the request")
+        elif not (is_late and self.watch.is_leaving):
+            await self._finish(entry, self._stopped(entry, is_late))
+        if is_late:
+            await self.watch.wait_or_abandon(task)
 
     async def _finish(self, entry: bytes, ending: LeaseResult) -> None:
         backoff = RedisRetryBackoff(self._url)
@@ -238,7 +250,7 @@ class Slot:
             try:
                 ended = await self._acknowledge(entry, ending)
             except AWAY as error:
-                waited_s = time.monotonic() - max(began_s, self._stopped_at_s)
+                waited_s = time.monotonic() - max(began_s, self.watch.stopped_at_s)
                 if self._aborting.is_set() or waited_s >= RESPOND_S_MAX:
                     self.has_lost_response = True
                     # The entry stays in the lease list and is requeued when the heartbeat expires.
@@ -328,6 +340,8 @@ class LeaseHeartbeat:
         self._lease_s = lease_s
         self._clock = clock
         self._last_s: float | None = None
+        self._looked_s = math.inf
+        self._has_looked = asyncio.Event()
         self._slots: Sequence[Slot] = ()
         self._renewal = Renewal(call_of(self.store), keys.ALIVE_PREFIX + worker, lease_s)
 
@@ -358,9 +372,14 @@ class LeaseHeartbeat:
 
     async def run(self) -> None:
         """Periodically renew the Redis key that shows that this service process is alive, until cancelled."""
-        pause_s = self._lease_s / BEATS_PER_LEASE
+        beat_s = self._lease_s / BEATS_PER_LEASE
+        looks = math.ceil(beat_s / LOOK_S_MAX)
+        pause_s = beat_s / looks
         failed = False
-        while True:
+        for look in count(1):
+            self._looked_s = self._clock()
+            self._has_looked.set()
+            self._has_looked.clear()
             await asyncio.sleep(min(pause_s, PAUSE_S_MAX) if failed else pause_s)
             if not self.fresh and not failed:
                 event(
@@ -369,18 +388,32 @@ class LeaseHeartbeat:
                     worker=self.worker,
                 )  # fmt: skip
             try:
-                await self.beat()
+                if failed or look % looks == 0 or await self._left_s() < self._lease_s - beat_s:
+                    await self.beat()
                 failed = False
             except AWAY as error:
                 if not failed:
                     event(_LOG, logging.WARNING, "heartbeat failed, trying again", reason=str(error) or "no answer")
                 failed = True
 
+    async def _left_s(self) -> float:
+        """Return the key's time to live. Unlike a renewal, this writes nothing to disk."""
+        with contextlib.suppress(ResponseError):  # this Redis user may lack the command
+            return int(await self.store.call(("PTTL", keys.ALIVE_PREFIX + self.worker))) / 1000
+        return 0
+
+    async def keep_pace(self) -> None:
+        """Wait for an overdue heartbeat. Handlers that start together and block the event loop would keep it out."""
+        while self._clock() - self._looked_s > self._lease_s / 2:
+            await self._has_looked.wait()
+
     async def watch(self) -> None:
-        """Stop the handlers of cancelled requests sooner than the next heartbeat would. Runs until cancelled."""
+        """Notice late handlers, and cancellations sooner than the next heartbeat would. Runs until cancelled."""
         earlier: dict[Slot, object] = {}
         while True:
             await asyncio.sleep(WATCH_S)
+            for slot in self._slots:
+                slot.watch.check()
             busy = {slot: slot.in_hand for slot in self._slots if slot.in_hand is not None and not slot.is_lost}
             slow = [slot for slot in busy if earlier.get(slot) is busy[slot] and not slot.is_shared]
             earlier = busy

@@ -29,6 +29,10 @@ A payload with that many consecutive digits is parsed with `json`, because `orjs
 _DIGITS_AS_ZEROS = bytes(0x30 if 0x30 <= byte <= 0x39 else 0x20 for byte in range(256))
 
 
+class PayloadTooLarge(ValueError):
+    """A payload exceeds `PAYLOAD_BYTES_MAX`."""
+
+
 @dataclass(frozen=True, slots=True)
 class Payload:
     """Payload bytes with an explicit content type.
@@ -56,7 +60,7 @@ def encode(value: object) -> Payload:
     else:
         payload = Payload(_json(value), JSON_SCHEMA)
     if len(payload.data) > PAYLOAD_BYTES_MAX:
-        raise ValueError(f"a payload of {len(payload.data)} bytes is too large: the limit is {PAYLOAD_BYTES_MAX}")
+        raise PayloadTooLarge(f"a payload of {len(payload.data)} bytes is too large: the limit is {PAYLOAD_BYTES_MAX}")
     return payload
 
 

@@ -104,6 +104,7 @@ class Caller(ABC):
         compress: bool = False,
         unordered: bool = False,
         need_worker: bool = False,
+        traceparent: str | None = None,
     ) -> Answer:
         """Send a request to one twin and return its response.
 
@@ -112,14 +113,23 @@ class Caller(ABC):
             command: the command name, such as "zos.system.version".
             payload: bytes, a `Payload`, or a JSON-serialisable value.
             timeout_s: the call's timeout, which is also the request's lifetime.
-            tag, compress, unordered, need_worker: see `Call`.
+            tag, compress, unordered, need_worker, traceparent: see `Call`.
 
         Raises:
             CallError: the call failed; the subclass gives the cause.
             StoreUnavailable: Redis is unavailable.
             ValueError: an argument is invalid.
         """
-        call = Call(twin, command, payload, tag=tag, compress=compress, unordered=unordered, need_worker=need_worker)
+        call = Call(
+            twin,
+            command,
+            payload,
+            tag=tag,
+            compress=compress,
+            unordered=unordered,
+            need_worker=need_worker,
+            traceparent=traceparent,
+        )
         (outcome,) = await self.call_many([call], timeout_s=timeout_s)
         if isinstance(outcome, CallError):
             raise outcome
@@ -163,13 +173,14 @@ class Caller(ABC):
         timeout_s: float = TIMEOUT_S_DEFAULT,
         tag: str | None = None,
         ordering_key: str | None = None,
+        traceparent: str | None = None,
     ) -> Receipt:
         """Send a durable one-way message, which waits for an offline site (docs/guides/durable-messages.md).
 
         A timeout or cancellation ends only the wait: a message that the gateway has accepted is still delivered.
 
         Args:
-            twin, command, payload, tag: as in `call`.
+            twin, command, payload, tag, traceparent: as in `call`.
             keep_s: how long the message may wait, at most 30 days. After that it becomes a dead letter.
             key: an idempotency key; the site gets one message per key, so that sending again is safe.
             ordering_key: the message keeps its order only with those that have the same one, and waits only for them.
@@ -183,7 +194,7 @@ class Caller(ABC):
             StoreUnavailable: Redis is unavailable; the text says whether the message may have been sent.
             ValueError: an argument is invalid, or this is a `DirectClient`, which cannot store messages.
         """
-        call = Call(twin, command, payload, tag=tag)
+        call = Call(twin, command, payload, tag=tag, traceparent=traceparent)
         message = DurableMessage(call, keep_s=keep_s, key=key, wait=wait, ordering_key=ordering_key)
         return await self.send_message(message, timeout_s=timeout_s)
 

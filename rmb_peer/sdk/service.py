@@ -14,6 +14,7 @@ Every request is either completed or requeued, even if this process crashes.
 import asyncio
 import contextlib
 import logging
+import math
 import secrets
 import sys
 import threading
@@ -42,14 +43,16 @@ from rmb_peer.sdk import green
 from rmb_peer.sdk.child_signals import reset_signals_in_children
 from rmb_peer.sdk.errors import BAD_REQUEST, EXPIRED, STOPPED
 from rmb_peer.sdk.guessed_redis import warn_if_unused
-from rmb_peer.sdk.handling import Command, Commands, F, Handler, NotStarted, Request, RetryOn
+from rmb_peer.sdk.handling import TOO_LONG, Command, Commands, F, Handler, NotStarted, Request, RetryOn
 from rmb_peer.sdk.interpreter_exit import are_pools_closed, finished_at_exit
+from rmb_peer.sdk.late_handlers import STOP_GRACE_S_DEFAULT, HandlerWatch, report_late_handlers
 from rmb_peer.sdk.leasing import Later, LeaseHeartbeat, LeaseResult, Slot
 from rmb_peer.sdk.part_writer import PartWriter, StreamConnections
 from rmb_peer.sdk.reconnect import RedisRetryBackoff
 from rmb_peer.sdk.request_reader import OrderedReader, RequestReader
 from rmb_peer.sdk.site_redis import site_redis
 from rmb_peer.sdk.spare_slots import SpareReader, Spares
+from rmb_peer.store.full import call_of
 from rmb_peer.store.library import AWAY, open_redis
 from rmb_peer.store.script import KeyedScript
 from rmb_peer.store.shared import RedisAdapter
@@ -74,6 +77,7 @@ class Service:
         retries: int = RETRIES_DEFAULT,
         unix_time: Callable[[], float] = time.time,
         config: str | Path | None = None,
+        stop_grace_s: float | None = STOP_GRACE_S_DEFAULT,
     ) -> None:
         """Configure the service. `run` or `serve` starts it.
 
@@ -83,11 +87,16 @@ class Service:
             retries: how often an unfinished request is redelivered before the caller gets error 502.
             unix_time: returns Unix seconds.
             config: the site's directory or configuration file, as in `Client`.
+            stop_grace_s: how long a stop waits for a handler whose request is cancelled, has timed out or is past its
+                deadline; `None` for no limit. It waits for other handlers until they return.
 
         Raises:
             ValueError: a setting is out of range, or the configuration cannot be used.
         """
         check_settings(lease_s, retries)
+        self._grace_s = math.inf if stop_grace_s is None else stop_grace_s
+        if not self._grace_s >= 0:
+            raise ValueError(f"stop_grace_s is a number of seconds from 0 up, or None, not {stop_grace_s}")
         self._url = site_redis(redis_url, config)
         self._lease_s = lease_s
         self._retries = retries
@@ -95,6 +104,7 @@ class Service:
         self._commands = Commands()
         self._descriptions: dict[str, str] = {}
         self._slots: list[Slot] = []
+        self._watches: dict[LeaseList, HandlerWatch] = {}
         self._spare_workers = 0
         self._stopping = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -132,6 +142,7 @@ class Service:
         retries: int | None = None,
         description: str | None = None,
         retry_on: RetryOn = (),
+        max_attempts: int | None = None,
     ) -> Callable[[F], F]:
         """Return a decorator that registers a function as the handler of a command.
 
@@ -149,6 +160,7 @@ class Service:
                 the command. The handler's docstring is never published.
             retry_on: exceptions after which the request is retried with growing pauses until it expires, as with
                 `RetryLater`. A `ServiceError` and the end of `timeout_s` are always final.
+            max_attempts: the attempt at which `retry_on` and `RetryLater` give the final error 503 instead.
 
         Raises:
             ValueError: the name is invalid or already registered, or a limit is out of range.
@@ -163,6 +175,7 @@ class Service:
                 retries=retries,
                 description=description,
                 retry_on=retry_on,
+                max_attempts=max_attempts,
             )
             return handler
 
@@ -178,6 +191,7 @@ class Service:
         retries: int | None = None,
         description: str | None = None,
         retry_on: RetryOn = (),
+        max_attempts: int | None = None,
     ) -> None:
         """Register the function `handler` to respond to requests for the command `name`.
 
@@ -186,7 +200,16 @@ class Service:
         if retries is not None:
             check_settings(self._lease_s, retries)
         self._commands.add(
-            Command(name, handler, concurrency, timeout_s, retries, description=description, retry_on=retry_on)
+            Command(
+                name,
+                handler,
+                concurrency,
+                timeout_s,
+                retries,
+                description=description,
+                retry_on=retry_on,
+                max_attempts=max_attempts,
+            )
         )
 
     def describe(self, name: str, description: str) -> None:
@@ -203,6 +226,7 @@ class Service:
     def on(self, redis_url: str) -> "Service":
         """Return an independent copy of this service, with the same commands and settings, for another Redis."""
         other = Service(redis_url, lease_s=self._lease_s, retries=self._retries, unix_time=self._unix_time)
+        other._grace_s = self._grace_s
         other.reject_with(self._rejection)
         other._descriptions.update(self._descriptions)
         for command in self._commands:
@@ -258,7 +282,8 @@ class Service:
             raise ValueError("a service needs at least one command")
         if self._slots and self._stopping.is_set():
             event(_LOG, logging.WARNING, "a stopped service does not serve again: create a new Service")
-        with finished_at_exit(self.stop, needs_threads=not all(command.is_async() for command in self._commands)):
+        needs_threads = not all(command.is_async() for command in self._commands)
+        with finished_at_exit(self.stop, self._leave_requests, self._grace_s, needs_threads=needs_threads):
             await self._serve_commands()
 
     async def _serve_commands(self) -> None:
@@ -271,6 +296,7 @@ class Service:
         heart = LeaseHeartbeat(redis, self._url, self._new_worker_id(), self._lease_s, descriptions=self._descriptions)
         streams = StreamConnections(self._url, heart.store.address, heart.store)
         self._slots = [slot for command in self._commands for slot in self._slots_of(command, heart, streams)]
+        self._watches = {slot.lease: slot.watch for slot in self._slots}
         retries = {c.name: self._retries if c.retries is None else c.retries for c in self._commands}
         janitor = Janitor(RedisAdapter(redis, heart.store), period_s=min(PERIOD_S, self._lease_s))
         try:
@@ -278,7 +304,8 @@ class Service:
                 waker = tasks.create_task(self._wake_on_stop())
                 sweeper = tasks.create_task(janitor.run())  # first, so that it notices if Redis is unavailable
                 await heart.begin(self._slots, retries, self._stopping)
-                helpers = [waker, sweeper, *map(tasks.create_task, (heart.run(), heart.watch()))]
+                reports = report_late_handlers(list(self._watches.values()), call_of(heart.store))
+                helpers = [waker, sweeper, *map(tasks.create_task, (heart.run(), heart.watch(), reports))]
                 await asyncio.gather(*(tasks.create_task(slot.run()) for slot in self._slots))
                 self.aborted |= any(slot.has_lost_response for slot in self._slots)
                 for helper in helpers:
@@ -288,7 +315,17 @@ class Service:
             await heart.part()
             await streams.close()
             await redis.aclose()
-            self._commands.close()
+            for command in self._commands:
+                command.close(self._grace_ends_s(command))
+
+    def _grace_ends_s(self, command: Command) -> float:
+        """Return the monotonic time until which the program's exit waits for the threads of a stopped command."""
+        ends = [watch.grace_ends_s for watch in self._watches.values() if watch.command == command.name]
+        return max(filter(math.isfinite, ends), default=time.monotonic() + self._grace_s)
+
+    def _leave_requests(self) -> None:
+        for watch in self._watches.values():
+            watch.is_leaving = True
 
     def stop(self) -> None:
         """Begin a graceful shutdown: take no more requests from Redis. Thread-safe.
@@ -343,7 +380,9 @@ class Service:
         def slot(reader: RequestReader, number: int) -> Slot:
             lease = LeaseList(heart.worker, str(number), command.name)
             handle = partial(self._handle, lease=lease, command=command, streams=streams)
-            return Slot(self._url, lease, heart, handle, self._stopped, reader, command.claim_busy_thread)
+            return Slot(
+                self._url, lease, heart, handle, self._stopped, reader, command.claim_busy_thread, self._grace_s
+            )
 
         source = (self._url, command.name, heart.store, lambda: heart.fresh, self._stopping)
         ordered = OrderedReader(*source)
@@ -389,14 +428,15 @@ class Service:
         self, raw: bytes, entry: Entry, lease: LeaseList, command: Command, streams: StreamConnections
     ) -> LeaseResult:
         part = None
+        watch = self._watches.get(lease)
         if entry.stream:
             writer = PartWriter(streams, entry, lease.list_name, self._stopping, lambda: _NOW)
-            outcome = await writer.run(command.answer(_request(entry), writer))
+            outcome = await writer.run(command.answer(_request(entry), writer, watch))
             if outcome is None:
                 return LeaseResult("", b"")
             part = writer.count
         else:
-            outcome = await command.answer(_request(entry))
+            outcome = await command.answer(_request(entry), None, watch)
         if isinstance(outcome.retry, NotStarted) and are_pools_closed():
             event(_LOG, logging.WARNING, "stopping, because the main thread has ended: keep it running to serve")
             self._stopping.set()
@@ -427,7 +467,7 @@ class Service:
     def _give_back(self, raw: bytes, lease: LeaseList) -> LeaseResult:
         return LeaseResult(command_list(lease.command), raw)
 
-    def _stopped(self, raw: bytes) -> LeaseResult:
+    def _stopped(self, raw: bytes, is_late: bool = False) -> LeaseResult:
         try:
             return_to = read_request(raw).return_to
         except UnreadableRequest as error:
@@ -435,7 +475,7 @@ class Service:
                 return LeaseResult("", b"", f"malformed request: {error}")
             return_to = error.return_to
         event(_LOG, logging.WARNING, "request given up", uid=return_to.reference, source=return_to.source)
-        return _error(return_to, STOPPED, "the service was stopped")
+        return _error(return_to, *(TOO_LONG if is_late else (STOPPED, "the service was stopped")))
 
 
 def _log_failure(serving: asyncio.Task[None]) -> None:
@@ -451,7 +491,7 @@ def _request(entry: Entry) -> Request:
         schema=entry.schema,
         tag=entry.tags,
         uid=entry.return_to.reference,
-        ends_at_s=entry.timestamp_s + entry.expiration_s,
+        ends_at_s=entry.ends_at_s,
         sealed=entry.sealed,
         proof=entry.proof,
         source_name=entry.source_name,

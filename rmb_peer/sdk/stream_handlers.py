@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import queue
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Executor, Future
 from contextvars import copy_context
 from typing import Protocol
@@ -87,8 +87,12 @@ class ThreadedIterator(AsyncIterator[object]):
     as an SQLite connection.
     """
 
-    def __init__(self, items: Iterator[object], threads: Executor) -> None:
+    def __init__(
+        self, items: Iterator[object], threads: Executor, ended: Callable[[BaseException | None], None] = lambda _: None
+    ) -> None:
+        """`ended` is called last in that thread, with the iterator's error; `GeneratorExit` if it was closed early."""
         self._items = items
+        self._ended = ended
         self._steps: queue.SimpleQueue[Future[object] | None] = queue.SimpleQueue()
         self._step: Future[object] | None = None
         self.thread = threads.submit(copy_context().run, self._run)
@@ -108,13 +112,18 @@ class ThreadedIterator(AsyncIterator[object]):
             await asyncio.shield(asyncio.wrap_future(self.thread))
 
     def _run(self) -> None:
+        cause: BaseException | None = GeneratorExit()
         with contextlib.ExitStack() as stack:
             stack.callback(close_connections)
+            stack.callback(lambda: self._ended(cause))
             if hasattr(self._items, "close"):
                 stack.callback(self._items.close)
             while (step := self._steps.get()) is not None:
                 if step.set_running_or_notify_cancel():
                     try:
-                        step.set_result(next(self._items, _END))
+                        item = next(self._items, _END)
+                        cause = None if item is _END else cause
+                        step.set_result(item)
                     except BaseException as error:  # noqa: BLE001 - raised in the task that waits for the step
+                        cause = error
                         step.set_exception(error)

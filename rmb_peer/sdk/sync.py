@@ -58,7 +58,7 @@ class SyncClient:
         Raises:
             ValueError: the URL is invalid, or the configuration cannot be used.
         """
-        self._client = _Client(
+        self._client: Client = _Client(
             redis_url, config=config, cancel_abandoned=cancel_abandoned, wait_for_gateway=wait_for_gateway
         )
         self._closed = False
@@ -88,6 +88,7 @@ class SyncClient:
         compress: bool = False,
         unordered: bool = False,
         need_worker: bool = False,
+        traceparent: str | None = None,
     ) -> Answer:
         """Send a request to one twin and block until it responds. Arguments and errors are as in `Client.call`."""
         return self._wait(
@@ -100,6 +101,7 @@ class SyncClient:
                 compress=compress,
                 unordered=unordered,
                 need_worker=need_worker,
+                traceparent=traceparent,
             ),
             timeout_s,
         )
@@ -131,6 +133,7 @@ class SyncClient:
         timeout_s: float = TIMEOUT_S_DEFAULT,
         tag: str | None = None,
         ordering_key: str | None = None,
+        traceparent: str | None = None,
     ) -> Receipt:
         """Send a durable one-way message and block until its receipt. Arguments and errors are as in `Client.send`."""
         return self._wait(
@@ -144,6 +147,7 @@ class SyncClient:
                 timeout_s=timeout_s,
                 tag=tag,
                 ordering_key=ordering_key,
+                traceparent=traceparent,
             ),
             timeout_s,
         )

@@ -1,1 +1,1 @@
-"""Pytest fixtures for testing services against a real relay and gateways on the local machine."""
+"""Aids for an application's tests: fake clients, and pytest fixtures with a real relay and gateways."""

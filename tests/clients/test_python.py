@@ -22,7 +22,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(lo
 _OUR_PYTHON = shlex.quote(sys.executable)
 _PYTHON = "venv/bin/python -I"  # ignores PYTHONPATH, which leads to the whole checkout
 _PIP = f"env -u PYTHONPATH PIP_COMPILE=0 {_OUR_PYTHON} -m pip -q --disable-pip-version-check --python venv/bin/python"
-(_INSTALL,) = re.findall(r"(?m)^pip (install .*)", (ROOT / "clients/python/README.md").read_text(encoding="utf-8"))
+_README = (ROOT / "clients/python/README.md").read_text(encoding="utf-8")
+(_INSTALL,) = re.findall(r"(?m)^pip (install .*)", _README)
 _SOURCES = shlex.join(str(ROOT / name) for name in ("rmb_peer", "pyproject.toml", "setup.py", "README.md", "LICENSE"))
 _NEEDS_FULL = "need the full package, rmb-peer"
 
@@ -71,6 +72,11 @@ async def test_behaviour(bench, behaviour):
 )
 async def test_the_rest_says_what_it_needs(project, arguments):
     assert _NEEDS_FULL in await project.run(f"! {_PYTHON} {arguments}")
+
+
+async def test_the_readmes_test_needs_no_network(project):
+    (example,) = re.findall(r"(?s)```python\n(.*?)```", _README)
+    await project.run(f"env -u PYTHONPATH venv/bin/python -W error -c {shlex.quote(example)}")
 
 
 async def test_an_applications_tests_run_with_one_package_and_with_both(project):

@@ -88,10 +88,10 @@ async def test_the_program_sees_who_asks_but_not_our_secret(redis_url: str, redi
     """RMB_SRC, RMB_CMD, RMB_REF, RMB_TAG and RMB_SCHEMA are set; RMB_MNEMONIC is not passed on."""
     code = "import os, json; print(json.dumps({k: v for k, v in os.environ.items() if k.startswith('RMB_')}))"
     async with serving(redis_url, "--", *PYTHON, code, env={"RMB_MNEMONIC": "secret words"}):
-        made = await ask(redis, request(tag="t\0ä", shm="text/plain"))
+        made = await ask(redis, request(tag="t\0ä", shm="text/plain", now=2**32, exp=60))
         assert json.loads(data(made)) == {
             "RMB_SRC": "7:web", "RMB_CMD": "x", "RMB_REF": "u-1", "RMB_TAG": "tä", "RMB_SCHEMA": "text/plain",
-            "RMB_SRC_NAME": "", "RMB_ATTEMPT": "1",
+            "RMB_SRC_NAME": "", "RMB_ATTEMPT": "1", "RMB_DEADLINE": str(2**32 + 60),
         }  # fmt: skip
         made = await ask(redis, request(src_name="lisbon"))
         assert json.loads(data(made))["RMB_SRC_NAME"] == "lisbon"

@@ -116,7 +116,8 @@ async def test_errors_of_a_handler_become_error_answers(redis_url: str, redis: R
         assert (await ask(redis, b"timeout"))["err"] == {"code": 500, "message": "the service failed: TimeoutError"}
         assert (await ask(redis, b"cancelled"))["err"]["code"] == 500
         assert (await ask(redis, b"set"))["err"] == {"code": 500, "message": "the service failed: ValueError"}
-        for unwritable in (b"large", b"text", b"schema"):
+        assert (await ask(redis, b"large"))["err"]["code"] == 413
+        for unwritable in (b"text", b"schema"):
             assert (await ask(redis, unwritable))["err"]["code"] == 500
         assert (await ask(redis, b"long"))["err"]["message"] == "x" * 4096
         assert (await ask(redis, b"{"))["err"]["code"] == 400

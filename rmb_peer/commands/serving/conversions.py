@@ -8,12 +8,9 @@ from collections.abc import Collection, Mapping
 from rmb_peer.commands.joining import INVITATION_VARIABLES
 from rmb_peer.commands.serving.program import ProgramEnding, Result
 from rmb_peer.commands.shared.secret import SECRET_VARIABLE
-from rmb_peer.sdk.errors import FAILED, TOOK_TOO_LONG
+from rmb_peer.sdk.errors import FAILED, TOO_LARGE, TOOK_TOO_LONG
 from rmb_peer.sdk.handling import Request
 from rmb_peer.transport.tickets import TICKET_VARIABLE
-
-TOO_LARGE = 413
-"""Error code that the caller gets when the program's output exceeds the size limit; as HTTP status 413."""
 
 _SECRETS = {SECRET_VARIABLE.encode(), TICKET_VARIABLE.encode(), INVITATION_VARIABLES[0].encode()}
 
@@ -27,8 +24,8 @@ def environment_for(request: Request, base: Mapping[bytes, bytes], kept: Collect
         kept: names of secret variables to pass on anyway.
 
     Returns:
-        `base` plus RMB_SRC, RMB_SRC_NAME, RMB_CMD, RMB_REF, RMB_TAG, RMB_SCHEMA and RMB_ATTEMPT; absent optional values
-        are empty, and NUL bytes are removed. TRACEPARENT is the caller's trace context, if it has one.
+        `base` plus RMB_SRC, RMB_SRC_NAME, RMB_CMD, RMB_REF, RMB_TAG, RMB_SCHEMA, RMB_ATTEMPT and RMB_DEADLINE; absent
+        values are empty, and NUL bytes are removed. TRACEPARENT is the caller's trace context, if it has one.
     """
     fields = {
         "RMB_SRC": request.source,
@@ -38,6 +35,7 @@ def environment_for(request: Request, base: Mapping[bytes, bytes], kept: Collect
         "RMB_TAG": request.tag or "",
         "RMB_SCHEMA": request.schema or "",
         "RMB_ATTEMPT": str(request.attempt),
+        "RMB_DEADLINE": str(request.ends_at_s),
     }
     if request.traceparent is not None:
         fields["TRACEPARENT"] = request.traceparent

@@ -10,6 +10,7 @@ from rmb_peer.queues.leasing.worker_reports import KILLED_CHILDREN
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.sdk.errors import ServiceError
 from rmb_peer.sdk.handling import Command, HandlerResult, Request
+from rmb_peer.sdk.late_handlers import HandlerWatch
 from rmb_peer.sdk.service import Service
 from rmb_peer.sdk.stream_handlers import PartSink
 from rmb_peer.store.full import Call
@@ -22,8 +23,10 @@ PAUSE_S = 10.0
 class _ProgramCommand(Command):
     """A command whose last attempt ends with the program's own error code."""
 
-    async def answer(self, request: Request, sink: PartSink | None = None) -> HandlerResult:
-        result = await super().answer(request, sink)
+    async def answer(
+        self, request: Request, sink: PartSink | None = None, watch: HandlerWatch | None = None
+    ) -> HandlerResult:
+        result = await super().answer(request, sink, watch)
         cause = result.retry and result.retry.__cause__
         return replace(result, error=(cause.code, cause.text)) if isinstance(cause, ServiceError) else result
 
@@ -41,9 +44,12 @@ class ProgramService(Service):
         lease_s: float,
         retries: int,
         description: str | None,
+        max_attempts: int | None = None,
     ) -> None:
-        super().__init__(redis_url, lease_s=lease_s, retries=retries)
-        self._commands.add(_ProgramCommand(command, handler, workers, description=description))
+        super().__init__(redis_url, lease_s=lease_s, retries=retries, stop_grace_s=None)  # --timeout ends each program
+        self._commands.add(
+            _ProgramCommand(command, handler, workers, description=description, max_attempts=max_attempts)
+        )
         self._command = command
         self._has_cut_off = handler.has_cut_off
 

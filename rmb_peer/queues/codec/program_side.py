@@ -114,6 +114,12 @@ class Request:
     allowed_as: tuple[str, ...] = ()
     attempt: int = 1
     last_error: str = ""
+    received_s: int | None = None
+
+    @property
+    def ends_at_s(self) -> int:
+        """The deadline. It counts from the time of arrival if the sender's clock is ahead."""
+        return (self.received_s or self.timestamp_s) + self.expiration_s
 
     @property
     def stream(self) -> bool:
@@ -307,6 +313,7 @@ def read_request(entry: bytes) -> Request:
             allowed_as=tuple(map(str, words)) if isinstance(words := fields.get("allowed_as"), list) else (),
             attempt=attempt if type(attempt := fields.get("attempt")) is int else 1,
             last_error=_text(fields.get("last_error")) or "",
+            received_s=received if type(received := fields.get("received")) is int else None,
             key=_text(fields.get("key")),
             credit_list=json_fields.text(credit, "list") if isinstance(credit, dict) else None,
             credit=credit_of(credit) if isinstance(credit, dict) else FIRST_CREDIT,

@@ -4,11 +4,26 @@ import asyncio
 import json
 import os
 import sys
+import time
 import traceback
 from base64 import b64decode, b64encode
+from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 
 from rmb_peer.sdk import Call, CallError, Client, RetryLater, RmbSdkError, Service, ServiceError, StoreUnavailable
+
+VALUES = {
+    "time": lambda: datetime.fromisoformat("2030-01-02T10:00:00+01:00"),
+    "integer": lambda: 2**63 - 1,
+    "half-emoji": lambda: {"text": "x\ud83d"},
+    "long-half-emoji": lambda: {"text": "x" * 5000 + "\ud83d"},
+    "oversized": lambda: bytes(17 * 2**20),
+}
+
+
+class Flaky(Exception):
+    pass
 
 
 async def appears(path):
@@ -28,7 +43,8 @@ def described(error):
             code, may_have_run = 499, True
         case _:
             code, may_have_run = None, None
-    return {"error": {"code": code, "message": str(error), "may_have_run": may_have_run}}
+    uid = getattr(error, "uid", None)
+    return {"error": {"code": code, "message": str(error), "may_have_run": may_have_run, "uid": uid}}
 
 
 class Operations:
@@ -42,8 +58,11 @@ class Operations:
 
     async def call(self, site, command, timeout, fail_fast=False, cancel_when=None, **fields):
         payload = fields.get("json", b64decode(fields.get("bytes", "")))
+        if "value" in fields:
+            payload = VALUES[fields["value"]]()
         tag = "fail-fast" if fail_fast else None
-        call = asyncio.create_task(self.client.call(site, command, payload, timeout_s=timeout, tag=tag))
+        options = {name: fields[name] for name in ("need_worker", "traceparent") if name in fields}
+        call = asyncio.create_task(self.client.call(site, command, payload, timeout_s=timeout, tag=tag, **options))
         if cancel_when:
             await appears(cancel_when)
             call.cancel()
@@ -64,10 +83,9 @@ class Operations:
             outcomes.append({"site": one.name} | outcome)
         return {"outcomes": outcomes}
 
-    async def send(self, site, command, timeout, keep=3600, key=None, ordering_key=None, **fields):
-        receipt = await self.client.send(
-            site, command, fields["json"], keep_s=keep, key=key, ordering_key=ordering_key, timeout_s=timeout
-        )
+    async def send(self, site, command, timeout, keep=3600, **fields):
+        options = {name: fields.get(name) for name in ("key", "ordering_key", "traceparent")}
+        receipt = await self.client.send(site, command, fields["json"], keep_s=keep, timeout_s=timeout, **options)
         return {"uid": receipt.uid}
 
 
@@ -82,12 +100,40 @@ async def call():
         print(json.dumps(outcome), flush=True)
 
 
+async def await_signal(request, name):
+    """The deadline only sets `should_stop`. The other signals also cancel an async handler."""
+    try:
+        while not request.should_stop:
+            await asyncio.sleep(0.02)
+    finally:
+        print("stopped", name, flush=True)
+
+
+async def hang():
+    while True:
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(60)
+
+
 async def work(request):
     job = request.json()
     print("job", job.get("id"), flush=True)
     if "until" in job:
         await appears(job["until"])
+    time.sleep(job.get("block", 0))
     match job["do"]:
+        case "value":
+            return VALUES[job["value"]]()
+        case "deadline":
+            return request.ends_at_s
+        case "trace":
+            return request.traceparent
+        case "signal":
+            return await await_signal(request, job["id"])
+        case "hang":
+            await hang()
+        case "flaky" if request.attempt < job["value"]:
+            raise Flaky
         case "json":
             return job["value"]
         case "bytes":
@@ -101,17 +147,24 @@ async def work(request):
         case "caller":
             return request.source_name
         case "fail":
-            raise ServiceError(422, job["value"])
+            raise ServiceError(job.get("code", 422), job["value"])
         case "retry" if request.attempt == 1:
             raise RetryLater("not yet", delay_s=job["value"])
-        case "retry":
+        case "retry" | "flaky":
             return request.attempt
     raise RuntimeError("crash")
 
 
 def serve():
-    service = Service(lease_s=int(os.environ["LEASE_SECONDS"]))
-    service.add("work", work, concurrency=int(os.environ["CONCURRENCY"]))
+    service = Service(lease_s=int(os.environ["LEASE_SECONDS"]), stop_grace_s=int(os.environ.get("GRACE_SECONDS", 25)))
+    service.add(
+        "work",
+        work,
+        concurrency=int(os.environ["CONCURRENCY"]),
+        timeout_s=int(os.environ.get("TIMEOUT_SECONDS", 0)) or None,
+        retry_on=Flaky,
+        max_attempts=2,
+    )
     service.run()
 
 

@@ -1,0 +1,135 @@
+"""Watches handlers that outlast their signal: a cancellation, deadline or timeout (docs/reference/leases.md)."""
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Any, Protocol
+
+from rmb_peer.queues import keys
+from rmb_peer.queues.leasing.worker_reports import LATE_HANDLERS
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.store.exceptions import suppress_away
+from rmb_peer.store.full import Call
+
+STOP_GRACE_S_DEFAULT = 25.0
+"""Seconds for which a stop waits for a late handler. Kubernetes kills a process after 30."""
+
+CLEANUP_S = 1.0
+"""Seconds in which a cancelled async handler is expected to end."""
+
+_LOG = get_logger("serve")
+
+
+class _Request(Protocol):
+    @property
+    def stream(self) -> bool: ...
+
+    @property
+    def should_stop(self) -> bool: ...
+
+
+class HandlerWatch:
+    """Decides how long one slot waits for its handler. Call `check` several times a second.
+
+    Attributes:
+        pace: awaited before an async handler starts.
+        stopped_at_s: the monotonic time at which the slot was told to stop.
+        is_leaving: whether the program has failed, so that an abandoned request is left for its next run.
+        has_thread: whether the slot waits for the thread of a request that has ended.
+    """
+
+    def __init__(self, command: str, grace_s: float, pace: Callable[[], Awaitable[None]]) -> None:
+        self.command = command
+        self.pace = pace
+        self.stopped_at_s = math.inf
+        self.is_leaving = False
+        self.has_thread = False
+        self._grace_s = grace_s
+        self._signal_at_s = math.inf
+        self._answer_at_s = math.inf
+        self._running: tuple[_Request, asyncio.Timeout] | None = None
+        self._release: Callable[[], None] | None = None
+
+    @property
+    def grace_ends_s(self) -> float:
+        """The monotonic time at which the handler is abandoned; infinite until both its signal and a stop."""
+        return max(self.stopped_at_s, self._signal_at_s) + self._grace_s
+
+    def begin(self) -> None:
+        """Forget the last handler's signal."""
+        self._signal_at_s = math.inf
+
+    def follow(self, request: _Request, limit: asyncio.Timeout) -> None:
+        """Watch the deadline and the timeout of a handler that starts now."""
+        self._running = request, limit
+
+    def signal(self) -> None:
+        """Note that the handler should stop."""
+        self._signal_at_s = min(self._signal_at_s, time.monotonic())
+
+    def check(self) -> None:
+        """End `wait` if the handler ignores its timeout, or a stop's grace has passed."""
+        if self._release is None:
+            return
+        now_s = time.monotonic()
+        if self._running is not None:
+            request, limit = self._running
+            if request.should_stop or limit.expired():
+                self.signal()
+            if limit.expired() and not request.stream:  # a generator has longer for its cleanup
+                self._answer_at_s = min(self._answer_at_s, now_s + CLEANUP_S)
+        if self.is_leaving:
+            self.signal()
+        if now_s >= min(self._answer_at_s, self.grace_ends_s):
+            self._release()
+
+    def is_late(self) -> bool:
+        """Return whether the handler has outlasted its signal for long enough to be reported."""
+        is_running = self._release is not None or self.has_thread
+        return is_running and time.monotonic() - self._signal_at_s >= keys.LATE_S
+
+    async def wait(self, task: asyncio.Task[Any]) -> None:
+        """Wait until the handler's task ends, or `check` ends the wait. A cancellation passes on to the task."""
+        released = asyncio.get_running_loop().create_future()
+
+        def release(*_: object) -> None:
+            if not released.done():
+                released.set_result(None)
+
+        self._release = release
+        task.add_done_callback(release)
+        try:
+            await released
+        except asyncio.CancelledError:
+            task.cancel()
+            with suppress(asyncio.CancelledError):
+                await task
+            raise
+        finally:
+            self._release = self._running = None
+            self._answer_at_s = math.inf
+
+    async def wait_or_abandon(self, task: asyncio.Task[Any]) -> None:
+        """Wait for a handler whose result is no longer wanted, at most until a stop's grace has passed."""
+        if time.monotonic() < self.grace_ends_s:
+            event(_LOG, logging.WARNING, "a handler ignores its cancellation; its worker waits", command=self.command)
+            await self.wait(task)
+        if task.done():
+            return
+        event(_LOG, logging.ERROR, "abandoned a handler after the stop grace", command=self.command)
+        task.cancel()
+        await asyncio.wait([task], timeout=CLEANUP_S)
+        if not task.done():
+            asyncio.tasks._unregister_task(task)  # or `asyncio.run` would wait for it
+
+
+async def report_late_handlers(watches: Sequence[HandlerWatch], call: Call) -> None:
+    """Tell the gateway's status which commands have late handlers, until cancelled."""
+    while True:
+        await asyncio.sleep(keys.LATE_KEPT_S / 4)
+        with suppress_away():  # the heartbeat reports failures of Redis
+            for command in {watch.command for watch in watches if watch.is_late()}:
+                await LATE_HANDLERS.record(call, command)

@@ -1,0 +1,32 @@
+"""The clients for an application's tests without a network."""
+
+import asyncio
+
+import pytest
+
+from rmb_peer.sdk import Call, NoAnswer, RemoteError, Service
+from rmb_peer.testing.fakes import FakeClient, FakeSyncClient
+
+
+async def test_a_call_has_the_outcomes_of_a_real_one():
+    service = Service("redis://localhost")
+    service.add("who", lambda request: [request.source_name, request.json()])
+    service.add("flaky", lambda _: 1 / 0, retry_on=ZeroDivisionError)
+    service.add("slow", lambda _: asyncio.Event().wait())
+    async with FakeClient(service, source_name="lisbon") as client:
+        answers = await client.call_many([Call(["porto", 7], "who", 1)])
+        assert [(one.name or one.twin, one.json()) for one in answers] == [("porto", ["lisbon", 1]), (7, ["lisbon", 1])]
+        assert [one.code for one in await client.call_many(Call.each([7], ["flaky", "missing"]))] == [503, 404]
+        with pytest.raises(NoAnswer):
+            await client.call(7, "slow", timeout_s=0.01)
+
+
+def test_send_runs_the_handler_and_raises_its_error():
+    seen = []
+    service = Service("redis://localhost")
+    service.add("order", lambda request: seen.append((request.json(), request.key, request.one_way)))
+    with FakeSyncClient(service) as client:
+        assert client.send("porto", "order", 1, key="k").stage == "finished"
+        with pytest.raises(RemoteError, match="not JSON"):
+            client.send("porto", "order", b"{")
+    assert seen == [(1, "k", True)]

@@ -1,0 +1,125 @@
+"""Handlers that outlast their deadline, their timeout or their program's main thread."""
+
+import asyncio
+import sys
+import threading
+import time
+from asyncio.subprocess import PIPE
+
+import pytest
+
+from rmb_peer.queues import keys
+from rmb_peer.queues.leasing.worker_reports import LATE_HANDLERS
+from rmb_peer.sdk import Request, Service
+from tests.sdk.test_service import ask, serving
+from tests.support.processes import background, environment
+from tests.support.requests import LIFE_S, NOW_S, answered, entry, value
+from tests.support.waiting import PATIENCE_S, until
+
+HANGING = """
+import asyncio, contextlib, sys, threading
+from rmb_peer.sdk import Service
+
+url, kind, case = sys.argv[1:]
+service = Service(url, stop_grace_s=0.2)
+begun, never = threading.Event(), threading.Event()
+
+def plain(request):
+    assert threading.Thread().daemon == (case == "failed")
+    if case == "timeout":
+        service.stop()
+    begun.set()
+    never.wait()
+
+async def in_a_pool(request):
+    await asyncio.to_thread(plain, request)
+
+async def stubborn(request):
+    begun.set()
+    while True:
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.sleep(60)
+
+service.add("x", globals()[kind], timeout_s=1 if case == "timeout" else None)
+if case == "timeout":
+    service.run()
+    sys.exit(3)
+threading.Thread(target=service.run, daemon=case == "failed").start()
+begun.wait()
+raise OSError("the printer is gone")
+"""
+
+
+async def exit_code(*arguments):
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", HANGING, *arguments, stderr=PIPE, env=environment()
+    )
+    async with background(process), asyncio.timeout(PATIENCE_S):
+        assert b"abandon" in (await process.communicate())[1]
+    return process.returncode
+
+
+@pytest.mark.slow
+@pytest.mark.real_start
+@pytest.mark.parametrize(
+    "arguments", [("plain", "failed"), ("in_a_pool", "failed"), ("stubborn", "failed"), ("plain", "no daemon")]
+)
+async def test_a_failed_program_ends_and_leaves_the_request_for_its_next_run(redis_url, redis, arguments):
+    await redis.lpush("msgbus.x", entry())
+    assert await exit_code(redis_url, *arguments) == 1
+    (lease,) = await redis.keys("rmb:lease:*")
+    assert not await redis.exists(keys.LOCAL_REPLIES, b"rmb:alive:" + lease.split(b":")[2])
+
+
+@pytest.mark.slow
+@pytest.mark.real_start
+async def test_an_abandoned_thread_does_not_block_the_exit(redis_url, redis):
+    await redis.lpush("msgbus.x", entry())
+    assert await exit_code(redis_url, "plain", "timeout") == 3
+    assert (await answered(redis))["err"]["code"] == 504
+
+
+async def test_a_thread_that_outlasts_its_timeout_is_reported(redis_url, redis, monkeypatch):
+    monkeypatch.setattr(keys, "LATE_S", 0)
+    monkeypatch.setattr(keys, "LATE_KEPT_S", 0.2)
+    released = threading.Event()
+    service = Service(redis_url)
+    service.add("x", lambda _: released.wait(PATIENCE_S), timeout_s=0.5)
+    service.add("idle", print)
+    async with serving(service):
+        assert (await ask(redis))["err"]["code"] == 504
+        await until(lambda: LATE_HANDLERS.recent(redis.execute_command), equals=["x"])
+        released.set()
+
+
+@pytest.mark.parametrize("stops", [False, True])
+async def test_a_deadline_cancels_nothing_until_a_stops_grace_has_passed(redis_url, redis, stops):
+    service = Service(redis_url, stop_grace_s=0)
+
+    @service.command("x")
+    async def work(request):
+        assert not request.should_stop
+        object.__setattr__(request, "ends_at_s", time.time())
+        await until(lambda: service._slots[0].watch._signal_at_s < time.monotonic())
+        if stops:
+            service.stop()
+            await asyncio.Event().wait()
+        return [request.should_stop, request.cancelled]
+
+    async with serving(service):
+        answer = await ask(redis)
+    assert answer["err"]["code"] == 504 if stops else value(answer) == [True, False]
+
+
+def test_a_stream_and_a_request_that_starts_late_have_no_deadline():
+    assert not Request("7", "x", b"", None, None, "u", 1).should_stop
+    stream = Request("7", "x", b"", None, None, "u", 1, stream=True)
+    object.__setattr__(stream, "_began_s", 0)
+    assert not stream.should_stop
+
+
+async def test_the_deadline_counts_from_the_arrival_if_the_senders_clock_is_ahead(redis_url, redis):
+    service = Service(redis_url)
+    service.add("x", lambda request: request.ends_at_s)
+    async with serving(service):
+        assert value(await ask(redis, now=NOW_S + 100, received=NOW_S)) == NOW_S + LIFE_S
