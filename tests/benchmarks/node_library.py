@@ -1,6 +1,6 @@
-"""The Node library, compared with the Node examples of 0.6.0, which come from git.
+"""The Node library, compared with that of 0.7.0 or the Node examples of 0.6.0, which come from git.
 
-    python -m tests.benchmarks.node_library
+    python -m tests.benchmarks.node_library [--release 0.6.0]
 
 Both take turns on the same gateways, with application logins and equally many handlers. Each ratio is the median of the
 ratios of adjacent runs. The exit code is 1 if a target is missed.
@@ -20,9 +20,9 @@ from tests.benchmarks.parts.main import NODE_LOADS, Load, Route, measure_request
 from tests.benchmarks.readme_network import ReadmeNetwork
 from tests.support.processes import ROOT
 
-RELEASE = "dd79a1e3"
-TARGETS = {"64 at once": 1.5}
-"""Lowest ratios of the rates. For the other loads, it is 1."""
+RELEASES = {"0.6.0": ("dd79a1e3", "examples/node"), "0.7.0": ("b9b11fc1", "examples/node", "clients/node")}
+TARGETS = {"0.6.0": dict.fromkeys(NODE_LOADS, 1.0) | {"64 at once": 1.5}, "0.7.0": dict.fromkeys(NODE_LOADS, 0.95)}
+"""Lowest ratios of the rates."""
 
 RUN_S = 1.0
 SETTLE_S = 0.2
@@ -36,9 +36,9 @@ FIGURES = {
 }
 
 
-async def released_examples(folder: Path) -> Path:
+async def released_examples(folder: Path, release: str) -> Path:
     archive = str(folder / "examples.tar")
-    await output_of("git archive", "git", "-C", str(ROOT), "archive", "-o", archive, RELEASE, "examples/node")
+    await output_of("git archive", "git", "-C", str(ROOT), "archive", "-o", archive, *RELEASES[release])
     await output_of("tar", "tar", "-xf", archive, "-C", str(folder))
     return folder / "examples"
 
@@ -55,14 +55,14 @@ async def compare(routes: list[Route], load: Load, rounds: int) -> float:
     return median(ratios["per_s"])
 
 
-async def main(handlers: int, rounds: int) -> int:
+async def main(release: str, handlers: int, rounds: int) -> int:
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         network = ReadmeNetwork(stack, folder / "network")
         await network.start()
         urls = await network.add_logins()
         routes = []
-        for name, examples in (("old", await released_examples(folder)), ("new", ROOT / "examples")):
+        for name, examples in (("old", await released_examples(folder, release)), ("new", ROOT / "examples")):
             programs = NodePrograms(stack, folder / name)
             await programs.install(examples)
             routes.append((network, *await programs.start(f"bench.{name}", *urls, handlers)))
@@ -70,8 +70,8 @@ async def main(handlers: int, rounds: int) -> int:
             await measure_requests(*route, *NODE_LOADS["64 at once"], 2 * RUN_S, SETTLE_S)
         missed = []
         for name, load in NODE_LOADS.items():
-            print(f"{name:<28}   0.6.0  library  ratio", flush=True)
-            if await compare(routes, load, rounds) < TARGETS.get(name, 1):
+            print(f"{name:<28}{release:>8}      now  ratio", flush=True)
+            if await compare(routes, load, rounds) < TARGETS[release][name]:
                 missed.append(name)
     print(f"targets missed: {'; '.join(missed)}" if missed else "all targets hold")
     return int(bool(missed))
@@ -79,6 +79,7 @@ async def main(handlers: int, rounds: int) -> int:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--release", choices=RELEASES, default="0.7.0", help="to compare with (default: %(default)s)")
     parser.add_argument("--handlers", type=int, default=WORKERS, help="of each worker process (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=7, help="for each load (default: %(default)s)")
     sys.exit(asyncio.run(main(**vars(parser.parse_args()))))

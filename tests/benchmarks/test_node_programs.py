@@ -9,7 +9,7 @@ from tests.benchmarks.node_programs import echo_worker
 
 @pytest.mark.slow
 async def test_the_released_worker_gets_an_echo_handler_and_keeps_its_steps(tmp_path) -> None:
-    source = echo_worker((await released_examples(tmp_path) / "node/worker.mjs").read_text())
+    source = echo_worker((await released_examples(tmp_path, "0.6.0") / "node/worker.mjs").read_text())
     assert "toUpperCase" not in source
     assert "rmb:worker-script" in source
 
