@@ -16,7 +16,8 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
 
-_INSTALL = re.findall(r"(?m)^npm .*", (ROOT / "clients/node/README.md").read_text(encoding="utf-8"))
+_README = (ROOT / "clients/node/README.md").read_text(encoding="utf-8")
+_INSTALL = re.findall(r"(?m)^npm .*", _README)
 _QUICK = "export npm_config_audit=false npm_config_prefer_offline=true"
 LANGUAGE = Language("node", probe="type node npm", build=" && ".join((_QUICK, *_INSTALL)), driver="node driver.mjs")
 
@@ -33,6 +34,21 @@ async def test_the_linter_passes(project):
 async def test_commonjs_and_modules_share_the_classes_and_start_nothing(project):
     same = "import('rmb-peer').then((module) => assert.equal(module.RmbError, require('rmb-peer').RmbError))"
     await project.run(f'''node -e "{same}.then(() => assert(!process.listenerCount('SIGTERM')))"''')
+
+
+async def test_the_readme_tests_without_a_network(project):
+    (project.directory / "readme.mjs").write_text(re.search(r"(?s)## Test .*?```js\n(.*?)```", _README)[1])
+    await project.run("node readme.mjs")
+
+
+async def test_values_urls_and_classes_of_a_second_bundle(project):
+    bundle = "node_modules/.bin/esbuild ./node_modules/rmb-peer --bundle --minify --platform=node --outfile=second.cjs"
+    await project.run(f"{bundle} && node offline.mjs")
+
+
+async def test_workers_with_a_wrong_clock_a_timeout_or_an_outage(bench):
+    program = await bench.start("node handlers.mjs", RMB_REDIS=bench.porto.direct_url)
+    assert await program.end() == 0, str(program)
 
 
 async def test_a_bundled_express_application_calls(bench, project):

@@ -125,7 +125,7 @@ class NarrowLine(TcpProxy):
         self._renewals, self._renewals_before = 0, {}
 
     async def to_server(self, data, connection):
-        self._renewals += b"renew" in data
+        self._renewals += b"renew" in data or b"watch" in data
         if b"X" * 100 in data:
             self.was_overtaken |= self._renewals > self._renewals_before.setdefault(connection, self._renewals)
             if self.stalls:

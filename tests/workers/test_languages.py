@@ -54,7 +54,7 @@ EXPORTS = {"node": "node exports.mjs", "go": "bin/client", "java": f"{_JAVA} Exp
 """The programs in exports/, which use each example's `call` with the timeout in `EXP`."""
 
 BAD_RESULTS = {
-    "node": ("worker.mjs", 'if (job.text === "bad") return 1n;'),
+    "node": ("worker.mjs", 'if (job.text === "bad") return new Map([[1, 2]]);'),
     "go": ("worker/main.go", 'if job.Text == "bad" { return handle, nil }'),
     "java": (
         "Worker.java",

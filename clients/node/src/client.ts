@@ -2,6 +2,7 @@ import { setMaxListeners } from "node:events";
 import { parseUrl } from "./address.js";
 import { inRange, RmbError } from "./errors.js";
 import { Exchanges, isGroup, type WaitOptions } from "./exchanges.js";
+import { recogniseAcrossBundles } from "./marks.js";
 import { decode, type Format } from "./payload.js";
 import type { Response } from "./receiver.js";
 
@@ -35,8 +36,15 @@ export interface Receipt {
   stage: "accepted";
 }
 
+/** The methods of a `Client` that send. Code that takes this type can get a fake in a test. */
+export type Caller = Pick<Client, "call" | "callMany" | "send">;
+
 /** Calls commands at other sites. Share one client: it opens two connections, at the first request. */
 export class Client {
+  static {
+    recogniseAcrossBundles(this, "Client");
+  }
+
   #exchanges: Exchanges;
 
   /** The default URL is in the variable `RMB_REDIS`. */
@@ -90,8 +98,9 @@ export class Client {
   }
 }
 
-function errorOf({ err, explanation, not_run }: Response): RmbError {
-  return new RmbError(err!.code, explanation ? `${err!.message}: ${explanation}` : err!.message, !not_run);
+function errorOf({ err, explanation, not_run, uid }: Response): RmbError {
+  const message = explanation ? `${err!.message}: ${explanation}` : err!.message;
+  return new RmbError(err!.code, message, !not_run, uid ?? explanation?.match(/`rmb-peer where (\S+)`$/)?.[1]);
 }
 
 function resultOf<T>(response: Response, options: CallOptions): T {

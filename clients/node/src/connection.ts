@@ -9,7 +9,12 @@ export type Word = string | number | Buffer;
 /** What the connections of one client or worker share. */
 export interface Gateway {
   options: RedisOptions;
-  scriptSha?: Buffer;
+  script?: Script;
+}
+
+interface Script {
+  sha: string;
+  canWatch: boolean;
 }
 
 const BRIEF_MS = 2000;
@@ -39,14 +44,15 @@ export class Connection {
     }
   }
 
-  async step<T>(name: string, keys: string[], ...words: Word[]): Promise<T> {
-    const run = (sha: Buffer) => this.command<T>("evalsha", sha.toString(), keys.length, ...keys, name, ...words);
-    try {
-      return await run(this.gateway.scriptSha ?? (await this.#loadScript()));
-    } catch (error) {
-      if (replyCode(error) !== "NOSCRIPT") throw error;
-      return run(await this.#loadScript());
-    }
+  step<T>(name: string, keys: string[], ...words: Word[]): Promise<T> {
+    return this.#withScript(({ sha }) => this.command<T>("evalsha", sha, keys.length, ...keys, name, ...words));
+  }
+
+  /** Runs a step that gateways have from 0.8.0. With an older one, returns `undefined`. */
+  stepIfKnown<T>(name: "watch" | "uid", keys: string[], ...words: Word[]): Promise<T | undefined> {
+    return this.#withScript(async ({ sha, canWatch }) => {
+      return canWatch ? this.command<T>("evalsha", sha, keys.length, ...keys, name, ...words) : undefined;
+    });
   }
 
   close(): void {
@@ -54,14 +60,25 @@ export class Connection {
     this.#redis?.disconnect();
   }
 
-  async #loadScript(): Promise<Buffer> {
+  async #withScript<T>(run: (script: Script) => Promise<T>): Promise<T> {
+    try {
+      return await run(this.gateway.script ?? (await this.#loadScript()));
+    } catch (error) {
+      if (replyCode(error) !== "NOSCRIPT") throw error;
+      return run(await this.#loadScript());
+    }
+  }
+
+  async #loadScript(): Promise<Script> {
     const script = await this.command<Buffer | null>("get", "rmb:worker-script");
     if (!script) throw new Error("no gateway of 0.7.0 or later has used this database");
-    if (!/^.*libraries/.test(script.toString())) {
+    const [firstLine] = script.toString().split("\n", 1);
+    if (!firstLine.includes("libraries")) {
       throw new RmbError(501, "the gateway is too old for this library: upgrade it to 0.7.0 or later");
     }
-    this.gateway.scriptSha = await this.command<Buffer>("script", "load", script);
-    return this.gateway.scriptSha;
+    const sha = await this.command<Buffer>("script", "load", script);
+    this.gateway.script = { sha: sha.toString(), canWatch: firstLine.includes("can watch") };
+    return this.gateway.script;
   }
 
   #open(): Promise<Redis> {
@@ -88,10 +105,10 @@ export function digest(entry: Buffer): string {
   return createHash("sha1").update(entry).digest("hex");
 }
 
-/** Waits for a cleanup that an expiry would also do. Returns `undefined` if it fails or is slow. */
-export function briefly<T>(cleanup: Promise<T>): Promise<T | undefined> {
+/** Waits for work that is not essential. Returns `undefined` if it fails or is slow. */
+export function briefly<T>(work: Promise<T>, limitMs = BRIEF_MS): Promise<T | undefined> {
   return new Promise((resolve) => {
-    const timer = setTimeout(resolve, BRIEF_MS, undefined);
-    void cleanup.then(resolve, () => resolve(undefined)).finally(() => clearTimeout(timer));
+    const timer = setTimeout(resolve, limitMs, undefined);
+    void work.then(resolve, () => resolve(undefined)).finally(() => clearTimeout(timer));
   });
 }

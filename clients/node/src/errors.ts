@@ -1,14 +1,24 @@
-/** A request has failed. If `mayHaveRun` is true, repeat it only if it is idempotent. */
+import { recogniseAcrossBundles } from "./marks.js";
+
+/** A request has failed. If `mayHaveRun` is true, repeat it only if it is idempotent. `uid` is for `rmb-peer where`. */
 export class RmbError extends Error {
+  static {
+    recogniseAcrossBundles(this, "RmbError");
+  }
+
   override name = "RmbError";
 
-  constructor(readonly code: number, message: string, readonly mayHaveRun = false) {
+  constructor(readonly code: number, message: string, readonly mayHaveRun = false, readonly uid?: string) {
     super(message);
   }
 }
 
 /** A handler throws this to give its caller a code and a message. The message travels unencrypted. */
 export class ServiceError extends Error {
+  static {
+    recogniseAcrossBundles(this, "ServiceError");
+  }
+
   override name = "ServiceError";
 
   constructor(readonly code: number, message: string) {
@@ -18,6 +28,10 @@ export class ServiceError extends Error {
 
 /** A handler throws this to get its request again. By default, the delay grows with each attempt. */
 export class RetryLater extends Error {
+  static {
+    recogniseAcrossBundles(this, "RetryLater");
+  }
+
   override name = "RetryLater";
 
   constructor(reason = "the service asks for a retry", readonly delaySeconds?: number) {

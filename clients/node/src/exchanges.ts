@@ -14,6 +14,8 @@ export interface WaitOptions {
   /** The default is 30. It includes the wait for a restarting gateway. */
   timeoutSeconds?: number;
   signal?: AbortSignal;
+  /** The W3C trace context, for the handler. */
+  traceparent?: string;
 }
 
 interface Fields {
@@ -37,12 +39,13 @@ export class Exchanges {
     this.#receiver = new Receiver(new Connection(address), this.#ret);
   }
 
-  async run(fields: Fields, payload: unknown, { timeoutSeconds = 30, signal }: WaitOptions, waitsForReport = false): Promise<Response[]> {
+  async run(fields: Fields, payload: unknown, options: WaitOptions, waitsForReport = false): Promise<Response[]> {
+    const { timeoutSeconds = 30, signal, traceparent } = options;
     if (this.#isClosed || signal?.aborted) throw this.#error(this.#isClosed ? "closed" : "cancelled", false);
     const timeoutMs = 1000 * inRange("timeoutSeconds", timeoutSeconds, 0.001, 86_400);
     const isCall = fields.keep === undefined;
     const ref = String(this.#count++);
-    const text = encode({ ref, ret: this.#ret, ...fields }, payload);
+    const text = encode({ ref, ret: this.#ret, traceparent: traceparent || undefined, ...fields }, payload);
     const responses = this.#receiver.expect(ref);
     const interrupt = (why: Interruption) => void this.#open.get(ref)?.(why);
     const cancel = () => interrupt("cancelled");
@@ -78,19 +81,21 @@ export class Exchanges {
   }
 
   async #abandon(ref: string, request: Outgoing, why: Interruption): Promise<RmbError> {
-    this.#receiver.forget(ref);
+    if (why !== "timeout") this.#receiver.forget(ref); // else the gateway's 504 may still come first, with the uid
     const mayHaveRun = !(await this.#sender.withdraw(request));
     if (why === "cancelled" && mayHaveRun && request.deadline) await this.#sender.cancel(ref);
     if (why === "timeout" && !request.entry) return unavailable(this.#sender.trouble ?? "no reply in time");
-    return this.#error(why, mayHaveRun);
+    const hasUid = why === "timeout" && mayHaveRun && request.deadline;
+    return this.#error(why, mayHaveRun, hasUid ? await this.#sender.findUid(ref) : undefined);
   }
 
-  #error(why: Interruption, mayHaveRun: boolean): RmbError {
+  #error(why: Interruption, mayHaveRun: boolean, uid?: string): RmbError {
     if (why === "closed") return new RmbError(499, "the client is closed", mayHaveRun);
     if (why === "cancelled") return new RmbError(499, "the request was cancelled", mayHaveRun);
     if (!mayHaveRun) return new RmbError(408, "no gateway took the request in time: is one running?");
-    const { trouble } = this.#receiver;
-    return new RmbError(408, `no response in time: ${trouble ? unavailable(trouble).message : "see `rmb-peer where`"}`, true);
+    const trouble = uid ? undefined : this.#receiver.trouble;
+    const advice = trouble ? unavailable(trouble).message : `see \`rmb-peer where${uid ? ` ${uid}` : ""}\``;
+    return new RmbError(408, `no response in time: ${advice}`, true, uid);
   }
 }
 

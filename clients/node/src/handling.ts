@@ -1,56 +1,78 @@
 // Runs a handler, and turns whatever it does into a response.
 import { types } from "node:util";
-import { RetryLater, ServiceError } from "./errors.js";
-import { decode, encode, isObservable, type PayloadFields } from "./payload.js";
+import { RetryLater, RmbError, ServiceError } from "./errors.js";
+import type { Fields, Job, Request, ServedRequest } from "./job.js";
+import { decode, encode, isObservable } from "./payload.js";
 
-const MESSAGE_CHARACTERS_MAX = 4096;
+export const TOO_LONG = "the service took too long";
 
-export interface Request {
-  /** The verified name of the calling site, or else its twin id. */
-  caller: string;
-  uid: string;
-  /** Counts from 1, and grows with each `RetryLater`. */
-  attempt: number;
-  /** The idempotency key of a durable message. */
-  key?: string;
-  /** Returns the payload as it was sent. */
-  bytes: () => Buffer;
+/** With `ServedRequest` as `R`, it also sees the deadline, the signal and the trace context. */
+export type Handler<T = unknown, R = Request> = (payload: T, request: R) => unknown;
+
+type ErrorClass = abstract new (...parameters: never[]) => unknown;
+
+export type RetryOn = readonly ErrorClass[] | ((error: unknown) => boolean);
+
+export interface Service {
+  handler: Handler<unknown, ServedRequest>;
+  retryOn: RetryOn;
+  maxAttempts: number;
+  onError: (error: unknown) => void;
 }
-
-export type Handler<T = unknown> = (payload: T, request: Request) => unknown;
 
 export interface Handled {
   response: string;
   retry?: RetryLater;
 }
 
-interface Fields extends PayloadFields {
-  ref: string;
-  src: string;
-  src_name?: string;
-  attempt?: number;
-  key?: string;
-  one_way?: boolean;
-}
-
-export async function handle(entry: Buffer, handler: Handler, onError: (error: unknown) => void): Promise<Handled> {
-  let address = {};
-  const failure = (code: number, text: string) => {
-    return JSON.stringify({ ...address, err: { code, message: text.slice(0, MESSAGE_CHARACTERS_MAX) } });
-  };
+export async function handle(job: Job, service: Service): Promise<Handled> {
+  const { handler } = service;
+  let request: ServedRequest | undefined;
   try {
-    const fields = JSON.parse(entry.toString()) as Fields;
-    const { ref, src, src_name, attempt = 1, key } = fields;
-    address = { ref, dst: src, now: 0 };
-    const bytes = () => Buffer.from(fields.dat, "base64");
-    const result = await handler(decode(fields), { caller: src_name ?? src, uid: ref, attempt, key, bytes });
+    const fields = JSON.parse(job.entry.toString()) as Fields;
+    request = job.open(fields);
+    const result = await handler(decode(fields), request);
     const hasNotRun = types.isGeneratorObject(result) || isObservable(result);
     const isDiscarded = fields.one_way && !hasNotRun;
-    return { response: encode(address, isDiscarded ? undefined : result) };
+    return { response: responseOf(job, isDiscarded ? undefined : result, service) };
   } catch (error) {
-    if (error instanceof RetryLater) return { response: failure(503, error.message), retry: error };
-    if (error instanceof ServiceError) return { response: failure(error.code, error.message) };
-    onError(error); // its message stays here, because errors travel unencrypted
-    return { response: failure(500, `the service failed: ${error instanceof Error ? error.name : typeof error}`) };
+    return outcomeOf(job, error, request?.attempt ?? 1, service);
   }
+}
+
+function responseOf(job: Job, result: unknown, { onError }: Service): string {
+  try {
+    return encode(job.address, result);
+  } catch (error) {
+    onError(error);
+    const isTooLarge = error instanceof RmbError && error.code === 413;
+    return isTooLarge ? job.failure(413, error.message) : job.failure(500, reasonOf(error));
+  }
+}
+
+function outcomeOf(job: Job, error: unknown, attempt: number, service: Service): Handled {
+  if (error instanceof ServiceError) return { response: job.failure(error.code, error.message) };
+  const { cause } = Object(error) as Error; // Node's own functions wrap a signal's reason
+  if (job.signalled && [error, cause].includes(job.signalled.reason)) return { response: job.failure(504, TOO_LONG) };
+  if (!(error instanceof RetryLater)) {
+    service.onError(error);
+    if (!isRetried(error, service)) return { response: job.failure(500, reasonOf(error)) };
+  }
+  const retry = error instanceof RetryLater ? error : new RetryLater(reasonOf(error));
+  if (attempt < service.maxAttempts) return { response: job.failure(503, retry.message), retry };
+  return { response: job.failure(503, retry.message, ` (not retried: ${attempt} attempts)`) };
+}
+
+function isRetried(error: unknown, { retryOn, onError }: Service): boolean {
+  try {
+    return typeof retryOn === "function" ? retryOn(error) : retryOn.some((type) => error instanceof type);
+  } catch (failure) {
+    onError(failure);
+    return false;
+  }
+}
+
+/** Leaves out the message, because errors travel unencrypted. */
+function reasonOf(error: unknown): string {
+  return `the service failed: ${error instanceof Error ? error.name : typeof error}`;
 }

@@ -1,8 +1,10 @@
 export { Client } from "./client.js";
-export type { CallOptions, Outcome, Receipt, SendOptions, Site } from "./client.js";
+export type { Caller, CallOptions, Outcome, Receipt, SendOptions, Site } from "./client.js";
 export { RetryLater, RmbError, ServiceError } from "./errors.js";
-export type { Handler, Request } from "./handling.js";
+export type { Handler } from "./handling.js";
+export type { Request, ServedRequest } from "./job.js";
+export type { ServeOptions } from "./options.js";
 export { Payload } from "./payload.js";
 export { connect } from "./redis.js";
+export { runHandler } from "./testing.js";
 export { serve } from "./worker.js";
-export type { ServeOptions } from "./worker.js";

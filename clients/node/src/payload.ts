@@ -1,11 +1,20 @@
 // Converts between values and the payload fields of the Redis API.
+import { randomUUID } from "node:crypto";
 import { messageOf, RmbError } from "./errors.js";
+import { recogniseAcrossBundles } from "./marks.js";
 
 const BYTES_MAX = 16 * 2 ** 20;
 const SHORT_FORM_MAX = 4096;
+const HALF_CHARACTER = /\p{Surrogate}/u;
+const ESCAPED_HALF_CHARACTER = /(?<!\\)(?:\\\\)*\\ud[89a-f]/; // JSON.stringify escapes no whole one
+const HALF_CHARACTER_TEXT = "it has half of a character, such as a cut emoji: use toWellFormed()";
 
 /** Text or bytes that are sent as they are, with a content type. */
 export class Payload {
+  static {
+    recogniseAcrossBundles(this, "Payload");
+  }
+
   constructor(
     readonly data: string | Uint8Array,
     readonly type = typeof data === "string" ? "text/plain" : "application/octet-stream",
@@ -21,16 +30,17 @@ export interface PayloadFields {
 }
 
 /** Returns a message as JSON text. `undefined` is an empty payload. */
-export function encode(fields: object, value: unknown = new Payload("")): string {
-  if (value instanceof ArrayBuffer) value = new Uint8Array(value);
-  if (value instanceof Uint8Array) value = new Payload(value);
-  if (value instanceof Payload) {
-    const dat = Buffer.from(limited(value.data)).toString("base64");
-    return withField({ ...fields, ver: 1, shm: dat ? value.type : null }, `"dat":"${dat}"`);
-  }
-  const json = limited(jsonOf(value));
-  const isCostly = typeof value === "object" && json.length > SHORT_FORM_MAX; // the gateway parses `json`, but not `dat`
-  return isCostly ? encode(fields, new Payload(json, "application/json")) : withField(fields, `"json":${json}`);
+export function encode(fields: object, value: unknown): string {
+  const content = contentOf(value);
+  const isShort = typeof content === "string" && (typeof value !== "object" || content.length <= SHORT_FORM_MAX);
+  if (isShort) return withField(fields, `"json":${content}`); // the gateway parses `json`, but not `dat`
+  const { dat, shm } = longForm(content);
+  return withField({ ...fields, ver: 1, shm }, `"dat":"${dat}"`);
+}
+
+/** Returns a value as it arrives. */
+export function fieldsOf(value: unknown): PayloadFields {
+  return longForm(contentOf(value));
 }
 
 /** Without a format, the content type decides. */
@@ -55,6 +65,22 @@ export function isObservable(value: unknown): boolean {
   return typeof methods.subscribe === "function" && typeof methods.pipe === "function";
 }
 
+/** Returns a checked `Payload`, or JSON text. */
+function contentOf(value: unknown = new Payload("")): Payload | string {
+  if (value instanceof ArrayBuffer) value = new Uint8Array(value);
+  if (value instanceof Uint8Array) value = new Payload(value);
+  if (!(value instanceof Payload)) return limited(jsonOf(value));
+  const data = limited(value.data);
+  if (typeof data === "string" && HALF_CHARACTER.test(data)) throw new RmbError(400, `the payload is invalid: ${HALF_CHARACTER_TEXT}`);
+  return value;
+}
+
+function longForm(content: Payload | string): PayloadFields {
+  const { data, type } = typeof content === "string" ? new Payload(content, "application/json") : content;
+  const dat = Buffer.from(data).toString("base64");
+  return { dat, shm: dat ? type : null };
+}
+
 function withField(fields: object, text: string): string {
   return `${JSON.stringify(fields).slice(0, -1)},${text}}`;
 }
@@ -67,13 +93,29 @@ function formatOf(type?: string | null): Format {
 function jsonOf(value: unknown): string {
   try {
     if (isObservable(value)) throw new TypeError("it is an Observable: await its lastValueFrom()");
-    const text = JSON.stringify(value) as string | undefined;
+    const text = stringify(value);
     if (text === undefined) throw new TypeError(`it is a ${typeof value}`);
     const kind = text === "{}" && (value as Record<symbol, string | undefined>)[Symbol.toStringTag]; // such as a Map, a Blob or a Promise
     if (kind) throw new TypeError(`a ${kind} would be empty: pass its content`);
+    if (text.includes("\\ud") && ESCAPED_HALF_CHARACTER.test(text)) throw new TypeError(HALF_CHARACTER_TEXT);
     return text;
   } catch (error) {
     throw new RmbError(400, `the payload cannot be written as JSON: ${messageOf(error)}`);
+  }
+}
+
+/** Writes a BigInt as an exact number. A replacer is slow, so only a second attempt has one. */
+function stringify(value: unknown): string | undefined {
+  try {
+    return JSON.stringify(value);
+  } catch {
+    const mark = randomUUID();
+    const text = JSON.stringify(value, (_, part: unknown) => {
+      if (typeof part !== "bigint") return part;
+      if (BigInt.asIntN(64, part) !== part) throw new RangeError("a BigInt is outside the signed 64-bit range: send it as a string");
+      return `${mark}${part}`;
+    });
+    return text.replace(new RegExp(`"${mark}(-?\\d+)"`, "g"), "$1");
   }
 }
 

@@ -9,6 +9,8 @@ const BATCH_CHARACTERS_MAX = 100_000;
 const CLOCK_AGE_MS_MAX = 1000;
 const CONFIRM_MS = 2000;
 const RECONNECT_MS = 200;
+const UID_MS_MAX = 1000;
+const UID_PAUSE_MS = 50;
 
 export interface Outgoing {
   /** The message without `now` and `exp`. */
@@ -43,6 +45,16 @@ export class Sender {
 
   async cancel(ref: string): Promise<void> {
     await briefly(this.connection.command("lpush", "msgbus.system.cancel", JSON.stringify({ ref, ret: this.ret })));
+  }
+
+  /** Asks the gateway for the uid of a call that it has taken. */
+  async findUid(ref: string): Promise<string | undefined> {
+    const endAt = performance.now() + UID_MS_MAX;
+    while (performance.now() < endAt) {
+      const uid = await briefly(this.connection.stepIfKnown<Buffer | 0>("uid", [this.ret], ref), endAt - performance.now());
+      if (uid !== 0) return uid?.toString() || undefined;
+      await sleep(UID_PAUSE_MS);
+    }
   }
 
   async close(): Promise<void> {

@@ -5,38 +5,31 @@ import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promi
 import { parseUrl } from "./address.js";
 import { briefly, Connection, digest, type Word } from "./connection.js";
 import { inRange, isPermanent, RmbError, unavailable } from "./errors.js";
-import { handle, type Handled, type Handler } from "./handling.js";
+import { handle, type Handler, type Service, TOO_LONG } from "./handling.js";
+import { Job, type ServedRequest } from "./job.js";
+import { type ServeOptions, serviceOf } from "./options.js";
+import { Watch } from "./watch.js";
 
 const WAIT_SECONDS_MAX = 2;
 const PAUSE_MS = 1000;
 const FULL_PAUSE_MS = 100;
+const TICK_MS_MAX = 1000;
+const SAME_OUTAGE_MS = 30_000;
 const STOP_MS_MAX = 20_000;
 const BATCH_CHARACTERS_MAX = 100_000;
 
-export interface ServeOptions {
-  /** The default is in the variable `RMB_REDIS`. */
-  url?: string;
-  /** How many handlers run at once. The default is 1, which keeps the order of the requests. */
-  concurrency?: number;
-  /** Another worker gets the requests if this process is silent for so long. The default is 30. */
-  leaseSeconds?: number;
-  /** Stops the worker, after its running handlers have finished. */
-  signal?: AbortSignal;
-  /** Gets the exceptions of handlers and the failures of Redis. The default prints them. */
-  onError?: (error: unknown) => void;
-}
-
-interface Job extends Handled {
+interface Finished {
   slot: string;
   entry: Buffer;
+  response: string;
 }
 
 /** Serves a command until `signal` aborts. Rejects if it cannot start, or cannot store a response while it stops. */
-export async function serve<T = unknown>(command: string, handler: Handler<T>, options: ServeOptions = {}): Promise<void> {
+export async function serve<T = unknown>(command: string, handler: Handler<T, ServedRequest>, options: ServeOptions = {}): Promise<void> {
   if (!command || /^(system|backlog|rmb)\./.test(command)) {
     throw new RmbError(400, "a command needs a name that does not begin with system., backlog. or rmb.");
   }
-  await new Worker(command, handler as Handler, options).run();
+  await new Worker(command, handler as Service["handler"], options).run();
 }
 
 class Worker {
@@ -46,17 +39,26 @@ class Worker {
   #queue: string;
   #seconds: number;
   #waitSeconds: number;
-  #onError: (error: unknown) => void;
+  #tickMs: number;
+  #timeoutMs?: number;
+  #graceMs: number;
+  #service: Service;
+  #watch: Watch;
   #slots: string[];
   #free: string[];
   #busy = new Set<string>();
   #events = new EventEmitter();
-  #handled: Job[] = [];
+  #taken: Job[] = []; // and not started
+  #isStarting = false;
+  #handled: Finished[] = [];
   #isFinishing = false;
   #tookAt?: number;
+  #tickedAt = performance.now();
+  #stoppedAt?: number;
+  #troubles = new Map<string, number>(); // when each failure of Redis was last seen
   #failure?: RmbError;
 
-  constructor(command: string, private readonly handler: Handler, private readonly options: ServeOptions) {
+  constructor(command: string, handler: Service["handler"], private readonly options: ServeOptions) {
     const address = parseUrl(options.url);
     const name = randomUUID();
     const length = inRange("concurrency", options.concurrency ?? 1, 1, 1000);
@@ -66,13 +68,17 @@ class Worker {
     this.#queue = `msgbus.${command}`;
     this.#seconds = Math.ceil(inRange("leaseSeconds", options.leaseSeconds ?? 30, 1, 86_400));
     this.#waitSeconds = Math.min(WAIT_SECONDS_MAX, this.#seconds / 3);
-    this.#onError = options.onError ?? ((error) => console.error(`${command}:`, error instanceof RmbError ? error.message : error));
+    this.#tickMs = Math.min(TICK_MS_MAX, (1000 * this.#seconds) / 3);
+    if (options.timeoutSeconds !== undefined) this.#timeoutMs = 1000 * inRange("timeoutSeconds", options.timeoutSeconds, 0.001, 86_400);
+    this.#graceMs = 1000 * inRange("stopGraceSeconds", options.stopGraceSeconds ?? 25, 0, Infinity);
+    this.#service = serviceOf(command, handler, options);
     this.#slots = Array.from({ length }, (_, index) => `rmb:lease:${name}:${index + 1}:${command}`);
     this.#free = [...this.#slots];
+    this.#watch = new Watch(this.#renewals, this.#slots[0], this.#seconds);
   }
 
   async run(): Promise<void> {
-    const renewal = setInterval(() => this.#renew(), (this.#seconds * 1000) / 3);
+    const renewal = setInterval(() => void this.#tick(), this.#tickMs);
     try {
       await this.#takeUntilStopped();
       while (this.#busy.size) await once(this.#events, "free");
@@ -89,11 +95,33 @@ class Worker {
     return this.options.signal?.aborted ?? false;
   }
 
-  #renew(): void {
+  /** Whether handlers have kept the timer from running. */
+  get #wasBlocked(): boolean {
+    return performance.now() > this.#tickedAt + 1.1 * this.#tickMs;
+  }
+
+  async #tick(): Promise<void> {
+    this.#tickedAt = performance.now();
     if (this.#tookAt === undefined) return;
-    const isIdle = !this.#busy.size && performance.now() < this.#tookAt + 1200 * this.#waitSeconds;
-    if (isIdle) return; // each take is a heartbeat too, which spares the disk
-    this.#renewals.step("renew", [this.#slots[0]], this.#seconds).catch((error) => this.#onError(unavailable(error)));
+    if (this.#isStopping) this.#abandonLate((this.#stoppedAt ??= this.#tickedAt));
+    const isIdle = !this.#busy.size && this.#tickedAt < this.#tookAt + 1200 * this.#waitSeconds;
+    if (isIdle) return; // each take is a heartbeat too
+    await this.#watch.check().catch((error) => this.#reportOnce(error));
+  }
+
+  #abandonLate(stoppedAt: number): void {
+    for (const job of this.#watch.running) {
+      if (!job.signalled || performance.now() < Math.max(stoppedAt, job.signalled.at) + this.#graceMs) continue;
+      this.#watch.running.delete(job);
+      void this.#timeOut(job, "the stopping worker has abandoned the handler").then(() => this.#release(job.slot));
+    }
+  }
+
+  #reportOnce(error: unknown): void {
+    const failure = unavailable(error);
+    const seenAt = this.#troubles.get(failure.message) ?? -Infinity;
+    this.#troubles.set(failure.message, performance.now());
+    if (performance.now() > seenAt + SAME_OUTAGE_MS) this.#service.onError(failure);
   }
 
   async #takeUntilStopped(): Promise<void> {
@@ -110,30 +138,68 @@ class Worker {
   async #take(slots: string[], waits: boolean): Promise<number | undefined> {
     const wait = waits && this.#takes.command("brpoplpush", this.#queue, slots[0], this.#waitSeconds).catch(() => sleep(FULL_PAUSE_MS));
     try {
+      if (this.#tookAt === undefined) await this.#watch.readClock(); // this connects, which a blocked process could not
       const entries = await this.#takes.step<Buffer[]>("work", slots, this.#seconds, 1);
       this.#tookAt = performance.now();
-      slots.forEach((slot, index) => void this.#fill(slot, entries[index]));
+      slots.forEach((slot, index) => this.#fill(slot, entries[index]));
       await wait;
       return entries.filter((entry) => entry.length).length;
     } catch (error) {
       if (this.#tookAt === undefined && isPermanent(error)) throw unavailable(error);
-      this.#onError(unavailable(error));
-      this.#free.unshift(...slots);
+      this.#reportOnce(error);
       await sleep(PAUSE_MS);
+      if (this.#isStopping && this.#busy.size) await this.#giveBack(slots); // the step may have run
+      else this.#free.unshift(...slots);
     }
   }
 
-  async #fill(slot: string, entry: Buffer): Promise<void> {
+  #fill(slot: string, entry: Buffer): void {
     if (!entry.length) return this.#release(slot);
     this.#busy.add(slot);
-    if (this.#isStopping) { // "leave" would requeue it only after the slowest handler
-      await briefly(this.#renewals.command("lmove", slot, this.#queue, "LEFT", "RIGHT"));
-      return this.#release(slot);
+    this.#taken.push(new Job(slot, entry, this.#watch.clockAheadMs));
+    if (!this.#isStarting) void this.#startTaken();
+  }
+
+  /** Starts one handler after the other, so that the lease is renewed between those that block. */
+  async #startTaken(): Promise<void> {
+    this.#isStarting = true;
+    while (this.#taken.length) {
+      if (this.#wasBlocked) await briefly(this.#tick());
+      if (this.#isStopping) void this.#giveBack(this.#taken.splice(0).map(({ slot }) => slot));
+      else void this.#handle(this.#taken.shift()!);
+      await new Promise((resolve) => process.nextTick(resolve)); // until the handler waits for I/O; cheaper than a turn
     }
-    const job = { slot, entry, ...(await handle(entry, this.handler, this.#onError)) };
-    if (job.retry) return this.#finishAlone("retry", job, job.retry.delaySeconds ?? undefined);
-    this.#handled.push(job);
+    this.#isStarting = false;
+  }
+
+  /** "leave" would requeue these requests only after the slowest handler. */
+  async #giveBack(slots: string[]): Promise<void> {
+    const moves = [...slots].reverse().map((slot) => this.#renewals.command("lmove", slot, this.#queue, "LEFT", "RIGHT"));
+    await briefly(Promise.all(moves));
+    for (const slot of slots) this.#release(slot);
+  }
+
+  async #handle(job: Job): Promise<void> {
+    const timer = this.#timeoutMs && setTimeout(() => void this.#timeOut(job, "the timeout has ended for the handler"), this.#timeoutMs);
+    this.#watch.running.add(job);
+    const { response, retry } = await handle(job, this.#service);
+    clearTimeout(timer);
+    const isAbandoned = !this.#watch.running.delete(job);
+    if (isAbandoned) return;
+    if (this.#wasBlocked) void this.#tick(); // the next handler may continue before any timer
+    if (job.timingOut) return job.timingOut.then(() => this.#release(job.slot));
+    const finished = { slot: job.slot, entry: job.entry, response };
+    if (retry) return this.#finishAlone("retry", finished, retry.delaySeconds ?? undefined);
+    this.#handled.push(finished);
     if (!this.#isFinishing) void this.#finishHandled();
+  }
+
+  /** Responds with error 504, once. The slot stays busy. */
+  #timeOut(job: Job, report: string): Promise<unknown> {
+    job.timingOut ??= this.#repeat("finish", [job.slot], job.entry, job.failure(504, TOO_LONG));
+    job.fire(new RmbError(504, TOO_LONG, true));
+    this.#service.onError(new RmbError(504, `${report} of request ${job.address.ref}`, true, job.address.ref));
+    return job.timingOut;
   }
 
   #release(slot: string): void {
@@ -153,13 +219,13 @@ class Worker {
       jobs.forEach((job, index) => {
         if (!entries) this.#release(job.slot);
         else if (entries[index] === 0) void this.#finishAlone("finish", job); // the lease has ended, or the step ran twice
-        else void this.#fill(job.slot, entries[index]);
+        else this.#fill(job.slot, entries[index]);
       });
     }
     this.#isFinishing = false;
   }
 
-  #nextBatch(): Job[] {
+  #nextBatch(): Finished[] {
     let count = 0;
     for (let characters = 0; count < this.#handled.length && characters < BATCH_CHARACTERS_MAX; count++) {
       characters += this.#handled[count].response.length;
@@ -167,7 +233,7 @@ class Worker {
     return this.#handled.splice(0, count);
   }
 
-  async #finishAlone(step: string, { slot, entry, response }: Job, delaySeconds?: number): Promise<void> {
+  async #finishAlone(step: string, { slot, entry, response }: Finished, delaySeconds?: number): Promise<void> {
     await this.#repeat(step, [slot], entry, response, ...(delaySeconds === undefined ? [] : [delaySeconds]));
     this.#release(slot);
   }
@@ -179,7 +245,7 @@ class Worker {
       try {
         return await this.#finishes.step<T>(step, slots, ...words);
       } catch (error) {
-        this.#onError(unavailable(error));
+        this.#reportOnce(error);
         if (this.#isStopping) giveUpAt = Math.min(giveUpAt, performance.now() + STOP_MS_MAX);
         await sleep(PAUSE_MS);
       }

@@ -1,9 +1,20 @@
 // Lets the conformance suite use the library: node driver.mjs call|serve
+import { once } from "node:events";
 import { existsSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client, Payload, RetryLater, RmbError, serve, ServiceError } from "rmb-peer";
 import { map, of } from "rxjs";
+
+const VALUES = {
+  "time": () => new Date("2030-01-02T10:00+01:00"),
+  "integer": () => 2n ** 63n - 1n,
+  "half-emoji": () => ({ text: "a🙂".slice(0, -1) }),
+  "long-half-emoji": () => ({ text: `${"a".repeat(5000)}🙂`.slice(0, -1) }),
+  "oversized": () => Buffer.alloc(17 * 2 ** 20),
+};
+
+class Flaky extends Error {}
 
 let client;
 
@@ -12,6 +23,7 @@ async function created(path) {
 }
 
 function payloadOf(order) {
+  if ("value" in order) return VALUES[order.value]();
   if ("text" in order) return new Payload(order.text);
   return "bytes" in order ? Buffer.from(order.bytes, "base64") : order.json;
 }
@@ -27,14 +39,15 @@ function optionsOf(order) {
     needWorker: order.need_worker,
     keepSeconds: order.keep,
     key: order.key,
+    traceparent: order.traceparent,
     orderingKey: order.ordering_key,
   };
 }
 
 function failure(error) {
   console.error(error);
-  const { code = null, mayHaveRun = null } = error instanceof RmbError ? error : {};
-  return { error: { code, message: error.message, may_have_run: mayHaveRun } };
+  const { code = null, mayHaveRun = null, uid = null } = error instanceof RmbError ? error : {};
+  return { error: { code, message: error.message, may_have_run: mayHaveRun, uid } };
 }
 
 async function carryOut(order) {
@@ -62,10 +75,25 @@ async function carryOut(order) {
   }
 }
 
-async function work(job, { caller, attempt }) {
+async function work(job, { caller, attempt, deadline, signal, traceparent }) {
   console.log("job", job.id);
   if (job.until) await created(job.until);
+  if (job.block) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1000 * job.block);
   switch (job.do) {
+    case "value":
+      return VALUES[job.value]();
+    case "deadline":
+      return deadline / 1000;
+    case "trace":
+      return traceparent;
+    case "signal":
+      if (!signal.aborted) await once(signal, "abort");
+      return console.log("stopped", job.id);
+    case "hang":
+      return new Promise(() => {});
+    case "flaky":
+      if (attempt < job.value) throw new Flaky("not yet");
+      return attempt;
     case "json":
       return job.value;
     case "text":
@@ -73,7 +101,7 @@ async function work(job, { caller, attempt }) {
     case "bytes":
       return Buffer.from(job.value, "base64");
     case "unencodable":
-      return { id: 1n };
+      return new Map([[1, 2]]);
     case "unfinished":
       return (function* () {})();
     case "observable":
@@ -83,7 +111,7 @@ async function work(job, { caller, attempt }) {
     case "caller":
       return caller;
     case "fail":
-      throw new ServiceError(422, job.value);
+      throw new ServiceError(job.code ?? 422, job.value);
     case "crash":
       throw new Error(job.value);
     case "retry":
@@ -95,8 +123,16 @@ async function work(job, { caller, attempt }) {
 if (process.argv[2] === "serve") {
   const stop = new AbortController();
   process.on("SIGTERM", () => stop.abort());
-  const { CONCURRENCY, LEASE_SECONDS } = process.env;
-  await serve("work", work, { concurrency: Number(CONCURRENCY), leaseSeconds: Number(LEASE_SECONDS), signal: stop.signal });
+  const number = (name) => (process.env[name] ? Number(process.env[name]) : undefined);
+  await serve("work", work, {
+    concurrency: number("CONCURRENCY"),
+    leaseSeconds: number("LEASE_SECONDS"),
+    timeoutSeconds: number("TIMEOUT_SECONDS"),
+    stopGraceSeconds: number("GRACE_SECONDS"),
+    retryOn: [Flaky],
+    maxAttempts: 2,
+    signal: stop.signal,
+  });
 } else {
   for await (const line of createInterface({ input: process.stdin })) {
     console.log(JSON.stringify(await carryOut(JSON.parse(line)).catch(failure)));

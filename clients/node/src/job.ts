@@ -1,0 +1,89 @@
+// A request whose handler runs: what the handler sees of it, and its signal.
+import type { RmbError } from "./errors.js";
+import type { PayloadFields } from "./payload.js";
+
+const MESSAGE_CHARACTERS_MAX = 4096;
+
+export interface Request {
+  /** The verified name of the calling site, or else its twin id. */
+  caller: string;
+  uid: string;
+  /** Counts from 1, and grows with each retry. */
+  attempt: number;
+  /** The idempotency key of a durable message. */
+  key?: string;
+  /** Returns the payload as it was sent. */
+  bytes: () => Buffer;
+}
+
+/** What `serve` gives its handler. */
+export interface ServedRequest extends Request {
+  /** When the caller stops waiting, by this machine's clock. */
+  deadline: Date;
+  /** Aborts when the caller cancels, the deadline passes, or the command's timeout ends. */
+  readonly signal: AbortSignal;
+  /** The caller's W3C trace context. */
+  traceparent?: string;
+}
+
+export interface Fields extends PayloadFields {
+  ref: string;
+  src: string;
+  now: number;
+  exp: number;
+  received?: number;
+  src_name?: string;
+  attempt?: number;
+  key?: string;
+  one_way?: boolean;
+  traceparent?: string;
+}
+
+export class Job {
+  /** The first fields of a response. */
+  address: { ref?: string; dst?: string; now?: 0 } = {};
+  deadlineMs = Infinity;
+  /** Why the signal has fired, and when by `performance.now()`. */
+  signalled?: { reason: RmbError; at: number };
+  /** The sending of error 504, which replaces the handler's result. */
+  timingOut?: Promise<unknown>;
+  #controller?: AbortController; // it costs more than a quick handler, so it is made on demand
+
+  constructor(readonly slot: string, readonly entry: Buffer, private readonly clockAheadMs: number) {}
+
+  open(fields: Fields): ServedRequest {
+    const { ref, src, src_name, attempt = 1, key, traceparent } = fields;
+    const getSignal = () => this.#signal();
+    this.address = { ref, dst: src, now: 0 };
+    this.deadlineMs = 1000 * ((fields.received ?? fields.now) + fields.exp) + this.clockAheadMs;
+    return {
+      caller: src_name ?? src,
+      uid: ref,
+      attempt,
+      key,
+      traceparent,
+      deadline: new Date(this.deadlineMs),
+      bytes: () => Buffer.from(fields.dat, "base64"),
+      get signal() {
+        return getSignal();
+      },
+    };
+  }
+
+  fire(reason: RmbError): void {
+    this.signalled ??= { reason, at: performance.now() };
+    this.#controller?.abort(reason);
+  }
+
+  /** Returns an error response. */
+  failure(code: number, text: string, suffix = ""): string {
+    const message = Buffer.from(text.slice(0, MESSAGE_CHARACTERS_MAX)).toString(); // the cut can halve an emoji
+    return JSON.stringify({ ...this.address, err: { code, message: message + suffix } });
+  }
+
+  #signal(): AbortSignal {
+    this.#controller ??= new AbortController();
+    if (this.signalled) this.#controller.abort(this.signalled.reason);
+    return this.#controller.signal;
+  }
+}

@@ -1,0 +1,37 @@
+// The options of `serve`.
+import { inRange, RmbError } from "./errors.js";
+import type { RetryOn, Service } from "./handling.js";
+
+export interface ServeOptions {
+  /** The default is in the variable `RMB_REDIS`. */
+  url?: string;
+  /** How many handlers run at once. The default is 1, which keeps the order of the requests. */
+  concurrency?: number;
+  /** Another worker gets the requests if this process is silent for so long. The default is 30. */
+  leaseSeconds?: number;
+  /** Stops the worker, after its running handlers have finished. */
+  signal?: AbortSignal;
+  /** After this time, the caller gets error 504 and the request's signal aborts. By default, there is no limit. */
+  timeoutSeconds?: number;
+  /** How long a stop waits for a handler whose request's signal has aborted. The default is 25; it can be `Infinity`. */
+  stopGraceSeconds?: number;
+  /** The errors that count as `RetryLater`: a list of classes, or a predicate. */
+  retryOn?: RetryOn;
+  /** At this attempt, a retried error is final. By default, there is no limit. */
+  maxAttempts?: number;
+  /** Gets the exceptions of handlers and the failures of Redis. The default prints them. */
+  onError?: (error: unknown) => void;
+}
+
+export function serviceOf(command: string, handler: Service["handler"], options: ServeOptions): Service {
+  const retryOn = options.retryOn ?? [];
+  const isClass = typeof retryOn === "function" && (retryOn.prototype === Error.prototype || retryOn.prototype instanceof Error);
+  const isValid = !isClass && [retryOn].flat().every((one) => typeof one === "function");
+  if (!isValid) throw new RmbError(400, "retryOn must be an array of error classes, or a predicate");
+  return {
+    handler,
+    retryOn,
+    maxAttempts: inRange("maxAttempts", options.maxAttempts ?? Infinity, 1, Infinity),
+    onError: options.onError ?? ((error) => console.error(`${command}:`, error instanceof RmbError ? error.message : error)),
+  };
+}
