@@ -59,6 +59,7 @@ services:
       - sh
       - -ec
       - |
+        umask 077
         relay() { rmb-relay "$$@" --redis redis://valkey:6379/0; }
         invite() {
           [ ! -s $$1 ] || return 0

@@ -58,9 +58,7 @@ HTTPS_PORT = 443
 
 USAGE = "%(prog)s COMMAND [ARGUMENTS]\n       %(prog)s [OPTIONS]"
 
-_USUAL = (
-    "--config --network --safe-defaults --domain --listen --join --data --redis --tls-cert --tls-key --admin-listen"
-)
+_USUAL = "--config --network --safe-defaults --domain --listen --join --data --redis --tls-cert --tls-key"
 
 _EXAMPLES = """\
 examples:
