@@ -73,10 +73,11 @@ async def test_the_readme_works_and_a_closed_worker_lets_the_program_end(project
     readme = (ROOT / "clients/java/README.md").read_text(encoding="utf-8")
     (dependency,) = re.findall(r"```xml\n(.*?)```", readme, re.S)
     assert dependency in (project.directory / "pom.xml").read_text()
-    call, serve = re.findall(r"```java\n(.*?)```", readme.replace("porto", "lisbon"), re.S)
-    main = f"public static void main(String[] args) {{ {serve} {call} worker.close(); }}"
+    call, serve, offline = re.findall(r"```java\n(.*?)```", readme.replace("porto", "lisbon"), re.S)
+    body = f"{{ {offline} }} {serve} {call} worker.close();"
+    main = f"public static void main(String[] args) throws Exception {{ {body} }}"
     (project.directory / "App.java").write_text(f"import java.util.*; import rmbpeer.*; class App {{ {main} }}")
-    terminal = await bench.start(f"{_JAVA} App.java")
+    terminal = await bench.start(f"{_JAVA} -ea App.java")
     assert await terminal.end() == 0 and "HELLO for lisbon" in terminal.output, str(terminal)
 
 
@@ -86,11 +87,34 @@ async def test_futures_text_and_the_pool(bench):
     await bench.lisbon.redis.lpush("answers.habits", "cancel now")
     assert await terminal.end() == 0, str(terminal)
     assert terminal.output.splitlines()[-3:] == ["plain words", "not JSON", "499 false"]
+    assert {"interrupted true", "timeout 504", "slept 1"} <= set(terminal.output.splitlines())
+
+
+@pytest.mark.parametrize(
+    ("slf4j", "line"),
+    [
+        ("dependency", "ERROR rmbpeer.RmbWorker - the handler failed"),  # version 2, after rmb-peer in the pom
+        ("slf4j-1.7", "ERROR rmbpeer.RmbWorker - the handler failed"),
+        ("none", "SEVERE: the handler failed"),
+    ],
+)
+async def test_the_application_chooses_its_logging(project, bench, slf4j, line):
+    target = project.directory / "target"
+    jars = [jar for jar in target.glob("dependency/*") if "slf4j" not in jar.name] + [*target.glob(f"{slf4j}/slf4j-*")]
+    terminal = await bench.start(_JAVA.replace("target/dependency/*", ":".join(map(str, jars))) + " Logs")
+    assert await terminal.end() == 0 and "error 500" in terminal.output and line in terminal.output, str(terminal)
+
+
+async def test_the_library_brings_no_slf4j(project):
+    """Jedis's version would displace one that is deeper in the application's dependencies."""
+    tree = await project.run(f"{_MAVEN} dependency:tree -Dverbose")
+    assert "jedis" in tree and "slf4j-api:jar:1.7" not in tree
 
 
 async def test_a_value_is_encoded_whole_or_rejected(project):
     plain, *others = (await project.run(f"{_JAVA} Values")).splitlines()[-6:]
-    assert json.loads(plain) == [{"item": None}, "a", "MONDAY", "1970-01-01", "PT0S", str(UUID(int=0)), [1]]
+    times = ["1970-01-01T00:00:00", "12:00:00", "1970-01-01T00:00:00+01:00[Europe/Paris]"]
+    assert json.loads(plain) == [{"item": None}, "a", "MONDAY", "1970-01-01", "PT0S", str(UUID(int=0)), [1], *times]
     assert others == ["rejected"] * 5
 
 

@@ -10,7 +10,7 @@
   </properties>
   <dependencies>
     <dependency><groupId>rmbpeer</groupId><artifactId>rmb-peer</artifactId><version>0.8.0</version></dependency>
-    <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>1.7.36</version></dependency>
+    <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>2.0.16</version></dependency>
   </dependencies>
   <build>
     <defaultGoal>dependency:copy dependency:copy-dependencies compiler:compile</defaultGoal>
@@ -23,6 +23,14 @@
             <artifactItem>
               <groupId>com.vaadin.external.google</groupId><artifactId>android-json</artifactId><version>0.0.20131108.vaadin1</version>
               <outputDirectory>target/android</outputDirectory>
+            </artifactItem>
+            <artifactItem>
+              <groupId>org.slf4j</groupId><artifactId>slf4j-api</artifactId><version>1.7.36</version>
+              <outputDirectory>target/slf4j-1.7</outputDirectory>
+            </artifactItem>
+            <artifactItem>
+              <groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>1.7.36</version>
+              <outputDirectory>target/slf4j-1.7</outputDirectory>
             </artifactItem>
           </artifactItems>
         </configuration>

@@ -11,19 +11,21 @@ import org.json.JSONObject;
 /** The state of one request, from its creation to its last response. No I/O. */
 final class Call {
   final String ref = UUID.randomUUID().toString();
+  final JSONObject request;
+  final Payload payload;
   final boolean isDurable;
   /** One response for each site, or an RmbException. */
   final CompletableFuture<List<JSONObject>> responses = new CompletableFuture<>();
 
-  private final JSONObject request;
   private final long deadlineNanos;
   private final Map<String, JSONObject> byMember = new LinkedHashMap<>();
   private int expected = 1;
   private String entry;
   private boolean isConfirmed;
 
-  Call(JSONObject request, Duration timeout) {
-    this.request = request.put("ref", ref);
+  Call(JSONObject request, Payload payload, Duration timeout) {
+    this.request = payload.addTo(request).put("ref", ref);
+    this.payload = payload;
     isDurable = request.has("keep");
     deadlineNanos = System.nanoTime() + timeout.toNanos();
   }

@@ -5,34 +5,45 @@ import org.json.JSONObject;
 
 /** Immutable options of a call: {@code CallOptions.DEFAULT.withFailFast(true)}. */
 public final class CallOptions {
-  public static final CallOptions DEFAULT = new CallOptions(Duration.ofSeconds(30), false, false);
+  public static final CallOptions DEFAULT =
+      new CallOptions(Duration.ofSeconds(30), false, false, null);
 
   final Duration timeout;
   final boolean explainTimeout;
   private final boolean failFast;
+  private final String traceparent;
 
-  private CallOptions(Duration timeout, boolean failFast, boolean explainTimeout) {
+  private CallOptions(
+      Duration timeout, boolean failFast, boolean explainTimeout, String traceparent) {
     this.timeout = timeout;
     this.failFast = failFast;
     this.explainTimeout = explainTimeout;
+    this.traceparent = traceparent;
   }
 
   /** How long to wait for the result. */
   public CallOptions withTimeout(Duration timeout) {
-    return new CallOptions(timeout, failFast, explainTimeout);
+    return new CallOptions(timeout, failFast, explainTimeout, traceparent);
   }
 
   /** Whether the call fails at once if the site is offline. */
   public CallOptions withFailFast(boolean failFast) {
-    return new CallOptions(timeout, failFast, explainTimeout);
+    return new CallOptions(timeout, failFast, explainTimeout, traceparent);
   }
 
   /** Whether to wait up to 10 seconds longer for the gateway's error 504, which names the cause. */
   public CallOptions withExplainTimeout(boolean explainTimeout) {
-    return new CallOptions(timeout, failFast, explainTimeout);
+    return new CallOptions(timeout, failFast, explainTimeout, traceparent);
+  }
+
+  /** The W3C trace context for the handler, or null. */
+  public CallOptions withTraceparent(String traceparent) {
+    return new CallOptions(timeout, failFast, explainTimeout, traceparent);
   }
 
   JSONObject fields() {
-    return new JSONObject().putOpt("tag", failFast ? "fail-fast" : null);
+    return new JSONObject()
+        .putOpt("tag", failFast ? "fail-fast" : null)
+        .putOpt("traceparent", traceparent);
   }
 }

@@ -7,7 +7,6 @@ import java.util.ArrayList;
 import java.util.List;
 import redis.clients.jedis.ClientSetInfoConfig;
 import redis.clients.jedis.Connection;
-import redis.clients.jedis.ConnectionFactory;
 import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.JedisClientConfig;
 import redis.clients.jedis.JedisPooled;
@@ -27,21 +26,16 @@ public final class Connector {
   Connector(String text) {
     Json.requireOriginal();
     url = RedisUrl.parse(text);
-    tls = url.usesTls ? new Tls(url.parameters) : null;
+    tls = Tls.of(url);
   }
 
   /** A pool for the plain Redis API. Commands fail after 8 s of silence, so block for less. */
   public static JedisPooled pool(String url) {
-    var connector = new Connector(url);
-    return new JedisPooled(new ConnectionFactory(connector::openPrimary, connector.login()));
+    return new JedisPooled(new PooledConnections(new Connector(url)));
   }
 
   Connection connect() {
-    return new Connection(this::openPrimary, login());
-  }
-
-  private JedisClientConfig login() {
-    return config(url.user, url.password, url.database);
+    return new Connection(this::openPrimary, config(url.user, url.password, url.database));
   }
 
   private static JedisClientConfig config(String user, String password, int database) {

@@ -2,6 +2,12 @@ package rmbpeer;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.time.LocalDateTime;
+import java.time.LocalTime;
+import java.time.OffsetDateTime;
+import java.time.OffsetTime;
+import java.time.ZonedDateTime;
+import java.time.format.DateTimeFormatter;
 import java.time.temporal.TemporalAccessor;
 import java.time.temporal.TemporalAmount;
 import java.util.Arrays;
@@ -20,6 +26,13 @@ final class Json {
   private static final List<Class<?>> SCALARS = List.of(
       String.class, Number.class, Boolean.class, Character.class, Enum.class, UUID.class,
       TemporalAccessor.class, TemporalAmount.class);
+  // Their toString() omits the seconds of a whole minute, which other languages cannot decode.
+  private static final Map<Class<?>, DateTimeFormatter> TIMES = Map.of(
+      OffsetDateTime.class, DateTimeFormatter.ISO_OFFSET_DATE_TIME,
+      ZonedDateTime.class, DateTimeFormatter.ISO_ZONED_DATE_TIME,
+      LocalDateTime.class, DateTimeFormatter.ISO_LOCAL_DATE_TIME,
+      OffsetTime.class, DateTimeFormatter.ISO_OFFSET_TIME,
+      LocalTime.class, DateTimeFormatter.ISO_LOCAL_TIME);
 
   private Json() {}
 
@@ -89,6 +102,9 @@ final class Json {
         object.put(component.getName(), wrap(component.getAccessor().invoke(value), beans));
       }
       return object;
+    }
+    if (value instanceof TemporalAccessor time && TIMES.containsKey(time.getClass())) {
+      return TIMES.get(time.getClass()).format(time);
     }
     if (beans || JSONObject.NULL.equals(value) || value.getClass().isArray()
         || SCALARS.stream().anyMatch(type -> type.isInstance(value))) {

@@ -36,17 +36,17 @@ public final class Payload {
 
   /** Encodes maps, collections, records, plain values and those of org.json, but no beans. */
   public static Payload ofJson(Object value) {
-    return new Payload(Json.write(value, false).getBytes(UTF_8), "application/json", Syntax.JSON);
+    return new Payload(encode(Json.write(value, false)), "application/json", Syntax.JSON);
   }
 
   /** Also encodes a bean's getters. It omits the bean's fields, records and getters that fail. */
   public static Payload ofBean(Object value) {
-    return new Payload(Json.write(value, true).getBytes(UTF_8), "application/json", Syntax.JSON);
+    return new Payload(encode(Json.write(value, true)), "application/json", Syntax.JSON);
   }
 
   /** Plain text, without the quotes of a JSON string. */
   public static Payload ofText(String text) {
-    return ofBytes(text.getBytes(UTF_8), "text/plain");
+    return ofBytes(encode(text), "text/plain");
   }
 
   /** Content that is already encoded, for example by another JSON library. */
@@ -103,10 +103,23 @@ public final class Payload {
     if (syntax == Syntax.JSON) {
       return message.put("json", (JSONString) this::text);
     }
+    return addBytesTo(message);
+  }
+
+  JSONObject addBytesTo(JSONObject message) {
     return message
         .put("ver", 1)
         .put("now", 0)
         .put("dat", Base64.getEncoder().encodeToString(data))
         .putOpt("shm", contentType);
+  }
+
+  /** By itself, Java writes a question mark for an unpaired surrogate. */
+  private static byte[] encode(String text) {
+    if (text.codePoints().anyMatch(point -> Character.getType(point) == Character.SURROGATE)) {
+      throw new IllegalArgumentException(
+          "the payload has half of an emoji (an unpaired surrogate): cut text at code points");
+    }
+    return text.getBytes(UTF_8);
   }
 }

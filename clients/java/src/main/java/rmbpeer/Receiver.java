@@ -7,14 +7,11 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.locks.LockSupport;
 import org.json.JSONException;
 import org.json.JSONObject;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 import redis.clients.jedis.Protocol.Command;
 import redis.clients.jedis.exceptions.JedisException;
 
 /** Reads a client's reply list while calls are open. An entry is removed only after it arrived. */
 final class Receiver {
-  private static final Logger LOG = LoggerFactory.getLogger(RmbClient.class);
   private static final int WAIT_SECONDS = 2;
   private static final int PAUSE_MS = 100;
 
@@ -62,7 +59,7 @@ final class Receiver {
         isFailing = false;
       } catch (RuntimeException error) {
         if (!isFailing && !isClosed) {
-          LOG.warn("cannot read responses, trying again: {}", error.getMessage());
+          Log.CLIENT.warn("cannot read responses, trying again: " + error.getMessage());
         }
         isFailing = true;
         Threads.pause(PAUSE_MS);
@@ -94,7 +91,8 @@ final class Receiver {
         call.receive(response);
       }
     } catch (JSONException error) {
-      LOG.warn("skipped an entry of {} that is not a response: {}", list, error.getMessage());
+      Log.CLIENT.warn(
+          "skipped an entry of " + list + " that is not a response: " + error.getMessage());
     }
   }
 }

@@ -1,6 +1,10 @@
 package rmbpeer;
 
-import org.json.JSONObject;
+import java.time.Instant;
+import java.util.Arrays;
+import java.util.List;
+import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
 
 /**
  * What a handler gets.
@@ -10,14 +14,40 @@ import org.json.JSONObject;
  * @param uid the message id, which is the same in each attempt
  * @param attempt the number of this attempt, from 1
  * @param key the idempotency key of a durable message, or null
+ * @param deadline when the request expires, or null
+ * @param traceparent the caller's W3C trace context, or null
+ * @param signal completes when the caller cancels, the deadline passes or the timeout ends
  */
-public record Request(Payload payload, String caller, String uid, int attempt, String key) {
-  static Request from(JSONObject message) {
-    return new Request(
-        Payload.from(message),
-        message.optString("src_name", message.getString("src")),
-        message.getString("ref"),
-        message.optInt("attempt", 1),
-        message.optString("key", null));
+public record Request(
+    Payload payload, String caller, String uid, int attempt, String key,
+    Instant deadline, String traceparent, CompletableFuture<Void> signal) {
+  /** A request without a deadline and a trace context. */
+  public Request(Payload payload, String caller, String uid, int attempt, String key) {
+    this(payload, caller, uid, attempt, key, null, null, new CompletableFuture<>());
+  }
+
+  /** A first attempt from the site "test", for testing a handler. */
+  public static Request of(Object payload) {
+    return new Request(Payload.of(payload), "test", UUID.randomUUID().toString(), 1, null);
+  }
+
+  /** Whether the signal has fired. */
+  public boolean isCancelled() {
+    return signal.isDone();
+  }
+
+  /** Ignores the signal. */
+  @Override
+  public boolean equals(Object other) {
+    return other instanceof Request request && values().equals(request.values());
+  }
+
+  @Override
+  public int hashCode() {
+    return values().hashCode();
+  }
+
+  private List<Object> values() {
+    return Arrays.asList(payload, caller, uid, attempt, key, deadline, traceparent);
   }
 }

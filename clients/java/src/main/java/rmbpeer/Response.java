@@ -1,5 +1,7 @@
 package rmbpeer;
 
+import static rmbpeer.RmbException.UNAVAILABLE;
+
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -8,43 +10,51 @@ import java.util.concurrent.CompletionStage;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import org.json.JSONObject;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 
 /** What a handler made of a request. {@code retry} is null unless it wants another attempt. */
 record Response(String entry, RetryLaterException retry) {
-  private static final Logger LOG = LoggerFactory.getLogger(RmbWorker.class);
   private static final List<String> REACTIVE =
       List.of("reactor.", "io.reactivex.", "io.smallrye.mutiny.");
 
-  static Response of(Handler handler, byte[] request) {
-    var response = new JSONObject();
+  static Response of(Handler handler, Job job, WorkerOptions options) {
     try {
-      JSONObject message = Json.envelope(request);
-      response.put("ref", message.get("ref"));
-      response.put("dst", message.get("src"));
-      Object result = run(handler, Request.from(message));
-      boolean isDiscarded = message.optBoolean("one_way") && !isDeferred(result);
+      Object result = run(handler, job.request(), options);
+      boolean isDiscarded = job.message.optBoolean("one_way") && !isDeferred(result);
       Payload payload = Payload.of(isDiscarded ? null : result);
-      return new Response(payload.addTo(response).toString(0), null);
+      return new Response(payload.addTo(address(job)).toString(0), null);
     } catch (RetryLaterException retry) {
-      return new Response(failure(response, RmbException.UNAVAILABLE, retry.getMessage()), retry);
+      int attempt = job.message.optInt("attempt", 1);
+      String reason = Objects.toString(retry.getMessage(), "");
+      return attempt < options.maxAttempts
+          ? failure(job, UNAVAILABLE, reason, retry)
+          : failure(job, UNAVAILABLE, reason + " (not retried: " + attempt + " attempts)", null);
     } catch (ServiceException error) {
-      return new Response(failure(response, error.code(), error.getMessage()), null);
+      return failure(job, error.code(), error.getMessage(), null);
     } catch (Throwable error) { // also a StackOverflowError fails only its own request
-      LOG.error("the handler failed on request {}", response.opt("ref"), error);
+      Log.WORKER.error("the handler failed on request " + job.message.opt("ref"), error);
       String type = error.getClass().getName(); // without its text: errors travel unencrypted
-      return new Response(failure(response, 500, "the handler failed: " + type), null);
-    } finally {
-      Thread.interrupted(); // a flag that the handler left would fail the next request
+      return failure(job, 500, "the handler failed: " + type, null);
     }
   }
 
-  private static Object run(Handler handler, Request request) throws Throwable {
+  static Response tooLate(Job job) {
+    return failure(job, 504, "the service took too long", null);
+  }
+
+  private static Object run(Handler handler, Request request, WorkerOptions options)
+      throws Throwable {
     try {
       return handler.handle(request);
-    } catch (CompletionException | ExecutionException wrapper) { // the handler waited for a future
-      throw Objects.requireNonNullElse(wrapper.getCause(), wrapper);
+    } catch (Throwable thrown) {
+      boolean isOfFuture =
+          thrown instanceof CompletionException || thrown instanceof ExecutionException;
+      Throwable error = isOfFuture ? Objects.requireNonNullElse(thrown.getCause(), thrown) : thrown;
+      boolean isDecided = error instanceof ServiceException || error instanceof RetryLaterException;
+      if (isDecided || !options.retryOn.test(error)) {
+        throw error;
+      }
+      Log.WORKER.error("the handler failed on request " + request.uid(), error);
+      throw new RetryLaterException("the service failed: " + error.getClass().getName());
     }
   }
 
@@ -55,8 +65,12 @@ record Response(String entry, RetryLaterException retry) {
         || result != null && REACTIVE.stream().anyMatch(result.getClass().getName()::startsWith);
   }
 
-  private static String failure(JSONObject response, int code, String message) {
+  private static Response failure(Job job, int code, String message, RetryLaterException retry) {
     var error = Map.of("code", code, "message", Objects.toString(message, ""));
-    return new JSONObject(response, "ref", "dst").put("err", error).toString(0);
+    return new Response(address(job).put("err", error).toString(0), retry);
+  }
+
+  private static JSONObject address(Job job) {
+    return new JSONObject(job.message, "ref").putOpt("dst", job.message.opt("src"));
   }
 }

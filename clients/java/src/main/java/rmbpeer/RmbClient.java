@@ -35,8 +35,7 @@ public final class RmbClient implements AutoCloseable {
   private final Executor callbacks =
       new ThreadPoolExecutor(
           0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS, new SynchronousQueue<>(), Threads::daemon);
-  private final Receiver receiver;
-  private final Sender sender;
+  private final Transport transport;
   private boolean isClosed;
 
   /** Uses the URL in the variable RMB_REDIS. */
@@ -46,10 +45,16 @@ public final class RmbClient implements AutoCloseable {
 
   /** Takes the URL from {@code rmb-peer app add}. Connects at the first request. */
   public RmbClient(String url) {
-    var connector = new Connector(url);
-    var script = new Script();
-    receiver = new Receiver(connector, script);
-    sender = new Sender(connector, script, receiver);
+    transport = new Sender(new Connector(url));
+  }
+
+  private RmbClient(Transport transport) {
+    this.transport = transport;
+  }
+
+  /** A client for tests. It has no network, and gives each call and message to the function. */
+  public static RmbClient fake(FakeSites sites) {
+    return new RmbClient(new FakeTransport(sites));
   }
 
   public Payload call(String site, String command, Object payload) {
@@ -131,7 +136,7 @@ public final class RmbClient implements AutoCloseable {
       RmbException error = Outcome.from(response).error();
       if (error != null) {
         boolean mayHaveRun = error.mayHaveRun() || responses.size() > 1;
-        throw new RmbException(error.code(), error.getMessage(), mayHaveRun);
+        throw new RmbException(error.code(), error.getMessage(), mayHaveRun, error.uid());
       }
     }
     JSONObject receipt = responses.get(0);
@@ -143,9 +148,8 @@ public final class RmbClient implements AutoCloseable {
   public synchronized void close() {
     if (!isClosed) {
       isClosed = true;
-      open.forEach(call -> sender.abandon(call, CANCELLED, "the client is closed"));
-      receiver.close();
-      sender.close();
+      open.forEach(call -> transport.abandon(call, CANCELLED, "the client is closed"));
+      transport.close();
     }
   }
 
@@ -163,12 +167,11 @@ public final class RmbClient implements AutoCloseable {
     }
     request.put("cmd", Objects.requireNonNull(command, "command"));
     request.put("dst", site);
-    request.put("ret", receiver.list);
-    var call = new Call(Payload.of(payload).addTo(request), timeout);
+    var call = new Call(request, Payload.of(payload), timeout);
     Threads.unlessDone(call.responses, timeoutMs, () -> {
-      sender.expireIfUnsent(call);
+      transport.expireIfUnsent(call);
       String message = "no response to " + command + " at " + site + " in " + timeoutMs + " ms";
-      Threads.unlessDone(call.responses, graceMs, () -> sender.abandon(call, TIMEOUT, message));
+      Threads.unlessDone(call.responses, graceMs, () -> transport.abandon(call, TIMEOUT, message));
     });
     submit(call);
     return call;
@@ -181,7 +184,7 @@ public final class RmbClient implements AutoCloseable {
     }
     open.add(call);
     call.responses.whenComplete((responses, error) -> open.remove(call));
-    sender.add(call);
+    transport.add(call);
   }
 
   private List<JSONObject> await(Call call) {
@@ -200,7 +203,7 @@ public final class RmbClient implements AutoCloseable {
   }
 
   private void cancel(Call call) {
-    sender.abandon(call, CANCELLED, "the call was cancelled");
+    transport.abandon(call, CANCELLED, "the call was cancelled");
   }
 
   private static Payload result(List<JSONObject> responses) {

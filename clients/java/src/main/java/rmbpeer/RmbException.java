@@ -10,10 +10,17 @@ public final class RmbException extends RuntimeException {
 
   private final long code;
   private final boolean mayHaveRun;
+  private final String uid;
 
   /** Creates an error. A handler throws {@link ServiceException} instead. */
   public RmbException(long code, String message, boolean mayHaveRun) {
-    super(message);
+    this(code, message, mayHaveRun, null);
+  }
+
+  RmbException(long code, String message, boolean mayHaveRun, String uid) {
+    super(uid == null || message.contains(uid)
+        ? message : message + "; see `rmb-peer where " + uid + "`");
+    this.uid = uid;
     this.code = code;
     this.mayHaveRun = mayHaveRun;
   }
@@ -26,6 +33,11 @@ public final class RmbException extends RuntimeException {
   /** False only if the request has not run and will not, so that it is safe to repeat. */
   public boolean mayHaveRun() {
     return mayHaveRun;
+  }
+
+  /** After a timeout, the request's id for {@code rmb-peer where}. Null if it is unknown. */
+  public String uid() {
+    return uid;
   }
 
   @Override

@@ -8,32 +8,33 @@ import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 import redis.clients.jedis.exceptions.JedisException;
 
 /** Serves a command under a lease. Its threads keep the JVM running until it is closed. */
 public final class RmbWorker implements AutoCloseable {
-  private static final Logger LOG = LoggerFactory.getLogger(RmbWorker.class);
-
   private final Map<Slot, Thread> slots = new LinkedHashMap<>();
   private final Script script = new Script();
   private final CompletableFuture<Void> ended = new CompletableFuture<>();
   private final CountDownLatch running;
   private final List<String> leases;
-  private final long seconds;
+  private final Watch watch;
   private final Link link;
   private volatile String failure;
 
   private RmbWorker(String command, WorkerOptions options, Handler handler) {
     var connector = new Connector(options.url == null ? System.getenv("RMB_REDIS") : options.url);
     link = new Link(connector);
-    seconds = options.leaseSeconds;
+    watch = new Watch(link, script, options.leaseSeconds);
     running = new CountDownLatch(options.concurrency);
     var name = UUID.randomUUID();
     for (int number = 1; number <= options.concurrency; number++) {
-      var slot = new Slot(name + ":" + number, command, seconds, new Link(connector), script);
-      slots.put(slot, new Thread(() -> run(slot, handler), "rmb-" + command + "-" + number));
+      var slot = new Slot(name + ":" + number, command, options, new Link(connector), script);
+      var thread = new Thread(() -> slot.run(handler, watch), "rmb-" + command + "-" + number);
+      if (options.timeout != null) { // not by default: the threads that a handler starts inherit it
+        thread.setDaemon(true);
+      }
+      slots.put(slot, thread);
+      slot.ended.whenComplete((nothing, error) -> slotEnded(error));
     }
     leases = slots.keySet().stream().map(slot -> slot.lease).toList();
   }
@@ -57,8 +58,8 @@ public final class RmbWorker implements AutoCloseable {
   }
 
   /**
-   * Takes no more requests, and waits until the running ones have their responses. Called from a
-   * handler, it does not wait.
+   * Takes no more requests, and waits until the running ones have their responses. A handler whose
+   * signal has fired is abandoned after the stop grace. Called from a handler, it does not wait.
    *
    * @throws RmbException if Redis did not take a response within 20 seconds
    */
@@ -75,9 +76,9 @@ public final class RmbWorker implements AutoCloseable {
 
   private void start() {
     try {
-      renew();
+      watch.begin(leases);
     } catch (JedisException error) {
-      LOG.debug("waiting for the gateway: {}", error.getMessage()); // the slots warn
+      Log.WORKER.debug("waiting for the gateway: " + error.getMessage()); // the slots warn
     } catch (RmbException error) {
       link.close();
       throw error;
@@ -88,59 +89,34 @@ public final class RmbWorker implements AutoCloseable {
     keeper.start();
   }
 
-  private void run(Slot slot, Handler handler) {
-    try {
-      slot.run(handler);
-    } catch (RuntimeException | Error error) {
+  private void slotEnded(Throwable error) {
+    if (error != null) {
       fail(error);
-    } finally {
-      running.countDown();
     }
+    running.countDown();
   }
 
   /** The slots share a heartbeat, so a failed slot's request is retried only once all stop. */
   private void fail(Throwable error) {
     failure = "the worker stops with an unfinished request, which may run again: " + error;
     slots.keySet().forEach(Slot::stop);
-    LOG.error(failure);
+    Log.WORKER.error(failure, null);
   }
 
   private void keepLeases() {
     try (link) {
-      long intervalMs = seconds * 1000 / 3;
-      long waitMs = intervalMs;
-      while (!running.await(waitMs, TimeUnit.MILLISECONDS)) {
-        waitMs = renewIfNeeded() ? intervalMs : Math.min(intervalMs, 1000);
+      while (!running.await(watch.tickMs, TimeUnit.MILLISECONDS)) {
+        watch.tick(slots.keySet());
       }
       if (failure == null) {
         script.step(link, leases, "leave");
       }
     } catch (JedisException | RmbException error) {
-      LOG.debug("the lease is left to expire: {}", error.getMessage());
+      Log.WORKER.debug("the lease is left to expire: " + error.getMessage());
     } catch (InterruptedException error) {
       fail(error);
     } finally {
       ended.complete(null);
     }
-  }
-
-  private boolean renewIfNeeded() {
-    boolean isNeeded = false;
-    for (Slot slot : slots.keySet()) {
-      isNeeded |= slot.needsRenewal();
-    }
-    try {
-      if (isNeeded) {
-        renew();
-      }
-      return true;
-    } catch (JedisException | RmbException error) {
-      LOG.warn("cannot renew the lease, trying again: {}", error.getMessage());
-      return false;
-    }
-  }
-
-  private void renew() {
-    script.step(link, leases.subList(0, 1), "renew", seconds);
   }
 }

@@ -15,7 +15,9 @@ import redis.clients.jedis.exceptions.JedisNoScriptException;
 
 /** The script that the gateway provides. Each of its steps is safe to repeat. */
 final class Script {
-  private volatile Object loadedSha;
+  private record Loaded(Object sha, boolean canWatch) {}
+
+  private volatile Loaded loaded;
 
   /**
    * Runs a step.
@@ -24,13 +26,27 @@ final class Script {
    * @throws RmbException if the login is rejected or the gateway is too old
    */
   Object step(Link link, List<String> keys, Object... arguments) {
+    return run(link, false, keys, arguments);
+  }
+
+  /** Runs a step that a gateway of 0.7.0 lacks. With such a gateway, returns null. */
+  Object stepIfCanWatch(Link link, List<String> keys, Object... arguments) {
+    return run(link, true, keys, arguments);
+  }
+
+  private Object run(Link link, boolean isNew, List<String> keys, Object[] arguments) {
     try {
-      return loadAndRun(link, keys, arguments);
+      try {
+        Loaded script = Objects.requireNonNullElseGet(loaded, () -> load(link));
+        return evaluate(link, script, isNew, keys, arguments);
+      } catch (JedisNoScriptException error) {
+        return evaluate(link, load(link), isNew, keys, arguments);
+      }
     } catch (JedisAccessControlException error) {
       String advice = "Redis rejects the login; use the URL from `rmb-peer app add`: ";
       throw new RmbException(RmbException.UNAVAILABLE, advice + error.getMessage(), false);
     } catch (JedisException error) {
-      loadedSha = null;
+      loaded = null;
       throw error;
     }
   }
@@ -44,21 +60,18 @@ final class Script {
     }
   }
 
-  private Object loadAndRun(Link link, List<String> keys, Object[] arguments) {
-    var words = new ArrayList<Object>();
-    words.add(Objects.requireNonNullElseGet(loadedSha, () -> load(link)));
-    words.add(keys.size());
+  private static Object evaluate(
+      Link link, Loaded script, boolean isNew, List<String> keys, Object[] arguments) {
+    if (isNew && !script.canWatch) {
+      return null;
+    }
+    var words = new ArrayList<Object>(List.of(script.sha, keys.size()));
     words.addAll(keys);
     words.addAll(List.of(arguments));
-    try {
-      return link.run(Command.EVALSHA, words.toArray());
-    } catch (JedisNoScriptException error) {
-      words.set(0, load(link));
-      return link.run(Command.EVALSHA, words.toArray());
-    }
+    return link.run(Command.EVALSHA, words.toArray());
   }
 
-  private Object load(Link link) {
+  private Loaded load(Link link) {
     byte[] source = (byte[]) link.run(Command.GET, "rmb:worker-script");
     if (source == null) {
       throw new JedisException("no gateway has started on this Redis database");
@@ -69,7 +82,8 @@ final class Script {
       throw new RmbException(RmbException.GATEWAY_TOO_OLD, message, false);
     }
     Object sha = link.run(Command.SCRIPT, "LOAD", source);
-    loadedSha = sha;
-    return sha;
+    var script = new Loaded(sha, firstLine.contains("can watch"));
+    loaded = script;
+    return script;
   }
 }

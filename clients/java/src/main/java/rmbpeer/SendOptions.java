@@ -6,38 +6,46 @@ import org.json.JSONObject;
 /** Immutable options of a durable message: {@code SendOptions.DEFAULT.withKey("order-17")}. */
 public final class SendOptions {
   public static final SendOptions DEFAULT =
-      new SendOptions(Duration.ofSeconds(30), Duration.ofDays(7), null, null);
+      new SendOptions(Duration.ofSeconds(30), Duration.ofDays(7), null, null, null);
 
   final Duration timeout;
   private final Duration keep;
   private final String key;
   private final String orderingKey;
+  private final String traceparent;
 
-  private SendOptions(Duration timeout, Duration keep, String key, String orderingKey) {
+  private SendOptions(
+      Duration timeout, Duration keep, String key, String orderingKey, String traceparent) {
     this.timeout = timeout;
     this.keep = keep;
     this.key = key;
     this.orderingKey = orderingKey;
+    this.traceparent = traceparent;
   }
 
   /** How long to wait for the receipt. */
   public SendOptions withTimeout(Duration timeout) {
-    return new SendOptions(timeout, keep, key, orderingKey);
+    return new SendOptions(timeout, keep, key, orderingKey, traceparent);
   }
 
   /** How long the message may wait for its receiver, in whole seconds. */
   public SendOptions withKeep(Duration keep) {
-    return new SendOptions(timeout, keep, key, orderingKey);
+    return new SendOptions(timeout, keep, key, orderingKey, traceparent);
   }
 
   /** The idempotency key: the receiver delivers only the first message that has it. */
   public SendOptions withKey(String key) {
-    return new SendOptions(timeout, keep, key, orderingKey);
+    return new SendOptions(timeout, keep, key, orderingKey, traceparent);
   }
 
   /** The message keeps its order only with those that have the same ordering key. */
   public SendOptions withOrderingKey(String orderingKey) {
-    return new SendOptions(timeout, keep, key, orderingKey);
+    return new SendOptions(timeout, keep, key, orderingKey, traceparent);
+  }
+
+  /** The W3C trace context for the handler, or null. */
+  public SendOptions withTraceparent(String traceparent) {
+    return new SendOptions(timeout, keep, key, orderingKey, traceparent);
   }
 
   JSONObject fields() {
@@ -46,6 +54,7 @@ public final class SendOptions {
         .put("one_way", true)
         .put("receipt", "accepted")
         .putOpt("key", key)
-        .putOpt("ordering_key", orderingKey);
+        .putOpt("ordering_key", orderingKey)
+        .putOpt("traceparent", traceparent);
   }
 }

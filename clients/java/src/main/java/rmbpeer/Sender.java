@@ -1,5 +1,7 @@
 package rmbpeer;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static rmbpeer.RmbException.TIMEOUT;
 import static rmbpeer.RmbException.UNAVAILABLE;
 
 import java.util.ArrayList;
@@ -15,20 +17,19 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.Stream;
 import org.json.JSONObject;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
 import redis.clients.jedis.Protocol.Command;
 import redis.clients.jedis.exceptions.JedisDataException;
 import redis.clients.jedis.exceptions.JedisException;
 
 /** Pushes a client's requests in order, each at most once, and withdraws them. One thread. */
-final class Sender {
-  private static final Logger LOG = LoggerFactory.getLogger(RmbClient.class);
+final class Sender implements Transport {
   private static final String REQUESTS = "msgbus.system.local";
   private static final int BATCH_MAX = 64;
   private static final int PAUSE_MS = 200;
   private static final int REPLICAS_WAIT_MS = 2000;
   private static final int CLEANUP_WAIT_MS = 2000;
+  private static final int UID_POLL_MS = 50;
+  private static final int UID_POLLS_MAX = 20;
 
   // Once the client is closed, all calls have ended, and a late task has nothing to do.
   private final ScheduledThreadPoolExecutor thread =
@@ -37,38 +38,50 @@ final class Sender {
   private final AtomicBoolean isScheduled = new AtomicBoolean();
   private final Link link;
   private final int replicas;
-  private final Script script;
+  private final Script script = new Script();
   private final Receiver receiver;
   private volatile String obstacle;
   private boolean hasPushed;
 
-  Sender(Connector connector, Script script, Receiver receiver) {
+  Sender(Connector connector) {
     this.link = new Link(connector);
     this.replicas = connector.url.replicas;
-    this.script = script;
-    this.receiver = receiver;
+    this.receiver = new Receiver(connector, script);
   }
 
-  void add(Call call) {
+  @Override
+  public void add(Call call) {
+    call.request.put("ret", receiver.list);
     unsent.add(call);
     schedule(0);
   }
 
-  void expireIfUnsent(Call call) {
+  @Override
+  public void expireIfUnsent(Call call) {
     String reason = Objects.requireNonNullElse(obstacle, "no reply within the timeout");
     call.failIfUnsent(UNAVAILABLE, "cannot reach the gateway's Redis; is it running? " + reason);
   }
 
   /** Ends a call within two seconds, and takes its request back if possible. */
-  void abandon(Call call, int code, String message) {
+  @Override
+  public void abandon(Call call, int code, String message) {
     call.failIfUnsent(code, message);
     if (!call.responses.isDone()) {
       Threads.unlessDone(call.responses, CLEANUP_WAIT_MS, () -> call.fail(code, message, true));
-      thread.execute(() -> call.fail(code, message, !withdraw(call, code)));
+      thread.execute(() -> {
+        boolean isWithdrawn = withdraw(call, code);
+        if (isWithdrawn || code != TIMEOUT || call.isDurable) {
+          call.fail(code, message, !isWithdrawn);
+        } else {
+          timeOutWithUid(call, message, UID_POLLS_MAX);
+        }
+      });
     }
   }
 
-  void close() {
+  @Override
+  public void close() {
+    receiver.close();
     var cleanup = CompletableFuture.runAsync(this::deleteReplyList, thread);
     thread.shutdown();
     cleanup.completeOnTimeout(null, CLEANUP_WAIT_MS, TimeUnit.MILLISECONDS).join();
@@ -168,9 +181,28 @@ final class Sender {
         link.run(Command.LPUSH, "msgbus.system.cancel", cancellation);
       }
     } catch (JedisException error) {
-      LOG.warn("cannot withdraw a request, so it may still run: {}", error.getMessage());
+      Log.CLIENT.warn("cannot withdraw a request, so it may still run: " + error.getMessage());
     }
     return false;
+  }
+
+  /** Only the gateway knows the uid. It answers 0 until it has looked. */
+  private void timeOutWithUid(Call call, String message, int pollsLeft) {
+    Object answer = null;
+    try {
+      if (obstacle == null && !call.responses.isDone()) {
+        answer = script.stepIfCanWatch(link, List.of(receiver.list), "uid", call.ref);
+      }
+    } catch (JedisException | RmbException error) {
+      Log.CLIENT.debug("cannot ask for the uid of a call: " + error.getMessage());
+    }
+    if (answer instanceof Long && pollsLeft > 0) {
+      Runnable again = () -> timeOutWithUid(call, message, pollsLeft - 1);
+      thread.schedule(again, UID_POLL_MS, TimeUnit.MILLISECONDS);
+      return;
+    }
+    String uid = answer instanceof byte[] text && text.length > 0 ? new String(text, UTF_8) : null;
+    call.responses.completeExceptionally(new RmbException(TIMEOUT, message, true, uid));
   }
 
   private void deleteReplyList() {
@@ -179,7 +211,7 @@ final class Sender {
         link.run(Command.DEL, receiver.list);
       }
     } catch (JedisException error) {
-      LOG.debug("the reply list is left to expire: {}", error.getMessage());
+      Log.CLIENT.debug("the reply list is left to expire: " + error.getMessage());
     }
   }
 }

@@ -3,57 +3,135 @@ package rmbpeer;
 import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
-import java.util.concurrent.atomic.AtomicBoolean;
-import org.slf4j.Logger;
-import org.slf4j.LoggerFactory;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import redis.clients.jedis.Protocol.Command;
 import redis.clients.jedis.exceptions.JedisException;
 
 /** Takes, runs and finishes one request after another, in one lease list. */
 final class Slot {
-  private static final Logger LOG = LoggerFactory.getLogger(RmbWorker.class);
   private static final byte[] NONE = {};
   private static final int PAUSE_MS = 1000;
   private static final Duration STOP_WAIT = Duration.ofSeconds(20);
 
   final String lease;
+  /** Completes when the slot has stopped, or has abandoned its handler. */
+  final CompletableFuture<Void> ended = new CompletableFuture<>();
+
   private final String command;
+  private final WorkerOptions options;
   private final long seconds;
   private final Link link;
   private final Script script;
-  private final AtomicBoolean wasIdle = new AtomicBoolean();
+  private volatile long steppedAtNanos = System.nanoTime();
+  private volatile Job running;
   private volatile boolean isStopping;
 
-  Slot(String name, String command, long seconds, Link link, Script script) {
+  Slot(String name, String command, WorkerOptions options, Link link, Script script) {
     this.lease = "rmb:lease:" + name + ":" + command;
     this.command = command;
-    this.seconds = seconds;
+    this.options = options;
+    this.seconds = options.leaseSeconds;
     this.link = link;
     this.script = script;
   }
 
-  void run(Handler handler) {
+  void run(Handler handler, Watch watch) {
     try (link) {
       byte[] request = take();
-      while (request.length > 0 || !isStopping) {
-        wasIdle.set(request.length == 0);
+      while (!isStopping) {
         if (request.length == 0) {
           awaitRequest();
           request = take();
         } else {
-          request = finishAndTake(request, Response.of(handler, request));
+          request = serve(handler, new Job(request, watch.gatewayAheadMs()));
         }
       }
+      giveBack();
+    } catch (RuntimeException | Error error) {
+      ended.completeExceptionally(error);
     }
+    ended.complete(null);
   }
 
-  void stop() {
+  synchronized void stop() {
+    Job job = running;
+    if (!isStopping && job != null) {
+      job.whenLateFor(options.stopGrace, () -> abandon(job));
+    }
     isStopping = true;
   }
 
-  /** False if the slot is idle and has looked for work since the last call: that also renews. */
-  boolean needsRenewal() {
-    return !wasIdle.getAndSet(false);
+  /** The job whose handler runs, or null. */
+  Job job() {
+    return running;
+  }
+
+  long msSinceStep() {
+    return TimeUnit.NANOSECONDS.toMillis(System.nanoTime() - steppedAtNanos);
+  }
+
+  /** Returns the next request, or NONE. */
+  private byte[] serve(Handler handler, Job job) {
+    if (!begin(job)) {
+      job.end();
+      return NONE;
+    }
+    if (options.timeout != null) {
+      job.unlessReturned(options.timeout, () -> timeOut(job));
+    }
+    Response response = Response.of(handler, job, options);
+    running = null;
+    byte[] next = job.end() ? respond(job.entry, response, true) : null;
+    return Objects.requireNonNullElseGet(next, this::take);
+  }
+
+  private synchronized boolean begin(Job job) {
+    running = isStopping ? null : job;
+    return !isStopping;
+  }
+
+  private void timeOut(Job job) {
+    if (overrule(job) != null) {
+      job.interrupt();
+    }
+  }
+
+  private void abandon(Job job) {
+    var responded = overrule(job);
+    if (responded != null) {
+      responded.thenRunAsync(() -> {
+        Log.WORKER.warn("abandoned the handler of " + describe(job) + ", which ignores its signal");
+        link.close();
+        ended.complete(null);
+      }, Threads::start);
+    }
+  }
+
+  /** The handler occupies the slot's thread, so another one uses the slot's connection. */
+  private CompletableFuture<Void> overrule(Job job) {
+    return job.overrule(() -> {
+      try {
+        Log.WORKER.warn("the handler of " + describe(job) + " took too long");
+        respond(job.entry, Response.tooLate(job), false);
+      } catch (RuntimeException error) {
+        ended.completeExceptionally(error);
+        throw error;
+      }
+    });
+  }
+
+  private String describe(Job job) {
+    return command + " for request " + job.message.opt("ref");
+  }
+
+  /** Another worker gets a request that arrived during the stop. */
+  private void giveBack() {
+    try {
+      link.run(Command.LMOVE, lease, "msgbus." + command, "LEFT", "RIGHT");
+    } catch (JedisException error) {
+      Log.WORKER.debug("the slot's list is left to the end of the lease: " + error.getMessage());
+    }
   }
 
   private void awaitRequest() {
@@ -75,11 +153,12 @@ final class Slot {
     return NONE;
   }
 
-  private byte[] finishAndTake(byte[] request, Response response) {
+  /** Repeats {@link #finish} until Redis confirms it. */
+  private byte[] respond(byte[] request, Response response, boolean takes) {
     long runningAt = System.nanoTime();
     for (int failures = 0; ; failures++) {
       try {
-        return Objects.requireNonNullElseGet(finish(request, response), this::take);
+        return finish(request, response, takes && !isStopping);
       } catch (JedisException | RmbException error) {
         if (!isStopping) {
           runningAt = System.nanoTime();
@@ -92,10 +171,10 @@ final class Slot {
   }
 
   /** Returns the next request or NONE; null if the step did not look for one. */
-  private byte[] finish(byte[] request, Response response) {
+  private byte[] finish(byte[] request, Response response, boolean takes) {
     String entry = response.entry();
     if (response.retry() == null) {
-      Object slots = step("work", seconds, isStopping ? 0 : 1, Script.digest(request), entry);
+      Object slots = step("work", seconds, takes ? 1 : 0, Script.digest(request), entry);
       if (((List<?>) slots).get(0) instanceof byte[] next) {
         return next;
       }
@@ -110,12 +189,18 @@ final class Slot {
   }
 
   private Object step(Object... arguments) {
-    return script.step(link, List.of(lease), arguments);
+    long startedAtNanos = System.nanoTime();
+    Object result = script.step(link, List.of(lease), arguments);
+    if (arguments[0].equals("work")) { // only that step renews
+      steppedAtNanos = startedAtNanos;
+    }
+    return result;
   }
 
   private void pauseAfter(RuntimeException error, int failures) {
     if (failures % 60 == 0) {
-      LOG.warn("cannot serve {}, trying again every second: {}", command, error.getMessage());
+      Log.WORKER.warn(
+          "cannot serve " + command + ", trying again every second: " + error.getMessage());
     }
     Threads.pause(PAUSE_MS);
   }

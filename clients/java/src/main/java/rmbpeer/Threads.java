@@ -14,6 +14,10 @@ final class Threads {
     return thread;
   }
 
+  static void start(Runnable task) {
+    daemon(task).start();
+  }
+
   /** Runs a quick action after a delay, unless the future has completed by then. */
   static void unlessDone(CompletableFuture<?> future, long delayMs, Runnable action) {
     future

@@ -1,13 +1,15 @@
 // Lets the conformance suite drive the Java library: `Driver call` or `Driver serve`.
 import java.io.*;
 import java.nio.file.*;
-import java.time.Duration;
+import java.time.*;
 import java.util.*;
 import org.json.*;
 import rmbpeer.*;
 
 public class Driver {
   static RmbClient client;
+
+  static class Flaky extends IOException {}
 
   public static void main(String[] args) {
     if (args[0].equals("serve")) {
@@ -28,7 +30,8 @@ public class Driver {
 
   static Map<String, Object> describe(RuntimeException error) {
     if (error instanceof RmbException known) {
-      return Map.of("code", known.code(), "message", known.getMessage(), "may_have_run", known.mayHaveRun());
+      Object uid = known.uid() == null ? JSONObject.NULL : known.uid();
+      return Map.of("code", known.code(), "message", known.getMessage(), "may_have_run", known.mayHaveRun(), "uid", uid);
     }
     return Map.of("code", JSONObject.NULL, "message", error.toString(), "may_have_run", JSONObject.NULL);
   }
@@ -54,10 +57,25 @@ public class Driver {
   static CallOptions options(JSONObject order) {
     return CallOptions.DEFAULT
         .withTimeout(Duration.ofSeconds(order.getLong("timeout")))
+        .withTraceparent(order.optString("traceparent", null))
         .withFailFast(order.optBoolean("fail_fast"));
   }
 
+  static Object value(String name) {
+    return switch (name) {
+      case "time" -> OffsetDateTime.of(2030, 1, 2, 10, 0, 0, 0, ZoneOffset.ofHours(1));
+      case "integer" -> Long.MAX_VALUE;
+      case "half-emoji" -> Map.of("text", "a\ud83d");
+      case "long-half-emoji" -> Map.of("text", "a".repeat(5000) + "\ud83d");
+      case "oversized" -> new byte[17 << 20];
+      default -> throw new IllegalStateException("unknown value");
+    };
+  }
+
   static Object payload(JSONObject order) {
+    if (order.has("value")) {
+      return value(order.getString("value"));
+    }
     return order.has("bytes") ? Base64.getDecoder().decode(order.getString("bytes")) : order.opt("json");
   }
 
@@ -108,6 +126,7 @@ public class Driver {
   static Receipt send(JSONObject order) {
     var options = SendOptions.DEFAULT
         .withTimeout(Duration.ofSeconds(order.getLong("timeout")))
+        .withTraceparent(order.optString("traceparent", null))
         .withKey(order.optString("key", null))
         .withOrderingKey(order.optString("ordering_key", null));
     if (order.has("keep")) {
@@ -119,7 +138,15 @@ public class Driver {
   static void serve() {
     var options = WorkerOptions.DEFAULT
         .withLease(Duration.ofSeconds(Long.parseLong(System.getenv("LEASE_SECONDS"))))
-        .withConcurrency(Integer.parseInt(System.getenv("CONCURRENCY")));
+        .withConcurrency(Integer.parseInt(System.getenv("CONCURRENCY")))
+        .withRetryOn(Flaky.class)
+        .withMaxAttempts(2);
+    if (System.getenv("TIMEOUT_SECONDS") != null) {
+      options = options.withTimeout(Duration.ofSeconds(Long.parseLong(System.getenv("TIMEOUT_SECONDS"))));
+    }
+    if (System.getenv("GRACE_SECONDS") != null) {
+      options = options.withStopGrace(Duration.ofSeconds(Long.parseLong(System.getenv("GRACE_SECONDS"))));
+    }
     var worker = RmbWorker.serve("work", options, Driver::handle);
     Runtime.getRuntime().addShutdownHook(new Thread(() -> {
       worker.close();
@@ -127,12 +154,13 @@ public class Driver {
     }));
   }
 
-  static Object handle(Request request) throws IOException {
+  static Object handle(Request request) throws Exception {
     JSONObject job = request.payload().jsonObject();
     System.out.println("job " + job.optString("id"));
     if (job.has("until")) {
       awaitFile(job.getString("until"));
     }
+    Thread.sleep((long) (1000 * job.optDouble("block", 0)));
     return switch (job.getString("do")) {
       case "json" -> job.opt("value");
       case "bytes" -> Base64.getDecoder().decode(job.getString("value"));
@@ -140,7 +168,22 @@ public class Driver {
       case "unencodable" -> new Object();
       case "unfinished" -> new java.util.concurrent.CompletableFuture<>();
       case "caller" -> request.caller();
-      case "fail" -> throw new ServiceException(422, job.getString("value"));
+      case "fail" -> throw new ServiceException(job.optInt("code", 422), job.getString("value"));
+      case "deadline" -> request.deadline().getEpochSecond();
+      case "trace" -> request.traceparent();
+      case "value" -> value(job.getString("value"));
+      case "hang" -> new java.util.concurrent.CompletableFuture<>().join();
+      case "signal" -> {
+        request.signal().get();
+        System.out.println("stopped " + job.optString("id"));
+        yield null;
+      }
+      case "flaky" -> {
+        if (request.attempt() < job.getInt("value")) {
+          throw new Flaky();
+        }
+        yield request.attempt();
+      }
       case "retry" -> {
         if (request.attempt() == 1) {
           throw new RetryLaterException("not yet", Duration.ofMillis((long) (1000 * job.getDouble("value"))));

@@ -16,7 +16,8 @@ public class Values {
   }
 
   public static void main(String[] args) {
-    var plain = List.of(new Line(null), 'a', DayOfWeek.MONDAY, LocalDate.EPOCH, Duration.ZERO, new UUID(0, 0), new int[] {1});
+    var plain = List.of(new Line(null), 'a', DayOfWeek.MONDAY, LocalDate.EPOCH, Duration.ZERO, new UUID(0, 0), new int[] {1},
+        LocalDate.EPOCH.atStartOfDay(), LocalTime.NOON, LocalDate.EPOCH.atStartOfDay(ZoneId.of("Europe/Paris")));
     for (Object value : List.of(plain, new Order(), new Line(new Order()), Optional.of(1), new Date(0), new CompletableFuture<>())) {
       try {
         System.out.println(Payload.of(value));
