@@ -58,6 +58,7 @@ public class Driver {
     return CallOptions.DEFAULT
         .withTimeout(Duration.ofSeconds(order.getLong("timeout")))
         .withTraceparent(order.optString("traceparent", null))
+        .withNeedWorker(order.optBoolean("need_worker"))
         .withFailFast(order.optBoolean("fail_fast"));
   }
 
