@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+from functools import partial
 
 import pytest
 
@@ -10,12 +11,13 @@ from tests.clients.behaviours import BEHAVIOURS
 from tests.clients.languages import Language
 from tests.support.ports import server_port
 from tests.support.processes import ROOT
+from tests.support.waiting import NEVER_S, until
 from tests.workers.site import kill
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
 
 README = (ROOT / "clients/php/README.md").read_text(encoding="utf-8")
-INSTALL, CALL, SERVE = re.findall(r"```\w+\n(.*?)```", README, re.S)
+INSTALL, CALL, SERVE, TEST = re.findall(r"```\w+\n(.*?)```", README, re.S)
 COMPOSER = 'export COMPOSER_HOME="$PWD/.composer" COMPOSER_NO_INTERACTION=1 COMPOSER_DISABLE_NETWORK=1'
 LANGUAGE = Language(
     "php",
@@ -57,13 +59,43 @@ async def test_the_programs_of_the_readme_work(bench, project):
     await kill(worker)
 
 
-async def test_a_signal_during_a_failing_query_stops_a_console_command(bench):
+async def test_the_readme_tests_without_a_network(project):
+    (project.directory / "test.php").write_text(TEST)
+    assert await project.run("php test.php") == "HI, porto\nHI, test"
+
+
+async def test_a_fake_client_lists_requests_and_returns_errors(project):
+    program = """require "vendor/autoload.php";
+        $client = new RmbPeer\\FakeClient(["fail" => fn () => throw new RmbPeer\\ServiceError(409, "taken")]);
+        echo $client->callMany(["a", "b"], "fail", timeout: 1)[1]->error->getCode(), $client->send("c", "other")->stage;
+        echo implode(array_column($client->requests, "site"));"""
+    assert await project.run(f"php -r '{program}'") == "409acceptedabc"
+
+
+async def test_commands_take_turns_and_each_wakes_an_idle_worker(bench):
+    await bench.open(bench.lisbon.url)
+    for command, count in (("a", 4), ("c", 2)):
+        request = json.dumps({"cmd": command, "dst": "porto", "json": 0, "ret": "turns", "exp": NEVER_S})
+        await bench.lisbon.redis.lpush("msgbus.system.local", *[request] * count)
+        await until(partial(bench.porto.redis.llen, f"msgbus.{command}"), equals=count)
+    worker = await bench.start("exec php several.php", RMB_REDIS=bench.porto.direct_url)
+    await worker.until("acacaa")
+    outcome = await bench.ask("call", command="b", json=NEVER_S, need_worker=True)
+    assert outcome["error"]["code"] == 504
+    for command in "cbba":
+        assert await bench.ask("call", command=command, json=0, need_worker=True) == {"result": command}
+    worker.process.terminate()
+    assert await worker.end() == 0, str(worker)
+
+
+@pytest.mark.parametrize("timeout", ["", str(NEVER_S)])
+async def test_a_signal_during_a_failing_query_stops_a_console_command(bench, timeout):
     async def stop_and_fail(reader, writer):
         await reader.readline()
         worker.process.terminate()
         writer.close()
 
-    worker = await bench.start("exec php console.php")
+    worker = await bench.start("exec php console.php", TIMEOUT_SECONDS=timeout)
     port = server_port()
     async with await asyncio.start_server(stop_and_fail, "127.0.0.1", port):
         request = {"cmd": "query", "dst": "lisbon", "json": port, "keep": 3600}

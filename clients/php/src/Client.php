@@ -15,7 +15,7 @@ use RmbPeer\Internal\Socket;
 use SensitiveParameter;
 
 /** Calls commands at other sites. A payload is a `Payload`, or any value for `json_encode`. Times are in seconds. */
-final class Client
+final class Client implements Caller
 {
     private readonly Connection $connection;
 
@@ -32,6 +32,7 @@ final class Client
      * @param bool $needWorker fail if the command has no worker
      * @param ?Closure(): bool $cancelled is polled during the call, and cancels it by returning true
      * @param bool $explainTimeout wait up to 10 seconds longer for the gateway's error 504, which names the cause
+     * @param ?string $traceparent the W3C trace context, for the handler
      * @throws RmbError
      */
     public function call(
@@ -43,8 +44,9 @@ final class Client
         bool $needWorker = false,
         ?Closure $cancelled = null,
         bool $explainTimeout = false,
+        ?string $traceparent = null,
     ): Payload {
-        $options = [$timeout, $failFast, $needWorker, $cancelled, $explainTimeout];
+        $options = [$timeout, $failFast, $needWorker, $cancelled, $explainTimeout, $traceparent];
         [$outcome] = $this->callMany([$site], $command, $payload, ...$options);
         return $outcome->result ?? throw $outcome->error;
     }
@@ -65,6 +67,7 @@ final class Client
         bool $needWorker = false,
         ?Closure $cancelled = null,
         bool $explainTimeout = false,
+        ?string $traceparent = null,
     ): array {
         if (is_array($sites) && preg_grep('~^@~', $sites)) {
             throw new InvalidArgumentException("a group is not a site: use callMany('@group', ...)");
@@ -75,6 +78,7 @@ final class Client
         $names = array_map('strval', array_values(array_unique((array) $sites)));
         $tags = array_keys(array_filter(['fail-fast' => $failFast, 'need-worker' => $needWorker]));
         $fields = ['cmd' => $command, 'tag' => implode(',', $tags) ?: null];
+        $fields += array_filter(['traceparent' => $traceparent]);
         $isGroup = str_starts_with($names[0], '@');
         $exchange = new Exchange($this->connection, $timeout, $cancelled, waitsForReport: $isGroup || $explainTimeout);
         $outcomes = [];
@@ -102,15 +106,18 @@ final class Client
         ?string $key = null,
         ?string $orderingKey = null,
         float $timeout = 30,
+        ?string $traceparent = null,
     ): Receipt {
         $fields = ['cmd' => $command, 'exp' => 0, 'keep' => $keep, 'one_way' => true, 'receipt' => 'accepted'];
         $fields += array_filter(['key' => $key, 'ordering_key' => $orderingKey], 'is_string');
+        $fields += array_filter(['traceparent' => $traceparent]);
         $exchange = new Exchange($this->connection, $timeout);
         $responses = $exchange->run([$site], $fields, $payload);
         foreach ($responses as $response) {
             $error = Entry::error($response);
             if ($error) {
-                throw new RmbError($error->getCode(), $error->getMessage(), $error->mayHaveRun || isset($responses[1]));
+                $mayHaveRun = $error->mayHaveRun || isset($responses[1]);
+                throw new RmbError($error->getCode(), $error->getMessage(), $mayHaveRun, $error->uid);
             }
         }
         return new Receipt($responses[0]['uid'], $responses[0]['receipt']);

@@ -5,14 +5,17 @@ declare(strict_types=1);
 namespace RmbPeer;
 
 use Closure;
+use DateTimeImmutable;
 
 /** What a handler knows about its request. */
 final class Job
 {
     /**
      * @param string $caller the verified name of the caller's site, or its id if no name is known
-     * @param int $attempt 1, or more after `RetryLater`
+     * @param int $attempt 1, or more after a retry
      * @param ?string $key the idempotency key of a durable message
+     * @param DateTimeImmutable $deadline when the caller stops waiting, by this machine's clock
+     * @param ?string $traceparent the caller's W3C trace context
      */
     public function __construct(
         public readonly string $caller,
@@ -20,7 +23,32 @@ final class Job
         public readonly int $attempt,
         public readonly ?string $key,
         private readonly Closure $renewal,
+        public readonly DateTimeImmutable $deadline = new DateTimeImmutable('+30 seconds'),
+        public readonly ?string $traceparent = null,
+        private readonly ?Closure $cancellation = null,
     ) {
+    }
+
+    /** Make a job for a test of a handler. */
+    public static function fake(
+        string $caller = 'test',
+        int $attempt = 1,
+        ?string $key = null,
+        ?string $traceparent = null,
+        bool $cancelled = false,
+    ): self {
+        $options = ['traceparent' => $traceparent, 'cancellation' => fn () => $cancelled];
+        return new self($caller, bin2hex(random_bytes(16)), $attempt, $key, fn () => null, ...$options);
+    }
+
+    /**
+     * Whether the caller has cancelled, or the deadline or the timeout has passed. It also does what `renew` does.
+     *
+     * @throws Interrupted if the handler still goes on at the end of the stop grace
+     */
+    public function isCancelled(): bool
+    {
+        return $this->cancellation !== null && ($this->cancellation)();
     }
 
     /** Extend the lease during a long job. Call it as often as you like: it reaches Redis at most once a second. */

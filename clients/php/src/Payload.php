@@ -4,6 +4,8 @@ declare(strict_types=1);
 
 namespace RmbPeer;
 
+use RmbPeer\Internal\Entry;
+
 /** The bytes of a request or result. Create one to send text or bytes instead of JSON. */
 final class Payload
 {
@@ -11,6 +13,12 @@ final class Payload
         public readonly string $bytes = '',
         public readonly ?string $contentType = 'application/octet-stream',
     ) {
+    }
+
+    /** Return a value as it arrives: as JSON, unless it is a `Payload`. */
+    public static function of(mixed $value): self
+    {
+        return $value instanceof self ? $value : new self(Entry::json($value), 'application/json');
     }
 
     /**

@@ -14,8 +14,13 @@ final class RmbError extends RuntimeException
     public const GATEWAY_TOO_OLD = 501;
     public const UNAVAILABLE = 503;
 
-    public function __construct(int $code, string $message, public readonly bool $mayHaveRun)
-    {
+    /** @param ?string $uid the request's id for `rmb-peer where`, if it is known */
+    public function __construct(
+        int $code,
+        string $message,
+        public readonly bool $mayHaveRun,
+        public readonly ?string $uid = null,
+    ) {
         parent::__construct($message, $code);
     }
 }

@@ -5,62 +5,106 @@ declare(strict_types=1);
 namespace RmbPeer;
 
 use Closure;
-use Generator;
+use InvalidArgumentException;
 use LogicException;
+use RmbPeer\Internal\Command;
 use RmbPeer\Internal\Connection;
 use RmbPeer\Internal\Deadline;
-use RmbPeer\Internal\Entry;
-use RmbPeer\Internal\Lease;
+use RmbPeer\Internal\Handling;
+use RmbPeer\Internal\Leases;
 use RmbPeer\Internal\RedisFailure;
 use RmbPeer\Internal\RedisUrl;
+use RmbPeer\Internal\Watch;
 use SensitiveParameter;
 use Throwable;
 
-/** Serves a command, one request at a time. If the process dies, its request runs again when the lease ends. */
+/** Serves commands, one request at a time. If the process dies, its request runs again when the lease ends. */
 final class Worker
 {
     private const STOP_SECONDS = 20;
 
     private readonly RedisUrl $url;
-    private bool $stopping = false;
-    private bool $watchesSignals = false;
+    /** @var array<string, Command> */
+    private array $commands = [];
+    private ?float $stoppedAt = null;
+    /** @var list<int> */
+    private array $stopSignals = [];
     private bool $hasConnected = false;
     private ?string $lastFailure = null;
-    private ?Deadline $nextRenewal = null;
 
     /**
      * @param ?string $url from `rmb-peer app add`, by default in RMB_REDIS
      * @param int $lease seconds; choose more than your longest job, or call `Job::renew`
      * @param ?Closure(Throwable): void $onError gets the errors of handlers and of Redis, instead of `error_log`
+     * @param float $stopGrace seconds that a stop waits for a cancelled or timed-out handler; can be INF
      */
     public function __construct(
         #[SensitiveParameter] ?string $url = null,
         private readonly int $lease = 120,
         private readonly ?Closure $onError = null,
+        private readonly float $stopGrace = 25,
     ) {
         $this->url = new RedisUrl($url);
     }
 
     /**
-     * Handle requests until `stop`.
+     * Add a command for `run`.
      *
      * @param callable(Payload, Job): mixed $handler returns a `Payload`, or any value for `json_encode`
-     * @throws RmbError at the start for a rejected login or an old gateway; at the stop for an unsent response
+     * @param ?int $timeout seconds after which the caller gets error 504, and the handler `Interrupted`; needs pcntl
+     * @param list<class-string>|Closure(Throwable): bool $retryOn the errors that count as `RetryLater`
+     * @param ?int $maxAttempts the attempt at which a retried error is final
      */
-    public function serve(string $command, callable $handler): void
-    {
-        $lease = new Lease(new Connection($this->url), $command, $this->lease);
-        $request = '';
-        while (!$this->isStopping()) {
-            $request = $request === '' ? $this->take($lease) : $this->handle($lease, $request, $handler);
+    public function add(
+        string $command,
+        callable $handler,
+        ?int $timeout = null,
+        array|Closure $retryOn = [],
+        ?int $maxAttempts = null,
+    ): self {
+        if (isset($this->commands[$command])) {
+            throw new InvalidArgumentException("the command $command already has a handler");
         }
-        $this->attempt(fn () => $lease->leave());
+        $this->commands[$command] = new Command($command, $handler(...), $timeout, $retryOn, $maxAttempts);
+        return $this;
     }
 
-    /** Let `serve` return after the current job. */
+    /**
+     * Handle requests until `stop`. The commands take turns.
+     *
+     * @throws RmbError at the start for a rejected login or an old gateway; at the stop for an unsent response
+     */
+    public function run(): void
+    {
+        $commands = $this->commands ?: throw new LogicException('add a command before you run the worker');
+        $leases = new Leases(new Connection($this->url), $commands, $this->lease);
+        $request = '';
+        while (!$this->isStopping()) {
+            $request = $request === '' ? $this->take($leases) : $this->handle($leases, $request);
+        }
+        $this->attempt(fn () => $leases->leave());
+    }
+
+    /** Do `add` and `run`. */
+    public function serve(
+        string $command,
+        callable $handler,
+        ?int $timeout = null,
+        array|Closure $retryOn = [],
+        ?int $maxAttempts = null,
+    ): void {
+        $this->add($command, $handler, $timeout, $retryOn, $maxAttempts);
+        try {
+            $this->run();
+        } finally {
+            unset($this->commands[$command]); // a program may call this again after an error
+        }
+    }
+
+    /** Let `run` or `serve` return after the current job. */
     public function stop(): void
     {
-        $this->stopping = true;
+        $this->stoppedAt ??= microtime(true);
     }
 
     /** Stop on SIGTERM and SIGINT. This replaces the process's handlers for them, and turns off asynchronous signals. */
@@ -73,12 +117,12 @@ final class Worker
         pcntl_async_signals(false);
         pcntl_signal(SIGTERM, fn () => $this->stop());
         pcntl_signal(SIGINT, fn () => $this->stop());
-        $this->watchesSignals = true;
+        $this->stopSignals = [SIGTERM, SIGINT];
     }
 
-    private function take(Lease $lease): string
+    private function take(Leases $leases): string
     {
-        $request = $this->attempt(fn () => $lease->take());
+        $request = $this->attempt(fn () => $leases->take());
         if ($request === false) {
             sleep(1);
         }
@@ -86,38 +130,18 @@ final class Worker
     }
 
     /** Run the handler and send its outcome. Return the next request, or ''. */
-    private function handle(Lease $lease, string $request, callable $handler): string
+    private function handle(Leases $leases, string $request): string
     {
-        $address = [];
-        try {
-            $fields = Entry::decode($request);
-            $address = ['ref' => $fields['ref'], 'dst' => $fields['src']];
-            $result = $handler(Entry::payload($fields), $this->job($lease, $fields));
-            $isDiscarded = !empty($fields['one_way']) && !$result instanceof Generator; // which has not run yet
-            $response = Entry::encode($address, $isDiscarded ? new Payload() : $result);
-        } catch (RetryLater $retry) {
-            $response = Entry::encodeError($address, RmbError::UNAVAILABLE, $retry->getMessage());
-            return $this->deliver(fn () => $lease->retry($request, $response, $retry->delay));
-        } catch (ServiceError $error) {
-            $response = Entry::encodeError($address, $error->getCode(), $error->getMessage());
-        } catch (Throwable $error) {
-            $this->report($error, "the handler failed: $error");
-            // Errors travel unencrypted, so the exception's message stays in the log.
-            $response = Entry::encodeError($address, 500, 'the service failed: ' . get_debug_type($error));
+        $lease = $leases->current();
+        $handling = new Handling($lease, $request, $this->report(...));
+        $watchOf = fn (array $fields) =>
+            new Watch($lease, $fields, $leases->clockAhead, $this->attempt(...), $this->isGraceOver(...));
+        $response = $handling->response($watchOf, $this->stopSignals);
+        if ($handling->retry) {
+            return $this->deliver(fn () => $lease->retry($request, $response, $handling->retry->delay));
         }
-        return $this->deliver(fn () => $lease->finish($request, $response, !$this->isStopping()));
-    }
-
-    private function job(Lease $lease, array $fields): Job
-    {
-        $renewal = function () use ($lease): void {
-            if ($this->nextRenewal?->hasPassed() ?? true) {
-                $this->attempt(fn () => $lease->renew());
-                $this->nextRenewal = new Deadline(1);
-            }
-        };
-        $caller = $fields['src_name'] ?? $fields['src'];
-        return new Job($caller, $fields['ref'], $fields['attempt'] ?? 1, $fields['key'] ?? null, $renewal);
+        $hasNextTurn = count($this->commands) === 1;
+        return $this->deliver(fn () => $lease->finish($request, $response, $hasNextTurn && !$this->isStopping()));
     }
 
     /** Repeat the step that sends an outcome until it succeeds. */
@@ -172,11 +196,20 @@ final class Worker
         $this->onError ? ($this->onError)($error) : error_log("rmb-peer: $line");
     }
 
+    private function isGraceOver(float $signalledAt): bool
+    {
+        $canSeeBlocked = $this->stopSignals && function_exists('pcntl_sigtimedwait'); // a timeout blocks them
+        if ($canSeeBlocked && pcntl_sigtimedwait($this->stopSignals, nanoseconds: 1) > 0) {
+            $this->stop();
+        }
+        return $this->isStopping() && microtime(true) >= max($this->stoppedAt, $signalledAt) + $this->stopGrace;
+    }
+
     private function isStopping(): bool
     {
-        if ($this->watchesSignals) {
+        if ($this->stopSignals) {
             pcntl_signal_dispatch();
         }
-        return $this->stopping;
+        return $this->stoppedAt !== null;
     }
 }

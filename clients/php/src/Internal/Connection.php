@@ -16,6 +16,7 @@ final class Connection
     public ?Deadline $deadline = null;
     private ?Socket $socket = null;
     private ?string $sha = null;
+    private bool $canWatch = false;
     private int $process = 0;
 
     public function __construct(public readonly RedisUrl $url)
@@ -39,15 +40,19 @@ final class Connection
         }
     }
 
-    public function step(string $key, string|int ...$arguments): mixed
+    /** Returns null for a step that a gateway of 0.7.0 lacks. */
+    public function step(string $key, string $name, string|int ...$arguments): mixed
     {
+        $run = fn (string $sha) => $this->canWatch || !in_array($name, ['watch', 'uid'], true)
+            ? $this->command('EVALSHA', $sha, 1, $key, $name, ...$arguments)
+            : null;
         try {
-            return $this->command('EVALSHA', $this->sha ?? $this->loadScript(), 1, $key, ...$arguments);
+            return $run($this->sha ?? $this->loadScript());
         } catch (RedisFailure $failure) {
             if ($failure->reply !== 'NOSCRIPT') {
                 throw $failure;
             }
-            return $this->command('EVALSHA', $this->loadScript(), 1, $key, ...$arguments);
+            return $run($this->loadScript());
         }
     }
 
@@ -76,11 +81,13 @@ final class Connection
         if ($script === '') {
             throw new RedisFailure('no gateway has started on this Redis database');
         }
-        if (!str_contains(explode("\n", $script, 2)[0], 'libraries')) {
+        [$firstLine] = explode("\n", $script, 2);
+        if (!str_contains($firstLine, 'libraries')) {
             $message = 'the gateway is too old for this library: upgrade it to 0.7.0 or later';
             throw new RmbError(RmbError::GATEWAY_TOO_OLD, $message, mayHaveRun: false);
         }
         $this->sha = $this->command('SCRIPT', 'LOAD', $script);
+        $this->canWatch = str_contains($firstLine, 'can watch');
         return $this->sha;
     }
 }

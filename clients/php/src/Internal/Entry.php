@@ -17,13 +17,15 @@ final class Entry
 
     public static function encode(array $fields, mixed $payload): string
     {
-        if ($payload instanceof Generator) {
-            throw new InvalidArgumentException('a generator would be empty as JSON: use iterator_to_array()');
-        }
         $body = $payload instanceof Payload
             ? ['ver' => 1, 'now' => 0, 'dat' => base64_encode($payload->bytes), 'shm' => $payload->contentType]
-            : ['json' => $payload];
+            : ['json' => self::checked($payload)];
         return json_encode($fields + $body, self::FLAGS);
+    }
+
+    public static function json(mixed $value): string
+    {
+        return json_encode(self::checked($value), self::FLAGS);
     }
 
     public static function encodeError(array $fields, int $code, string $message): string
@@ -51,6 +53,15 @@ final class Entry
         }
         $explanation = isset($response['explanation']) ? ": {$response['explanation']}" : '';
         $message = $response['err']['message'] . $explanation;
-        return new RmbError($response['err']['code'], $message, mayHaveRun: empty($response['not_run']));
+        $uid = $response['uid'] ?? (preg_match('~`rmb-peer where (\S+)`$~', $explanation, $found) ? $found[1] : null);
+        return new RmbError($response['err']['code'], $message, mayHaveRun: empty($response['not_run']), uid: $uid);
+    }
+
+    private static function checked(mixed $value): mixed
+    {
+        if ($value instanceof Generator) {
+            throw new InvalidArgumentException('a generator would be empty as JSON: use iterator_to_array()');
+        }
+        return $value;
     }
 }

@@ -18,6 +18,8 @@ final class Exchange
     private Deadline $deadline;
     /** @var array<int, string> by `ref`, the requests that still lack a response */
     private array $open = [];
+    /** @var array<int, array<string, array>> by `ref` and member */
+    private array $responses = [];
 
     public function __construct(
         private readonly Connection $connection,
@@ -50,7 +52,7 @@ final class Exchange
         }
         try {
             $this->waitForReplicas();
-            return $this->collect();
+            return $this->collect(isCall: !isset($fields['keep']));
         } finally {
             $this->replies->delete();
         }
@@ -104,37 +106,46 @@ final class Exchange
         }
     }
 
-    private function collect(): array
+    private function collect(bool $isCall): array
     {
-        $responses = array_fill(0, count($this->open), []);
+        $this->responses = array_fill(0, count($this->open), []);
         while ($this->open && !$this->deadline->hasPassed()) {
             if ($this->isCancelled()) {
-                $mayHaveRun = count($this->withdraw(cancel: true)) < count($responses);
+                $mayHaveRun = count($this->withdraw(cancel: true)) < count($this->responses);
                 throw new RmbError(RmbError::CANCELLED, 'the call was cancelled', $mayHaveRun);
             }
-            $seconds = min($this->cancelled ? 0.1 : 2, $this->deadline->secondsLeft());
-            foreach ($this->replies->read($seconds) as $response) {
-                $ref = $response['ref'];
-                $responses[$ref][$response['member'] ?? ''] ??= $response;
-                if (count($responses[$ref]) >= ($response['expected'] ?? 1)) {
-                    unset($this->open[$ref]);
-                }
-            }
+            $this->receive(min($this->cancelled ? 0.1 : 2, $this->deadline->secondsLeft()));
         }
-        return array_merge(...array_map('array_values', array_replace($responses, $this->timeOut())));
+        $this->timeOut($isCall);
+        return array_merge(...array_map('array_values', $this->responses));
     }
 
-    /** Return, by `ref`, an error response for each open request. */
-    private function timeOut(): array
+    private function receive(float $seconds): void
+    {
+        foreach ($this->replies->read($seconds) as $response) {
+            $ref = $response['ref'];
+            $this->responses[$ref][$response['member'] ?? ''] ??= $response;
+            if (count($this->responses[$ref]) >= ($response['expected'] ?? 1)) {
+                unset($this->open[$ref]);
+            }
+        }
+    }
+
+    /** Give each open request an error response. */
+    private function timeOut(bool $isCall): void
     {
         $withdrawn = $this->withdraw(cancel: false);
-        $responses = [];
+        $taken = $isCall ? array_keys(array_diff_key($this->open, $withdrawn)) : [];
+        $uids = $this->replies->uids($taken);
+        if (count($uids) < count($taken) && $this->connection->isOpen()) {
+            $this->receive(0); // the gateway's 504 may have come first, with the uid
+        }
         foreach (array_keys($this->open) as $ref) {
             $cause = isset($withdrawn[$ref]) ? 'the gateway did not take the request' : 'no response';
             $error = ['code' => RmbError::TIMEOUT, 'message' => "$cause within $this->timeout s"];
-            $responses[$ref] = [['err' => $error, 'not_run' => isset($withdrawn[$ref])]];
+            $hint = isset($uids[$ref]) ? "see `rmb-peer where $uids[$ref]`" : null;
+            $this->responses[$ref] = [['err' => $error, 'not_run' => isset($withdrawn[$ref]), 'explanation' => $hint]];
         }
-        return $responses;
     }
 
     /** Remove and return the open requests that the gateway has not taken. `cancel` cancels the others. */

@@ -4,35 +4,31 @@ declare(strict_types=1);
 
 namespace RmbPeer\Internal;
 
-use InvalidArgumentException;
-
 /** @internal The list that holds a worker's current request. Every step is safe to repeat. '' means no request. */
 final class Lease
 {
-    private readonly string $key;
+    public readonly string $key;
+    public readonly string $queue;
 
     public function __construct(
         private readonly Connection $connection,
-        private readonly string $command,
-        private readonly int $seconds,
+        string $worker,
+        public readonly Command $command,
+        public readonly int $seconds,
     ) {
-        if ($command === '' || preg_match('~^(system|backlog)\.~', $command)) {
-            throw new InvalidArgumentException('the command must not be empty, or begin with system. or backlog.');
-        }
-        if ($seconds < 1 || $seconds > 86400) {
-            throw new InvalidArgumentException('the lease must be 1 to 86400 seconds');
-        }
-        $this->key = 'rmb:lease:' . bin2hex(random_bytes(16)) . ":1:$command";
+        $this->key = "rmb:lease:$worker:1:$command->name";
+        $this->queue = "msgbus.$command->name";
     }
 
-    /** Return a request, or else wait briefly for one, which the next `take` returns. */
     public function take(): string
     {
-        $request = $this->connection->step($this->key, 'next', $this->seconds);
-        if ($request === '') {
-            $this->connection->move("msgbus.$this->command", $this->key, 'LEFT', min(2, $this->seconds / 3));
-        }
-        return $request;
+        return $this->connection->step($this->key, 'next', $this->seconds);
+    }
+
+    /** Return whether a request has come, which the next `take` returns. */
+    public function wait(float $seconds): bool
+    {
+        return $this->connection->move($this->queue, $this->key, 'LEFT', $seconds) !== null;
     }
 
     /** Send the response. With `takeNext`, return the next request if one is waiting. */
@@ -51,15 +47,21 @@ final class Lease
         $this->connection->step($this->key, 'retry', $request, $response, ...($delay === null ? [] : ["$delay"]));
     }
 
-    public function renew(): void
+    /** Renew the lease, and return whether the caller has cancelled the request. */
+    public function watch(string $source, string $ref, int $late): bool
     {
-        $this->connection->step($this->key, 'renew', $this->seconds);
+        // The step lets a heartbeat age before it renews it, but a handler counts on the whole lease from now.
+        $seconds = min(86400, $this->seconds + min(10, intdiv($this->seconds, 2)));
+        $cancelled = $this->connection->step($this->key, 'watch', $seconds, $source, $ref, $late);
+        if ($cancelled === null) {
+            $this->connection->step($this->key, 'renew', $this->seconds);
+        }
+        return $cancelled === [1];
     }
 
     /** Give back a request that has not started, and end the heartbeat. */
     public function leave(): void
     {
         $this->connection->step($this->key, 'leave');
-        $this->connection->close();
     }
 }

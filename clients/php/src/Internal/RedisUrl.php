@@ -11,8 +11,17 @@ use SensitiveParameterValue;
 /** @internal The parts of a Redis URL. Errors and dumps show no password. No I/O. */
 final class RedisUrl
 {
-    private const FORM = '~^(?<scheme>unix|(redis|valkey)(?<tls>s?)(?<sentinel>\+sentinel)?)://'
-        . '((?<user>[^:/?]*)(:(?<password>[^/?]*))?@)?(?<servers>[^/?@]*)(?<path>[^?]*)\??(?<query>.*)$~';
+    private const SCHEME = '~^(?:(?<unix>unix)|(redis|valkey)(?<tls>s?)(?<sentinel>\+sentinel)?)://(?<rest>.*)$~is';
+    // A password may contain any character, so the login ends at the first `@` that an address follows.
+    private const LOGIN = '~^(?:(?<user>[^:]*?)(?::(?<password>.*?))?@)??';
+    private const HOSTS = '(?<servers>(?<host>(?:\[[^]@]+]|[\w.-]+)(?::\d+)?)(?:,(?&host))*)(?<path>(?:/[^@?]*)?)';
+    private const SOCKET = '(?<path>/[^?]+)';
+    private const QUERY = '(?|\?(?<query>.*\b(?:sentinel_)?(?:username|password)=.*|[^@]*)|(?<query>))$~s';
+    private const TLS_FILES = ['ssl_ca_certs' => 'cafile', 'ssl_certfile' => 'local_cert', 'ssl_keyfile' => 'local_pk'];
+    private const TLS_CHOICES = [
+        'ssl_cert_reqs' => '~^(none|required)$~i',
+        'ssl_check_hostname' => '~^(true|yes|1|false|no|0)$~i',
+    ];
     private const SERVER = '~^(?|\[([\da-fA-F:.]+)]|([\w.-]+))(?::(\d{1,5}))?$~';
 
     /** @var list<array{string, int}> the host and port of Redis, or of each Sentinel */
@@ -29,12 +38,15 @@ final class RedisUrl
 
     public function __construct(#[SensitiveParameter] ?string $url = null)
     {
-        $parts = self::split(self::FORM, trim($url ?? $_ENV['RMB_REDIS'] ?? (string) getenv('RMB_REDIS')));
+        $scheme = self::split(self::SCHEME, trim($url ?? $_ENV['RMB_REDIS'] ?? (string) getenv('RMB_REDIS')));
+        $address = $scheme['unix'] ? self::SOCKET : self::HOSTS;
+        $parts = self::split(self::LOGIN . $address . self::QUERY, $scheme['rest']);
+        self::split('~^(?!.*[?&;][\w-]*password=)~is', $parts['user'] . $parts['password']); // a mistyped parameter
         parse_str($parts['query'], $query);
         $path = [];
-        if ($parts['scheme'] === 'unix') {
-            $this->servers = [[rawurldecode(self::split('~^/.+~', $parts['servers'] . $parts['path'])[0]), 0]];
-        } elseif ($parts['sentinel']) {
+        if ($scheme['unix']) {
+            $this->servers = [[rawurldecode($parts['path']), 0]];
+        } elseif ($scheme['sentinel']) {
             $this->servers = self::servers(explode(',', $parts['servers']), 26379);
             $path = self::split('~^/(?<name>[^/@]+)/?(?<db>\d+)?$~', $parts['path']);
         } else {
@@ -44,8 +56,11 @@ final class RedisUrl
         $this->primary = isset($path['name']) ? rawurldecode($path['name']) : null;
         $this->database = self::number($query['db'] ?? $path['db'] ?? '0');
         $this->replicas = self::number($query['replicas'] ?? '0');
-        $this->tls = $parts['tls'] ? self::tlsOptions($query) : null;
-        $this->login = self::login(rawurldecode($parts['user']), rawurldecode($parts['password']));
+        $this->tls = self::tlsOptions($query, isSecure: $scheme['tls'] !== '');
+        $this->login = self::login(
+            $parts['user'] === '' ? $query['username'] ?? '' : rawurldecode($parts['user']),
+            $parts['password'] === '' ? $query['password'] ?? '' : rawurldecode($parts['password']),
+        );
         $this->sentinelLogin = self::login($query['sentinel_username'] ?? '', $query['sentinel_password'] ?? '');
     }
 
@@ -59,13 +74,23 @@ final class RedisUrl
         return $servers;
     }
 
-    private static function tlsOptions(#[SensitiveParameter] array $query): array
+    private static function tlsOptions(#[SensitiveParameter] array $query, bool $isSecure): ?array
     {
-        return array_filter([
-            'cafile' => $query['ssl_ca_certs'] ?? null,
-            'local_cert' => $query['ssl_certfile'] ?? null,
-            'local_pk' => $query['ssl_keyfile'] ?? null,
-        ]);
+        $options = [];
+        foreach (preg_grep('~^ssl_~i', array_keys($query)) as $name) {
+            $isChoice = isset(self::TLS_CHOICES[$name]) && preg_match(self::TLS_CHOICES[$name], $query[$name]);
+            $isFile = isset(self::TLS_FILES[$name]) && ($name !== 'ssl_keyfile' || !empty($query['ssl_certfile']));
+            if (!$isSecure || !($isChoice || $isFile)) {
+                throw new InvalidArgumentException(
+                    'the Redis URL has an ssl_ parameter without effect: use rediss:// with ssl_ca_certs, ssl_certfile '
+                    . 'and its ssl_keyfile, ssl_cert_reqs=none|required or ssl_check_hostname=true|false'
+                );
+            }
+            $options += $isFile ? array_filter([self::TLS_FILES[$name] => $query[$name]]) : [];
+        }
+        $verifies = strtolower($query['ssl_cert_reqs'] ?? '') !== 'none';
+        $checksName = $verifies && filter_var($query['ssl_check_hostname'] ?? true, FILTER_VALIDATE_BOOL);
+        return $isSecure ? $options + ['verify_peer' => $verifies, 'verify_peer_name' => $checksName] : null;
     }
 
     private static function login(string $user, #[SensitiveParameter] string $password): SensitiveParameterValue

@@ -32,6 +32,25 @@ final class ReplyList
         return array_map([Entry::class, 'decode'], $this->batch);
     }
 
+    /** Return, by `ref`, the uids that the gateway names within a second for calls that it has taken. */
+    public function uids(array $refs): array
+    {
+        $end = new Deadline(1);
+        $uids = [];
+        try {
+            while ($refs && $this->connection->isOpen() && !$end->hasPassed()) {
+                foreach ($refs as $ref) {
+                    $uids[$ref] = $this->connection->step($this->key, 'uid', $ref);
+                }
+                $refs = array_keys($uids, 0, strict: true); // the gateway is still looking
+                usleep($refs ? 50_000 : 0);
+            }
+        } catch (RedisFailure | RmbError) {
+            // The timeout's error has no uid.
+        }
+        return array_filter($uids);
+    }
+
     public function delete(): void
     {
         try {

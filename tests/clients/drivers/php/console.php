@@ -11,4 +11,4 @@ $worker->serve('query', function ($port) use ($database) {
     $database->connect('127.0.0.1', $port->json());
     $database->setOption(Redis::OPT_MAX_RETRIES, 0);
     $database->ping();
-});
+}, timeout: (int) getenv('TIMEOUT_SECONDS') ?: null);

@@ -4,21 +4,37 @@
 
 declare(strict_types=1);
 
-use RmbPeer\{Client, Job, Outcome, Payload, RetryLater, RmbError, ServiceError, Worker};
+use RmbPeer\{Client, Interrupted, Job, Outcome, Payload, RetryLater, RmbError, ServiceError, Worker};
 
 require __DIR__ . '/vendor/autoload.php';
+
+class Flaky extends RuntimeException
+{
+}
+
+function value(string $name): mixed
+{
+    return match ($name) {
+        'time' => (new DateTimeImmutable('2030-01-02T10:00+01:00'))->format(DATE_RFC3339),
+        'integer' => PHP_INT_MAX,
+        'half-emoji' => ['text' => substr('a🙂', 0, -2)],
+        'long-half-emoji' => ['text' => substr(str_repeat('a', 5000) . '🙂', 0, -2)],
+        'oversized' => new Payload(str_repeat('a', 17 << 20)),
+    };
+}
 
 function describe(Throwable $error): array
 {
     error_log((string) $error);
     [$code, $mayHaveRun] = $error instanceof RmbError ? [$error->getCode(), $error->mayHaveRun] : [null, null];
-    return ['error' => ['code' => $code, 'message' => $error->getMessage(), 'may_have_run' => $mayHaveRun]];
+    return ['error' => ['code' => $code, 'message' => $error->getMessage(), 'may_have_run' => $mayHaveRun, 'uid' => $error->uid ?? null]];
 }
 
 function payload(object $order): mixed
 {
     return match (true) {
         property_exists($order, 'json') => $order->json,
+        isset($order->value) => value($order->value),
         isset($order->text) => new Payload($order->text, 'text/plain'),
         default => new Payload(base64_decode($order->bytes ?? '')),
     };
@@ -34,6 +50,7 @@ function call(Client $client, object $order): array
         failFast: $order->fail_fast ?? false,
         needWorker: $order->need_worker ?? false,
         cancelled: isset($order->cancel_when) ? fn () => file_exists($order->cancel_when) : null,
+        traceparent: $order->traceparent ?? null,
     );
     return ['result' => match ($order->as) {
         'json' => $result->json(associative: false),
@@ -52,7 +69,7 @@ function many(Client $client, object $order): array
 
 function send(Client $client, object $order): array
 {
-    $options = array_intersect_key((array) $order, array_flip(['keep', 'key', 'timeout']));
+    $options = array_intersect_key((array) $order, array_flip(['keep', 'key', 'timeout', 'traceparent']));
     $options['orderingKey'] = $order->ordering_key ?? null;
     return ['uid' => $client->send($order->site, $order->command, payload($order), ...$options)->uid];
 }
@@ -65,7 +82,19 @@ function work(Payload $payload, Job $job): mixed
         $job->renew();
         usleep(20_000);
     }
+    while ($task->do === 'hang' || ($task->do === 'signal' && !$job->isCancelled())) {
+        try {
+            usleep(20_000);
+        } catch (Interrupted $error) {
+            $ignored = isset($ignored) ? throw $error : $error; // PHP cannot abandon a handler that ignores them all
+        }
+    }
     return match ($task->do) {
+        'signal' => print("stopped $task->id\n"),
+        'deadline' => $job->deadline->getTimestamp(),
+        'trace' => $job->traceparent,
+        'flaky' => $job->attempt < $task->value ? throw new Flaky('not yet') : $job->attempt,
+        'value' => value($task->value),
         'json' => $task->value,
         'text' => new Payload($task->value, 'text/plain'),
         'bytes' => new Payload(base64_decode($task->value)),
@@ -73,7 +102,7 @@ function work(Payload $payload, Job $job): mixed
         'unencodable' => "\xff",
         'unfinished' => (fn () => yield)(),
         'caller' => $job->caller,
-        'fail' => throw new ServiceError(422, $task->value),
+        'fail' => throw new ServiceError($task->code ?? 422, $task->value),
         'crash' => throw new LogicException('crashed'),
         'retry' => $job->attempt > 1 ? $job->attempt : throw new RetryLater('not yet', $task->value),
     };
@@ -86,9 +115,9 @@ ini_set('zend.exception_ignore_args', '0');
 ini_set('zend.exception_string_param_max_len', '200');
 
 if ($argv[1] === 'serve') {
-    $worker = new Worker(lease: (int) getenv('LEASE_SECONDS'));
+    $worker = new Worker(lease: (int) getenv('LEASE_SECONDS'), stopGrace: (float) (getenv('GRACE_SECONDS') ?: 25));
     $worker->stopOnSignals();
-    $worker->serve('work', work(...));
+    $worker->serve('work', work(...), (int) getenv('TIMEOUT_SECONDS') ?: null, retryOn: [Flaky::class], maxAttempts: 2);
     return;
 }
 $client = null;

@@ -1,0 +1,95 @@
+<?php
+
+declare(strict_types=1);
+
+namespace RmbPeer\Internal;
+
+use Closure;
+use DateTimeImmutable;
+use RmbPeer\Interrupted;
+use RmbPeer\Job;
+
+/** @internal Renews the lease of a running job, and knows its signal. It runs only when the handler or an alarm asks. */
+final class Watch
+{
+    /** Whether the outcome is error 504, whatever the handler does. */
+    public bool $hasTimedOut = false;
+    public bool $isAbandoned = false;
+    private bool $mayInterrupt = false;
+    private ?float $signalledAt = null;
+    private readonly float $deadline;
+    private Deadline $nextStep;
+
+    /**
+     * @param Closure(Closure): mixed $attempt runs a step, and returns false if it fails
+     * @param Closure(float): bool $isGraceOver whether a stop has waited long enough, given the signal's time
+     */
+    public function __construct(
+        private readonly Lease $lease,
+        private readonly array $fields,
+        float $clockAhead,
+        private readonly Closure $attempt,
+        private readonly Closure $isGraceOver,
+    ) {
+        $this->deadline = ($fields['received'] ?? $fields['now'] ?? time()) + ($fields['exp'] ?? 300) + $clockAhead;
+        $this->nextStep = new Deadline(min(1, $lease->seconds / 3));
+    }
+
+    public function job(): Job
+    {
+        return new Job(
+            $this->fields['src_name'] ?? $this->fields['src'],
+            $this->fields['ref'],
+            $this->fields['attempt'] ?? 1,
+            $this->fields['key'] ?? null,
+            $this->poll(...),
+            new DateTimeImmutable(sprintf('@%.3F', $this->deadline)),
+            $this->fields['traceparent'] ?? null,
+            $this->isCancelled(...),
+        );
+    }
+
+    /** At the end of the timeout, run `respond` and interrupt the handler. If it goes on, keep watching it. */
+    public function ring(Closure $respond): void
+    {
+        if ($this->hasTimedOut) {
+            $this->poll();
+            return;
+        }
+        $this->hasTimedOut = true;
+        $this->mayInterrupt = true;
+        $this->signalledAt ??= microtime(true);
+        ($this->attempt)($respond);
+        throw new Interrupted('the timeout has ended');
+    }
+
+    private function isCancelled(): bool
+    {
+        $this->mayInterrupt = true;
+        $this->poll();
+        return $this->signalledAt !== null;
+    }
+
+    private function poll(): void
+    {
+        $now = microtime(true);
+        $this->signalledAt ??= $now >= $this->deadline ? $now : null;
+        if (!$this->nextStep->hasPassed()) {
+            return;
+        }
+        $this->nextStep = new Deadline(INF); // an alarm must not begin a step within this one
+        try {
+            $late = (int) ($now - ($this->signalledAt ?? $now));
+            if (($this->attempt)(fn () => $this->lease->watch($this->fields['src'], $this->fields['ref'], $late))) {
+                $this->signalledAt ??= $now;
+            }
+        } finally {
+            $this->nextStep = new Deadline(min(1, $this->lease->seconds / 3));
+        }
+        if ($this->mayInterrupt && $this->signalledAt !== null && ($this->isGraceOver)($this->signalledAt)) {
+            $this->hasTimedOut = true;
+            $this->isAbandoned = true;
+            throw new Interrupted('the stop grace has ended');
+        }
+    }
+}
