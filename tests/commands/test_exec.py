@@ -13,12 +13,12 @@ from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.queues import keys
 from rmb_peer.sdk import Client, NotTaken, Service
 from tests.commands.test_site_directory import SETTINGS, make_site
-from tests.support.ports import CLOSED, server_port
+from tests.support.ports import server_port
 from tests.support.processes import ROOT, run_here
 from tests.support.services import valkey
 from tests.support.waiting import until
 
-LOGIN = f"redis://app-shop:{'5e' * 24}@127.0.0.1:{CLOSED}"
+LOGIN = f"redis://app-shop:{'5e' * 24}@127.0.0.1:2"
 
 
 @pytest.fixture(autouse=True)
@@ -50,6 +50,7 @@ def started(monkeypatch):
 
     monkeypatch.setattr("os.execvpe", execvpe)
     monkeypatch.setattr("signal.signal", lambda *_: None)
+    monkeypatch.setattr("rmb_peer.commands.exec.check_site_database", lambda *_: None)  # it would connect
     return start
 
 
@@ -108,7 +109,7 @@ async def test_a_site_that_others_can_change_is_not_used(site, below, caplog):
     [
         (
             'redis = "valkey://:a/b@127.0.0.1:1"\nredis-replicas = 1',
-            LOGIN[:-1],
+            LOGIN,
             "redis://:a%2Fb@127.0.0.1:1?replicas=1",
         ),
         ('redis = "redis://127.0.0.1:1"', "redis://:secret@127.0.0.1:1", "redis://:secret@127.0.0.1:1"),
