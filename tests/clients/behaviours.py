@@ -36,6 +36,8 @@ BEHAVIOURS = (
     serving.named_error_is_retried_up_to_the_limit,
     stopping.cancellation_signals_the_handler,
     stopping.deadline_signals_the_handler,
+    stopping.signal_does_not_precede_the_callers_timeout,
+    stopping.request_that_starts_late_has_no_deadline,
     serving.worker_takes_one_job_per_free_handler,
     stopping.stopping_worker_holds_no_request_that_it_has_not_started,
     serving.stop_finishes_the_running_jobs,

@@ -1,9 +1,13 @@
 """Behaviours of a handler that should stop, and of a worker's lease and stop."""
 
 import json
+import time
 
 import pytest
 
+from rmb_peer.protocol.address import Address
+from rmb_peer.queues import keys
+from rmb_peer.queues.codec.messages import incoming_request
 from rmb_peer.queues.leasing.worker_reports import LATE_HANDLERS
 from tests.clients.calling import TIMEOUTS_S, failure
 from tests.clients.serving import expect_results, push_jobs
@@ -34,6 +38,45 @@ async def deadline_signals_the_handler(bench):
         if bench.runs(name):
             break
     await bench.worker.until(f"stopped {name}")
+
+
+async def _deliver(bench, name, age_s, life_s):
+    """Give a ready worker a one-way job that waits for its signal. Return when it expires."""
+    await bench.work("empty")
+    sent_s = int(time.time()) - age_s
+    payload = json.dumps({"id": name, "do": "signal"}).encode()
+    fields = {"uid": name, "source": Address(7), "command": "work", "tags": None, "schema": "application/json"}
+    entry = incoming_request(**fields, payload=payload, expiration_s=life_s, timestamp_s=sent_s, one_way=True)
+    await bench.porto.redis.lpush("msgbus.work", entry)
+    await until(lambda: bench.runs(name))
+    return sent_s + life_s
+
+
+async def _cancel(bench, name):
+    await bench.porto.redis.zadd(keys.CANCELLED, {f"7 {name}": time.time() + 600})
+    for lease in await bench.porto.redis.keys("rmb:lease:*"):
+        await bench.porto.redis.delete(lease)
+    await bench.worker.until(f"stopped {name}")
+
+
+async def signal_does_not_precede_the_callers_timeout(bench):
+    """A request's `now` is rounded down, so its caller may wait for up to a second after it has expired."""
+    for life_s in TIMEOUTS_S:
+        name = f"punctual{life_s}"
+        ends_s = await _deliver(bench, name, 0, life_s)
+        if time.time() < ends_s:
+            break
+        await _cancel(bench, name)
+    await bench.worker.until(f"stopped {name}")
+    assert time.time() > ends_s + 0.9
+
+
+async def request_that_starts_late_has_no_deadline(bench):
+    """Such as a dead letter that is retried at its receiver."""
+    await _deliver(bench, "revived", 600, 1)
+    await bench.ask("call", command="silent", json=1, timeout=2)  # longer than a worker needs to notice a deadline
+    assert "stopped revived" not in bench.worker.output
+    await _cancel(bench, "revived")
 
 
 async def timeout_fails_the_call_and_a_hung_handler_is_reported_and_abandoned(bench):

@@ -8,6 +8,7 @@ from tests.clients.calling import failure
 
 TIME = datetime.fromisoformat("2030-01-02T10:00:00+01:00")
 INTEGER = 2**63 - 1
+HALF_EMOJIS = ("half-emoji", "long-half-emoji")
 
 
 def _check_time(text):
@@ -32,13 +33,16 @@ async def values_have_the_same_bytes(bench):
     for encoded in (_sent, _returned):
         _check_time(json.loads(await encoded(bench, "time")))
         assert await encoded(bench, "integer") == str(INTEGER).encode()
+        if bench.language.replaces_invalid_text:
+            for name in HALF_EMOJIS:
+                assert json.loads(await encoded(bench, name))["text"].lstrip("a") == "\ufffd"
 
 
 async def values_have_the_same_errors(bench):
     assert failure(await bench.work("value", "oversized")) == (413, True)
     if bench.language.replaces_invalid_text:
         return
-    for name in ("half-emoji", "long-half-emoji"):
+    for name in HALF_EMOJIS:
         assert failure(await bench.ask("call", value=name)) in ((400, False), (None, None))
         assert failure(await bench.work("value", name)) == (500, True)
     await bench.round_trip()
