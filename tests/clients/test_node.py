@@ -19,7 +19,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(lo
 _README = (ROOT / "clients/node/README.md").read_text(encoding="utf-8")
 _INSTALL = re.findall(r"(?m)^npm .*", _README)
 _QUICK = "export npm_config_audit=false npm_config_prefer_offline=true"
-LANGUAGE = Language("node", probe="type node npm", build=" && ".join((_QUICK, *_INSTALL)), driver="node driver.mjs")
+LANGUAGE = Language(
+    "node",
+    probe="type node npm",
+    build=" && ".join((_QUICK, *_INSTALL)),
+    driver="node driver.mjs",
+    replaces_invalid_text=True,
+)
 
 
 @pytest.mark.parametrize("behaviour", BEHAVIOURS)

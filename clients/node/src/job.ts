@@ -20,7 +20,7 @@ export interface Request {
 export interface ServedRequest extends Request {
   /** When the caller stops waiting, by this machine's clock. */
   deadline: Date;
-  /** Aborts when the caller cancels, the deadline passes, or the command's timeout ends. */
+  /** Aborts when the caller cancels, the deadline passes while the handler runs, or the command's timeout ends. */
   readonly signal: AbortSignal;
   /** The caller's W3C trace context. */
   traceparent?: string;
@@ -42,6 +42,7 @@ export interface Fields extends PayloadFields {
 export class Job {
   /** The first fields of a response. */
   address: { ref?: string; dst?: string; now?: 0 } = {};
+  /** When the signal is due. Never, if the request starts after its deadline, as a retried dead letter does. */
   deadlineMs = Infinity;
   /** Why the signal has fired, and when by `performance.now()`. */
   signalled?: { reason: RmbError; at: number };
@@ -55,14 +56,15 @@ export class Job {
     const { ref, src, src_name, attempt = 1, key, traceparent } = fields;
     const getSignal = () => this.#signal();
     this.address = { ref, dst: src, now: 0 };
-    this.deadlineMs = 1000 * ((fields.received ?? fields.now) + fields.exp) + this.clockAheadMs;
+    const deadlineMs = 1000 * ((fields.received ?? fields.now) + fields.exp + 1) + this.clockAheadMs; // the gateway rounds down
+    this.deadlineMs = Date.now() < deadlineMs ? deadlineMs : Infinity;
     return {
       caller: src_name ?? src,
       uid: ref,
       attempt,
       key,
       traceparent,
-      deadline: new Date(this.deadlineMs),
+      deadline: new Date(deadlineMs),
       bytes: () => Buffer.from(fields.dat, "base64"),
       get signal() {
         return getSignal();

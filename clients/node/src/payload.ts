@@ -5,9 +5,7 @@ import { recogniseAcrossBundles } from "./marks.js";
 
 const BYTES_MAX = 16 * 2 ** 20;
 const SHORT_FORM_MAX = 4096;
-const HALF_CHARACTER = /\p{Surrogate}/u;
-const ESCAPED_HALF_CHARACTER = /(?<!\\)(?:\\\\)*\\ud[89a-f]/; // JSON.stringify escapes no whole one
-const HALF_CHARACTER_TEXT = "it has half of a character, such as a cut emoji: use toWellFormed()";
+const ESCAPED_HALF_CHARACTER = /(\\\\)|\\ud[89a-f]../g; // JSON.stringify escapes no whole one; the group skips an escaped backslash
 
 /** Text or bytes that are sent as they are, with a content type. */
 export class Payload {
@@ -70,8 +68,7 @@ function contentOf(value: unknown = new Payload("")): Payload | string {
   if (value instanceof ArrayBuffer) value = new Uint8Array(value);
   if (value instanceof Uint8Array) value = new Payload(value);
   if (!(value instanceof Payload)) return limited(jsonOf(value));
-  const data = limited(value.data);
-  if (typeof data === "string" && HALF_CHARACTER.test(data)) throw new RmbError(400, `the payload is invalid: ${HALF_CHARACTER_TEXT}`);
+  limited(value.data);
   return value;
 }
 
@@ -97,11 +94,16 @@ function jsonOf(value: unknown): string {
     if (text === undefined) throw new TypeError(`it is a ${typeof value}`);
     const kind = text === "{}" && (value as Record<symbol, string | undefined>)[Symbol.toStringTag]; // such as a Map, a Blob or a Promise
     if (kind) throw new TypeError(`a ${kind} would be empty: pass its content`);
-    if (text.includes("\\ud") && ESCAPED_HALF_CHARACTER.test(text)) throw new TypeError(HALF_CHARACTER_TEXT);
-    return text;
+    return wellFormed(text);
   } catch (error) {
     throw new RmbError(400, `the payload cannot be written as JSON: ${messageOf(error)}`);
   }
+}
+
+/** Replaces half of a character, such as a cut emoji, as `Buffer.from` does in a text. */
+function wellFormed(json: string): string {
+  if (!json.includes("\\ud")) return json;
+  return json.replace(ESCAPED_HALF_CHARACTER, (_, backslash?: string) => backslash ?? "\ufffd");
 }
 
 /** Writes a BigInt as an exact number. A replacer is slow, so only a second attempt has one. */

@@ -18,6 +18,8 @@ final class Watch
     private bool $mayInterrupt = false;
     private ?float $signalledAt = null;
     private readonly float $deadline;
+    /** Never, if the request starts after its deadline, as a retried dead letter does. */
+    private readonly float $signalDueAt;
     private Deadline $nextStep;
 
     /**
@@ -31,7 +33,9 @@ final class Watch
         private readonly Closure $attempt,
         private readonly Closure $isGraceOver,
     ) {
-        $this->deadline = ($fields['received'] ?? $fields['now'] ?? time()) + ($fields['exp'] ?? 300) + $clockAhead;
+        $receivedBy = ($fields['received'] ?? $fields['now'] ?? time()) + 1; // the gateway rounds down
+        $this->deadline = $receivedBy + ($fields['exp'] ?? 300) + $clockAhead;
+        $this->signalDueAt = microtime(true) < $this->deadline ? $this->deadline : INF;
         $this->nextStep = new Deadline(min(1, $lease->seconds / 3));
     }
 
@@ -73,7 +77,7 @@ final class Watch
     private function poll(): void
     {
         $now = microtime(true);
-        $this->signalledAt ??= $now >= $this->deadline ? $now : null;
+        $this->signalledAt ??= $now >= $this->signalDueAt ? $now : null;
         if (!$this->nextStep->hasPassed()) {
             return;
         }

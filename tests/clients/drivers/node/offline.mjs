@@ -18,7 +18,10 @@ assert.equal(await sent(new second.Payload(Buffer.from("%PDF"), "application/pdf
 
 assert.equal(await sent({ ids: [-(2n ** 63n), 1n], text: "1" }), '{"ids":[-9223372036854775808,1],"text":"1"}');
 assert.equal(await sent("🙂 C:\\ud83d"), '"🙂 C:\\\\ud83d"');
-for (const value of [2n ** 63n, "\\\ud83d", { "\ude42": 1 }, new own.Payload("\ud83d")]) await assert.rejects(sent(value), { code: 400 });
+assert.equal(await sent("\\\ud83d\ud83d"), '"\\\\\ufffd\ufffd"');
+assert.equal(await sent({ "\ude42": 1 }), '{"\ufffd":1}');
+assert.equal(await sent(new own.Payload("\ud83d")), "\ufffd");
+await assert.rejects(sent(2n ** 63n), { code: 400 });
 
 const URLS = {
   "localhost:6380": { host: "localhost", port: 6380 },
