@@ -28,8 +28,11 @@ func (w *worker) start(running context.Context, entry string) *job {
 	if j.Received == 0 {
 		j.Received = j.Now
 	}
-	j.Deadline = time.Unix(j.Received+j.Exp, 0)
+	j.Deadline = time.Unix(j.Received+j.Exp+1, 0) // the gateway has rounded Now down
 	end := j.Deadline
+	if end.Before(j.began) { // a retried dead letter, or this machine's clock is ahead
+		end = j.began.AddDate(1, 0, 0)
+	}
 	if limit := j.began.Add(w.Timeout); w.Timeout > 0 && limit.Before(end) {
 		end = limit
 	}

@@ -12,13 +12,9 @@
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
   <dependencies>
-    <dependency>
-      <groupId>redis.clients</groupId><artifactId>jedis</artifactId><version>5.2.0</version>
-      <!-- The application chooses its SLF4J: a version from here could displace it, and silence all logging. -->
-      <exclusions><exclusion><groupId>org.slf4j</groupId><artifactId>slf4j-api</artifactId></exclusion></exclusions>
-    </dependency>
+    <!-- SLF4J comes only through Jedis. As a direct dependency, it would displace the application's version. -->
+    <dependency><groupId>redis.clients</groupId><artifactId>jedis</artifactId><version>5.2.0</version></dependency>
     <dependency><groupId>org.json</groupId><artifactId>json</artifactId><version>20240303</version></dependency>
-    <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-api</artifactId><version>1.7.36</version><optional>true</optional></dependency>
   </dependencies>
   <build>
     <plugins>

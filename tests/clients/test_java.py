@@ -25,6 +25,7 @@ LANGUAGE = Language(
     probe="type mvn javac",
     build=f'(cd "$CHECKOUT" && {_MAVEN} -f clients/java install) && {_MAVEN}',
     driver=f"{_JAVA} Driver",
+    replaces_invalid_text=True,
 )
 
 
@@ -93,22 +94,23 @@ async def test_futures_text_and_the_pool(bench):
 @pytest.mark.parametrize(
     ("slf4j", "line"),
     [
-        ("dependency", "ERROR rmbpeer.RmbWorker - the handler failed"),  # version 2, after rmb-peer in the pom
-        ("slf4j-1.7", "ERROR rmbpeer.RmbWorker - the handler failed"),
-        ("none", "SEVERE: the handler failed"),
+        ("dependency/slf4j-*", "ERROR rmbpeer.RmbWorker - the handler failed"),  # version 2, after rmb-peer in the pom
+        ("slf4j-1.7/slf4j-*", "ERROR rmbpeer.RmbWorker - the handler failed"),
+        ("slf4j-1.7/slf4j-api-*", "SEVERE: the handler failed"),  # no provider
     ],
 )
 async def test_the_application_chooses_its_logging(project, bench, slf4j, line):
     target = project.directory / "target"
-    jars = [jar for jar in target.glob("dependency/*") if "slf4j" not in jar.name] + [*target.glob(f"{slf4j}/slf4j-*")]
+    jars = [jar for jar in target.glob("dependency/*") if "slf4j" not in jar.name] + [*target.glob(slf4j)]
     terminal = await bench.start(_JAVA.replace("target/dependency/*", ":".join(map(str, jars))) + " Logs")
     assert await terminal.end() == 0 and "error 500" in terminal.output and line in terminal.output, str(terminal)
 
 
-async def test_the_library_brings_no_slf4j(project):
-    """Jedis's version would displace one that is deeper in the application's dependencies."""
+async def test_slf4j_comes_only_through_jedis(project):
+    """Jedis's own pools need it."""
     tree = await project.run(f"{_MAVEN} dependency:tree -Dverbose")
-    assert "jedis" in tree and "slf4j-api:jar:1.7" not in tree
+    assert tree.count("slf4j-api:jar:1.7") == 1
+    assert tree.index("jedis") < tree.index("slf4j-api:jar:1.7") < tree.index("org.json:json:jar:20240303")
 
 
 async def test_a_value_is_encoded_whole_or_rejected(project):

@@ -27,6 +27,8 @@ func value(name string) any {
 	switch name {
 	case "time":
 		return time.Date(2030, 1, 2, 10, 0, 0, 0, time.FixedZone("", 3600))
+	case "half-emoji", "long-half-emoji":
+		return object{"text": "a\xf0"}
 	case "integer":
 		return int64(1<<63 - 1)
 	}

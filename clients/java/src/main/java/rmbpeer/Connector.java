@@ -7,6 +7,7 @@ import java.util.ArrayList;
 import java.util.List;
 import redis.clients.jedis.ClientSetInfoConfig;
 import redis.clients.jedis.Connection;
+import redis.clients.jedis.ConnectionFactory;
 import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.JedisClientConfig;
 import redis.clients.jedis.JedisPooled;
@@ -31,11 +32,16 @@ public final class Connector {
 
   /** A pool for the plain Redis API. Commands fail after 8 s of silence, so block for less. */
   public static JedisPooled pool(String url) {
-    return new JedisPooled(new PooledConnections(new Connector(url)));
+    var connector = new Connector(url);
+    return new JedisPooled(new ConnectionFactory(connector::openPrimary, connector.login()));
   }
 
   Connection connect() {
-    return new Connection(this::openPrimary, config(url.user, url.password, url.database));
+    return new Connection(this::openPrimary, login());
+  }
+
+  private JedisClientConfig login() {
+    return config(url.user, url.password, url.database);
   }
 
   private static JedisClientConfig config(String user, String password, int database) {

@@ -25,8 +25,9 @@ final class Job {
     message = parse(entry);
     long seconds = message.optLong("exp");
     double endS = message.optDouble("received", message.optDouble("now", 0)) + seconds;
-    deadline = seconds > 0 ? Instant.ofEpochMilli((long) (1000 * endS) - aheadMs) : null;
-    if (deadline != null) {
+    long endMs = (long) (1000 * (endS + 1)) - aheadMs; // the gateway has rounded `now` down
+    deadline = seconds > 0 ? Instant.ofEpochMilli(endMs) : null;
+    if (deadline != null && deadline.isAfter(Instant.now())) { // not for a retried dead letter
       unlessReturned(Duration.between(Instant.now(), deadline), this::fire);
     }
   }

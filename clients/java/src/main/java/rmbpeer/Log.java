@@ -3,7 +3,7 @@ package rmbpeer;
 import java.lang.System.Logger.Level;
 import org.slf4j.LoggerFactory;
 
-/** Logs through the application's SLF4J, of any version, or else through the JDK. */
+/** Logs through the application's SLF4J, of any version, or without a provider through the JDK. */
 record Log(String name) {
   static final Log CLIENT = new Log("rmbpeer.RmbClient");
   static final Log WORKER = new Log("rmbpeer.RmbWorker");
@@ -37,9 +37,8 @@ record Log(String name) {
 
   private static boolean hasSlf4j() {
     try {
-      Class.forName("org.slf4j.LoggerFactory");
-      return true;
-    } catch (ClassNotFoundException absent) {
+      return !LoggerFactory.getILoggerFactory().getClass().getSimpleName().startsWith("NOP");
+    } catch (NoClassDefFoundError excluded) {
       return false;
     }
   }

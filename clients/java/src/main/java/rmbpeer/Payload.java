@@ -3,12 +3,14 @@ package rmbpeer;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.util.Base64;
+import java.util.regex.Pattern;
 import org.json.JSONException;
 import org.json.JSONObject;
 import org.json.JSONString;
 
 /** The content of a request or result: JSON, text, bytes or nothing. Immutable. */
 public final class Payload {
+  private static final Pattern UNPAIRED = Pattern.compile("\\p{Cs}");
   public static final Payload EMPTY = new Payload(new byte[0], null, Syntax.UNKNOWN);
 
   private enum Syntax { JSON, NOT_JSON, UNKNOWN }
@@ -116,10 +118,6 @@ public final class Payload {
 
   /** By itself, Java writes a question mark for an unpaired surrogate. */
   private static byte[] encode(String text) {
-    if (text.codePoints().anyMatch(point -> Character.getType(point) == Character.SURROGATE)) {
-      throw new IllegalArgumentException(
-          "the payload has half of an emoji (an unpaired surrogate): cut text at code points");
-    }
-    return text.getBytes(UTF_8);
+    return UNPAIRED.matcher(text).replaceAll("�").getBytes(UTF_8);
   }
 }
