@@ -32,8 +32,8 @@ from rmb_peer.sdk.errors import (
 )
 from rmb_peer.sdk.exits import TaskExited, containing_exits
 from rmb_peer.sdk.flask_contexts import JobContext
-from rmb_peer.sdk.interpreter_exit import HandlerThreads, is_from_closed_pool
-from rmb_peer.sdk.late_handlers import HandlerWatch
+from rmb_peer.sdk.interpreter_exit import WORK_OWNER, HandlerThreads, is_from_closed_pool
+from rmb_peer.sdk.late_handlers import ROUNDING_S, HandlerWatch
 from rmb_peer.sdk.payloads import Payload, PayloadTooLarge, decode_json, encode
 from rmb_peer.sdk.stream_handlers import PartSink, ThreadedIterator, send_parts
 from rmb_peer.sdk.tracing import handling
@@ -113,9 +113,9 @@ class Request:
 
     @property
     def should_stop(self) -> bool:
-        """Whether the request is `cancelled`, or its deadline has passed while the handler ran. A stream has none."""
+        """Whether the request is `cancelled`, or its caller has given up while the handler ran (not a stream)."""
         # A request that starts after its deadline is a retried dead letter, or this machine's clock is ahead.
-        return self.cancelled or (not self.stream and self._began_s < self.ends_at_s <= time.time())
+        return self.cancelled or (not self.stream and self._began_s < self.ends_at_s + ROUNDING_S <= time.time())
 
     @property
     def cancelled(self) -> bool:
@@ -221,15 +221,14 @@ class Command:
     def claim_busy_thread(self) -> Future[Any] | None:
         """Return a thread's work that has outlasted its request, if any. The caller takes no request until it ends."""
         try:
-            thread = self._abandoned.pop()
+            return self._abandoned.pop()
         except KeyError:
             return None
-        event(_LOG, logging.WARNING, "an interrupted handler is still running; its worker waits", command=self.name)
-        return thread
 
     async def _run_handler(self, request: Request, sink: PartSink | None, watch: HandlerWatch | None) -> HandlerResult:
         job = JobContext()
         retry_on = self.retry_on
+        WORK_OWNER.set((self.name, request._interrupted))
         try:
             async with asyncio.timeout(self.timeout_s) as limit:
                 if watch is not None:

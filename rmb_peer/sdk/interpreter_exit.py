@@ -18,10 +18,11 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from concurrent.futures import thread as pools
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cache
 from typing import Any
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -43,7 +44,11 @@ class _Serving:
 
 _serving: list[_Serving] = []
 _closed: WeakKeyDictionary[threading.Thread, tuple[str, float]] = WeakKeyDictionary()
+_no_daemons: WeakSet[threading.Thread] = WeakSet()  # they look like daemons while they submit work
 _queues: Any = pools._threads_queues  # the threads that the pools join at exit
+
+WORK_OWNER: ContextVar[tuple[str, list[bool]]] = ContextVar("work_owner")
+"""The command of the current handler, and a list that is empty unless that handler has been cancelled."""
 
 
 class HandlerThreads(pools.ThreadPoolExecutor):
@@ -52,13 +57,15 @@ class HandlerThreads(pools.ThreadPoolExecutor):
     They start as daemons, so only the pool's own hook waits for them. A handler's threads do not inherit that.
     """
 
-    def __init__(self, count: int, command: str) -> None:
+    def __init__(self, count: int | None, command: str) -> None:
         is_daemon = threading.current_thread().daemon
         super().__init__(count, f"rmb-{command[:32]}", _set_daemon, (is_daemon,))
         self._command = command
 
     def submit(self, work: Callable[..., Any], /, *arguments: Any, **options: Any) -> Future[Any]:
         is_daemon = threading.current_thread().daemon
+        if not is_daemon:
+            _no_daemons.add(threading.current_thread())
         _set_daemon(True)  # a pool has no option for that, but its threads inherit it
         try:
             return super().submit(work, *arguments, **options)
@@ -70,6 +77,41 @@ class HandlerThreads(pools.ThreadPoolExecutor):
         self.shutdown(wait=False, cancel_futures=True)
         if until_s < math.inf:
             _closed.update(dict.fromkeys(self._threads, (self._command, until_s)))
+
+
+class LoopThreads(HandlerThreads):
+    """An event loop's default executor. It is like asyncio's, but can abandon the work of cancelled handlers."""
+
+    def __init__(self) -> None:
+        super().__init__(None, "")
+        self._thread_name_prefix = "asyncio"
+        self._owners: dict[threading.Thread, tuple[str, list[bool]]] = {}
+        self._until_s: dict[threading.Thread, float] = {}
+
+    def submit(self, work: Callable[..., Any], /, *arguments: Any, **options: Any) -> Future[Any]:
+        owner = WORK_OWNER.get(("", []))
+
+        def run() -> Any:
+            self._owners[threading.current_thread()] = owner
+            try:
+                return work(*arguments, **options)
+            finally:
+                del self._owners[threading.current_thread()]
+
+        return super().submit(run)
+
+    def abandon(self, command: str, until_s: float) -> None:
+        """Wait for the work of this command's cancelled handlers only until the monotonic time `until_s`."""
+        for thread, (name, interrupted) in self._owners.copy().items():
+            if name == command and interrupted and until_s < math.inf:
+                self._until_s[thread] = until_s
+                _closed[thread] = command, until_s
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        super().shutdown(wait=False, cancel_futures=cancel_futures)
+        for thread in self._threads if wait else ():
+            until_s = self._until_s.get(thread)
+            thread.join(None if until_s is None else max(0, until_s - time.monotonic()))
 
 
 def _set_daemon(is_daemon: bool) -> None:
@@ -110,7 +152,7 @@ def finished_at_exit(
 
 def _finish() -> None:
     others = set(threading.enumerate()) - {threading.main_thread(), threading.current_thread()}
-    continues = any(not one.daemon and one not in _queues for one in others)
+    continues = any((not one.daemon or one in _no_daemons) and one not in _queues for one in others)
     ending = [one for one in _serving.copy() if one.pid == os.getpid() and (one.needs_threads or not continues)]
     has_failed = isinstance(getattr(sys, "last_value", None), Exception)
     until_s = math.inf

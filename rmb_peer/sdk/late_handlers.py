@@ -17,6 +17,9 @@ from rmb_peer.store.full import Call
 STOP_GRACE_S_DEFAULT = 25.0
 """Seconds for which a stop waits for a late handler. Kubernetes kills a process after 30."""
 
+ROUNDING_S = 1
+"""Seconds for which a caller may wait beyond a request's `ends_at_s`, because its gateway rounds the time down."""
+
 CLEANUP_S = 1.0
 """Seconds in which a cancelled async handler is expected to end."""
 
@@ -85,6 +88,14 @@ class HandlerWatch:
             self.signal()
         if now_s >= min(self._answer_at_s, self.grace_ends_s):
             self._release()
+
+    def follow_thread(self) -> None:
+        """Note that the slot waits for the thread of a request that has ended."""
+        if time.monotonic() < self.grace_ends_s:
+            text = "an interrupted handler is still running; its worker waits"
+            event(_LOG, logging.WARNING, text, command=self.command)
+        self.signal()
+        self.has_thread = True
 
     def is_late(self) -> bool:
         """Return whether the handler has outlasted its signal for long enough to be reported."""

@@ -180,8 +180,7 @@ class Slot:
                 await self._work(self.entry)
                 self.entry = None
                 if thread := self._busy_thread():
-                    self.watch.signal()
-                    self.watch.has_thread = True
+                    self.watch.follow_thread()
                     await self._reader.rest(asyncio.wrap_future(thread))
                     self.watch.has_thread = False
 

@@ -44,7 +44,7 @@ from rmb_peer.sdk.child_signals import reset_signals_in_children
 from rmb_peer.sdk.errors import BAD_REQUEST, EXPIRED, STOPPED
 from rmb_peer.sdk.guessed_redis import warn_if_unused
 from rmb_peer.sdk.handling import TOO_LONG, Command, Commands, F, Handler, NotStarted, Request, RetryOn
-from rmb_peer.sdk.interpreter_exit import are_pools_closed, finished_at_exit
+from rmb_peer.sdk.interpreter_exit import LoopThreads, are_pools_closed, finished_at_exit
 from rmb_peer.sdk.late_handlers import STOP_GRACE_S_DEFAULT, HandlerWatch, report_late_handlers
 from rmb_peer.sdk.leasing import Later, LeaseHeartbeat, LeaseResult, Slot
 from rmb_peer.sdk.part_writer import PartWriter, StreamConnections
@@ -104,6 +104,7 @@ class Service:
         self._commands = Commands()
         self._descriptions: dict[str, str] = {}
         self._slots: list[Slot] = []
+        self._loop_threads: LoopThreads | None = None
         self._watches: dict[LeaseList, HandlerWatch] = {}
         self._spare_workers = 0
         self._stopping = asyncio.Event()
@@ -270,7 +271,13 @@ class Service:
 
     def _run_loop(self, main: Coroutine[None, None, None]) -> None:
         """Run `main` in a new event loop. Users' handlers get asyncio's default one."""
-        asyncio.run(main)
+
+        async def with_threads() -> None:
+            self._loop_threads = LoopThreads()
+            asyncio.get_running_loop().set_default_executor(self._loop_threads)
+            await main
+
+        asyncio.run(with_threads())
 
     async def serve(self) -> None:
         """Serve until `stop` is called. If this coroutine is cancelled, requests in progress are requeued.
@@ -316,7 +323,10 @@ class Service:
             await streams.close()
             await redis.aclose()
             for command in self._commands:
-                command.close(self._grace_ends_s(command))
+                until_s = self._grace_ends_s(command)
+                command.close(until_s)
+                if self._loop_threads is not None:
+                    self._loop_threads.abandon(command.name, until_s)
 
     def _grace_ends_s(self, command: Command) -> float:
         """Return the monotonic time until which the program's exit waits for the threads of a stopped command."""

@@ -73,10 +73,48 @@ async def test_a_failed_program_ends_and_leaves_the_request_for_its_next_run(red
 
 @pytest.mark.slow
 @pytest.mark.real_start
-async def test_an_abandoned_thread_does_not_block_the_exit(redis_url, redis):
+@pytest.mark.parametrize("kind", ["plain", "in_a_pool"])
+async def test_an_abandoned_thread_does_not_block_the_exit(redis_url, redis, kind):
     await redis.lpush("msgbus.x", entry())
-    assert await exit_code(redis_url, "plain", "timeout") == 3
+    assert await exit_code(redis_url, kind, "timeout") == 3
     assert (await answered(redis))["err"]["code"] == 504
+
+
+async def test_run_waits_for_other_work_of_the_default_executor(redis_url, redis):
+    service = Service(redis_url, stop_grace_s=0)
+    never, finished = threading.Event(), threading.Event()
+
+    def save():
+        while not any(one.name.endswith("(_do_shutdown)") for one in threading.enumerate()):
+            time.sleep(0.01)
+        never.wait(0.2)
+        finished.set()
+
+    @service.command("x")
+    async def work(request):
+        asyncio.get_running_loop().run_in_executor(None, save)
+        service.stop()
+
+    await redis.lpush("msgbus.x", entry())
+    await asyncio.to_thread(service.run)
+    assert finished.is_set()
+
+
+async def test_no_worker_is_said_to_wait_for_an_abandoned_thread(redis_url, redis, caplog):
+    service = Service(redis_url, stop_grace_s=0)
+    released = threading.Event()
+
+    @service.command("x")
+    def work(request):
+        object.__setattr__(request, "ends_at_s", time.time() - 1)
+        service.stop()
+        released.wait(PATIENCE_S)
+
+    await redis.lpush("msgbus.x", entry())
+    await service.serve()
+    released.set()
+    assert "abandoned a handler" in caplog.text
+    assert "its worker waits" not in caplog.text
 
 
 async def test_a_thread_that_outlasts_its_timeout_is_reported(redis_url, redis, monkeypatch):
@@ -100,6 +138,8 @@ async def test_a_deadline_cancels_nothing_until_a_stops_grace_has_passed(redis_u
     async def work(request):
         assert not request.should_stop
         object.__setattr__(request, "ends_at_s", time.time())
+        assert not request.should_stop
+        object.__setattr__(request, "ends_at_s", time.time() - 1)
         await until(lambda: service._slots[0].watch._signal_at_s < time.monotonic())
         if stops:
             service.stop()

@@ -9,6 +9,7 @@ from base64 import b64decode
 job = json.load(sys.stdin)
 attempt = int(os.environ["RMB_ATTEMPT"])
 deadline_s = int(os.environ["RMB_DEADLINE"])
+began_s = time.time()
 log = os.open(f"/proc/{os.getppid()}/fd/1", os.O_WRONLY)
 
 
@@ -44,7 +45,7 @@ def result():
         case "trace":
             return os.environ.get("TRACEPARENT")
         case "signal" | "hang":
-            return time.sleep(max(0, deadline_s - time.time()))
+            return time.sleep(deadline_s - began_s if began_s < deadline_s else 600)
         case "retry" | "flaky" if attempt >= max(2, job["value"]):
             return attempt
     sys.exit(75)
