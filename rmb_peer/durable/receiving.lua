@@ -100,7 +100,7 @@ for list, life_s in pairs(lives) do -- a list without an expiry holds a local pr
   if life_s < 0 then
     redis.call("PERSIST", list)
   elseif left_s >= 0 and left_s < life_s then
-    redis.call("EXPIRE", list, life_s)
+    redis.call("EXPIRE", list, 315360000) -- SERVICE_LIST_S in `queues/keys.py`
   end
 end
 

@@ -46,7 +46,7 @@ A remote twin cannot send a request to such a list.
 COMMAND_PREFIX = "msgbus."
 """Prefix of the Redis lists from which services pop requests: those for command `x` are pushed to `msgbus.x`.
 
-Such a list expires when its newest request does.
+`lists/overdue_search.py` removes its expired requests. The list itself does not expire; see `SERVICE_LIST_S`.
 """
 
 LIST_ENTRIES_MAX = 10_000
@@ -201,6 +201,10 @@ LIBRARY_LIST_PREFIX = "rmb-call.lib."
 
 LIBRARY_LIST_S = 3600
 """Seconds after its last response until such a list expires. It is twice the longest lifetime of a request."""
+
+SERVICE_LIST_S = 10 * 365 * 24 * 3600
+"""The time to live of a service's list that a gateway has created. It must not end, or it would delete jobs that local
+programs have pushed there. It only tells the list from one of 0.1.0, whose requests do not expire."""
 
 UNREAD_ERROR_S = 24 * 3600
 """Seconds until a caller's reply list expires if it holds only an error from the gateway.

@@ -15,6 +15,7 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import InvalidPayloadData, MessageTooLarge, RefusedByRelay
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message, Record
 from rmb_peer.queues.base import Delivery
+from rmb_peer.queues.keys import SERVICE_LIST_S
 from tests.support.durable_pair import OFFLINE, SOURCE, TWIN, durable_pair
 
 
@@ -141,7 +142,7 @@ async def test_a_full_list_holds_back_later_messages_until_its_service_reads(pai
     await pair.redis.delete("msgbus.work")
     await pair.drained()
     assert (await pair.delivered(), await pair.delivered("other")) == (list(map(str, range(80, 150))), ["later"])
-    assert 3000 < await pair.redis.ttl("msgbus.other") <= 3600
+    assert SERVICE_LIST_S - 3600 < await pair.redis.ttl("msgbus.other") <= SERVICE_LIST_S
 
 
 @pytest.mark.parametrize(

@@ -49,21 +49,15 @@ async def queues_of(url: str, limits: WaitingLimits) -> RedisQueues:
     return RedisQueues(await connect(url), random_bytes=os.urandom, waiting_limits=limits)
 
 
-async def test_a_list_lives_as_long_as_its_youngest_request(tmp_path: Path) -> None:
-    """Nobody may ever serve the command. A shorter request that comes later, or alone after others, changes nothing."""
+async def test_a_list_outlives_its_requests(tmp_path: Path) -> None:
+    """A local program may push its own job there later. `test_overdue_search.py` has the expiry of each request."""
     async with setup(tmp_path) as (queues, redis, _):
+        await redis.lpush("msgbus.of-0.7.0", "request")
+        await redis.expire("msgbus.of-0.7.0", 200)
         large = os.urandom(2 * 1024 * 1024)
-        await queues.deliver([request("a", 7, ttl_s=300), request("a", 7, ttl_s=3), request("b", 7, large, ttl_s=300)])
-        await queues.deliver([request("a", 8, ttl_s=30), request("b", 8, large, ttl_s=30)])
-        for name in ("msgbus.a", "msgbus.b"):
-            assert 290 <= await redis.ttl(name) <= 300
-        await queues.deliver([request("a", 8, ttl_s=600)])
-        assert 590 <= await redis.ttl("msgbus.a") <= 600
-        await redis.delete("msgbus.a")  # taken by workers, who may give them back
-        await queues.deliver([request("a", 8, ttl_s=3)])
-        assert 590 <= await redis.ttl("msgbus.a") <= 600
-        await queues.deliver([request("gone", 7, ttl_s=1)])
-        assert 0 < await redis.pttl("msgbus.gone") <= 1000
+        await queues.deliver([request("a", 7, ttl_s=1), request("b", 7, large), request("of-0.7.0", 7, ttl_s=300)])
+        for name in ("msgbus.a", "msgbus.b", "msgbus.of-0.7.0"):
+            assert await redis.ttl(name) > keys.SERVICE_LIST_S - 3600
 
 
 async def test_overdue_requests_can_be_kept(tmp_path: Path) -> None:
@@ -90,7 +84,7 @@ async def test_what_a_program_here_pushed_stays(tmp_path: Path) -> None:
 async def test_work_that_comes_back_does_not_go_with_younger_requests(tmp_path: Path) -> None:
     """A janitor returns what a dead worker had; its queue then lives as long as that; what is no request has no end."""
     async with setup(tmp_path) as (_, redis, _):
-        for command, raw, least_s in (("x", entry(now=int(time.time()), exp=500), 480), ("y", b"no request", -1)):
+        for command, raw, least_s in (("x", entry(now=int(time.time()), exp=500), 10**8), ("y", b"no request", -1)):
             await redis.lpush(keys.lease_list("dead", "1", command), raw)
             await redis.lpush(f"msgbus.{command}", "short")
             await redis.expire(f"msgbus.{command}", 3)

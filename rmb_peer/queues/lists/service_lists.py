@@ -45,7 +45,7 @@ Rejections trigger that read, so without a limit a sender that is over its quota
 LIFE_S_MAX = 24 * 3600
 """Maximum request lifetime in seconds that a gateway accepts (`endpoint/checks.py`).
 
-The quotas assume this lifetime for a service list that is found without an expiry.
+The quotas assume this lifetime for a service list that is found without a real expiry.
 """
 
 NO_END = -1
@@ -302,7 +302,7 @@ class ServiceLists:
         answers = await self._query_integers(commands)
         now_s = time.monotonic()
         for name, length, left_s, size_bytes in zip(names, answers[::3], answers[1::3], answers[2::3], strict=True):
-            until_s = now_s + (left_s if left_s > 0 else LIFE_S_MAX)
+            until_s = now_s + (left_s if 0 < left_s < keys.SERVICE_LIST_S / 2 else LIFE_S_MAX)
             self._quotas.found(name.decode(errors="replace"), length, size_bytes, until_s, expires=left_s > 0)
 
     async def _query_integers(self, commands: Sequence[Command]) -> list[int]:

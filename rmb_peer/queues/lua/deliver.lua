@@ -122,8 +122,7 @@ local function push(name, value, mode, life_s, how, uid, twin, kept)
   return -list.length
 end
 
--- A service's list expires with its newest request, since its command may never be served. A list without an expiry
--- holds messages that a local program pushed, and is kept.
+-- A service's list is marked as the gateway's (`keys.py`), unless it had entries and no expiry.
 local function set_expiry(list)
   if list.name:find(keys.LIBRARY_LIST_PREFIX, 1, true) == 1 then
     redis.call("EXPIRE", list.name, keys.LIBRARY_LIST_S)
@@ -131,7 +130,7 @@ local function set_expiry(list)
     if list.had_entries then redis.call("PERSIST", list.name) end
   elseif list.life_s then
     local left_s = list.had_entries and redis.call("TTL", list.name) or 0
-    if left_s >= 0 and left_s < list.life_s then redis.call("EXPIRE", list.name, list.life_s) end
+    if left_s >= 0 and left_s < list.life_s then redis.call("EXPIRE", list.name, keys.SERVICE_LIST_S) end
   elseif list.begins_with_error then
     redis.call("EXPIRE", list.name, keys.UNREAD_ERROR_S)
   end

@@ -66,7 +66,7 @@ else
   if life_s == 0 then
     if left_s > 0 then redis.call("PERSIST", KEYS[3]) end
   elseif left_s >= 0 and left_s < life_s then
-    redis.call("EXPIRE", KEYS[3], life_s)
+    redis.call("EXPIRE", KEYS[3], keys.SERVICE_LIST_S)
   end
 end
 return 1
