@@ -98,7 +98,7 @@ class Intake:
         queues = [route for route in routes.values() if isinstance(route, str)]
         accounts = await self._accounts_of(queues)
         async with self._queue.appending() as new_id:
-            allowance = await self._quota.allowance(queues or ["0"])
+            allowance = await self._quota.request_allowance(queues or ["0"])
             changes = []
             size_bytes = 0
             for offer in offers:

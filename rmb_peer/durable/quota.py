@@ -1,22 +1,24 @@
 """The limits on the durable messages that wait in this gateway's Redis."""
 
+import math
 import time
 from collections.abc import Callable, Iterable
-from contextlib import suppress
-
-from redis.exceptions import RedisError
 
 from rmb_peer.durable.backlog import Call
 from rmb_peer.durable.lanes import Lane, keyed_queue, report_queue
 from rmb_peer.durable.queue import queue_script
 from rmb_peer.queues.database.retrying_store import RetryingStore
-from rmb_peer.runtime.processes.memory import memory_bytes
+from rmb_peer.runtime.lru import Lru
+from rmb_peer.store.capacity import DURABLE_BYTES_MAX, PARTY_FRACTION, Capacity
 from rmb_peer.store.full import REREAD_S as REREAD_S
-from rmb_peer.store.full import read_memory
 
-BYTES_DEFAULT = 1024**3
+BYTES_DEFAULT = DURABLE_BYTES_MAX
 OVERHEAD_BYTES = 700
 """Redis memory of a waiting message besides its record: its key, and its entries in three sorted sets."""
+
+REJECTED_S = 60.0
+REJECTED_MAX = 10
+"""For how long a destination counts as held back after a rejection, and how many are remembered."""
 
 _USAGE = """
 local rows = {}
@@ -26,7 +28,12 @@ return rows
 
 
 class Allowance:
-    """A snapshot of the queues' sizes, against which new messages are counted. No I/O."""
+    """A snapshot of the queues' sizes, against which new messages are counted. No I/O.
+
+    Attributes:
+        disk_bytes: the most that the disk allows for one destination.
+        on_rejected: gets each destination whose own quota has rejected a message.
+    """
 
     def __init__(
         self,
@@ -37,6 +44,8 @@ class Allowance:
         *,
         lanes: dict[str, dict[str, Lane]] | None = None,
     ) -> None:
+        self.disk_bytes = math.inf
+        self.on_rejected: Callable[[str], None] = lambda _: None
         self._lanes = lanes or {}
         self._bytes_max = bytes_max
         self._share_bytes = bytes_max * share_percent // 100
@@ -71,8 +80,13 @@ class Allowance:
         """Count a message, or return why it does not fit. The limits are multiplied by `stretch`."""
         size_bytes += OVERHEAD_BYTES
         destination = self._charged_to.get(destination, destination)
-        if self._bytes_max and self._queued_bytes[destination] + size_bytes > self._share_bytes * stretch:
+        queued_bytes = self._queued_bytes[destination]
+        if self._bytes_max and queued_bytes + size_bytes > self._share_bytes * stretch:
+            self.on_rejected(destination)
             return f"the durable queue for this destination is full ({self._share_bytes} bytes, --durable-share)"
+        if queued_bytes and queued_bytes + size_bytes > self.disk_bytes * stretch:
+            self.on_rejected(destination)
+            return f"the durable queue for this destination is full ({self.disk_bytes:.0f} bytes, its part of the disk)"
         if self._bytes_max and self._total_bytes + size_bytes > self._bytes_max * stretch:
             return f"the durable queues are full ({self._bytes_max} bytes, --durable-bytes-max)"
         self._queued_bytes[destination] += size_bytes
@@ -92,28 +106,29 @@ class Quota:
         *,
         backlog_filled_redis: Callable[[], bool] = bool,
         sharing: Callable[[int], list[int]] = lambda twin: [twin],
+        capacity: Capacity | None = None,
     ) -> None:
         """Create the limits; `call` does not retry. `bytes_max` is 0 for no limit, and `None` for the default."""
         self._backlog_filled_redis = backlog_filled_redis
         self._sharing = sharing
         self._store = store
-        self._call = call
+        self._capacity = capacity or Capacity(call)
         self._bytes_max = bytes_max
         self._share_percent = share_percent
         self._usage = queue_script(_USAGE)
-        self._memory_bytes = memory_bytes()
-        self._reread_at_s = 0.0
+        self._rejected_s: Lru[str, float] = Lru(REJECTED_MAX)
 
     async def bytes_max(self) -> int:
         """Return the total limit. The default leaves Redis enough memory to go on, since a full one stops all work."""
         if self._bytes_max is not None:
             return self._bytes_max
-        if time.monotonic() >= self._reread_at_s:
-            with suppress(RedisError, TimeoutError):
-                limit_bytes, _ = await read_memory(self._call) or (0, 0)
-                self._memory_bytes = limit_bytes or memory_bytes()
-            self._reread_at_s = time.monotonic() + REREAD_S
-        return min(BYTES_DEFAULT, self._memory_bytes // 4 or BYTES_DEFAULT)
+        await self._capacity.refresh()
+        return self._capacity.durable_bytes
+
+    def held_back(self) -> list[str]:
+        """Return the destinations whose own quota has lately rejected a new message."""
+        since_s = time.monotonic() - REJECTED_S
+        return sorted(name for name in list(self._rejected_s) if (self._rejected_s.get(name) or 0) > since_s)
 
     @property
     def exempts_one_way(self) -> bool:
@@ -138,6 +153,17 @@ class Quota:
         }
         total_bytes = rows[0][2] * OVERHEAD_BYTES + rows[0][3]
         return Allowance(await self.bytes_max(), self._share_percent, total_bytes, queued, lanes=lanes)
+
+    async def request_allowance(self, destinations: Iterable[str]) -> Allowance:
+        """Like `allowance`, for new requests. Unless the operator has chosen the limits, they also follow the disk.
+
+        Reports and readdressed messages do not: their data is on the disk already.
+        """
+        allowance = await self.allowance(destinations)
+        allowance.on_rejected = lambda name: self._rejected_s.put(name, time.monotonic())
+        if self._bytes_max is None and self._share_percent < 100 * PARTY_FRACTION:
+            allowance.disk_bytes = self._capacity.destination_bytes
+        return allowance
 
     async def report_allowance(self, twins: set[int]) -> Allowance:
         """Like `allowance`, for the reports to these callers. Those to the sites of one partner use one share."""

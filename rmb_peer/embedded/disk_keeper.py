@@ -3,6 +3,7 @@
 import logging
 import re
 import shutil
+from collections import deque
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
@@ -10,6 +11,7 @@ from rmb_peer.embedded.append_only_file import RESERVE_BYTES_MAX, is_oversized
 from rmb_peer.embedded.disk_reserve import Reserve
 from rmb_peer.embedded.disk_space import DiskSpace, DiskState, disk_problems
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.store.capacity import DiskRoom
 from rmb_peer.store.disk_alarm import alarm_maxmemory, is_alarm, memory_limit
 from rmb_peer.store.info import info_of
 
@@ -25,6 +27,9 @@ BUSY_BYTES = 64 * 1024
 LAST_BYTES_MAX = 4 * 1024 * 1024
 """The part of the reserve that only a compaction or a stop gets, for the writes that found the disk full."""
 
+SPACE_CHECKS = 10
+"""The quotas follow the largest space of this many checks, because Valkey frees a compacted file only gradually."""
+
 _PAUSE = b"CLIENT PAUSE 1000 WRITE"  # never ended early, which would also end a backup's pause
 _NUMBER = re.compile(rb"(?m)^:?(\d+)\r?$")
 _LOG = get_logger("embedded")
@@ -36,6 +41,7 @@ class DiskKeeper:
     Attributes:
         outgoing_queries: commands whose replies add up to `DiskSpace.outgoing_bytes`.
         state: the result of the last check.
+        room: what the last check has left for the quotas; `None` while the disk is full.
         is_tight: whether the disk needs frequent checks.
         is_busy: whether the file is growing fast, or is being compacted.
         safe_s: how long a backlog would need to fill a disk that is not tight.
@@ -51,6 +57,8 @@ class DiskKeeper:
         self._compacted: DiskSpace | None = None
         self.outgoing_queries: tuple[str, ...] = ()
         self.state = DiskState.HEALTHY
+        self.room: DiskRoom | None = None
+        self._spaces_bytes = deque[int](maxlen=SPACE_CHECKS)
         self.is_tight = True
         self.is_busy = False
         self.safe_s = 0.0
@@ -80,6 +88,7 @@ class DiskKeeper:
         if is_full != space.was_full:
             await self._switch_alarm(int(fields["maxmemory"]))
         self._note(DiskState.FULL if is_full else DiskState.LOW if space.is_low else DiskState.HEALTHY)
+        self._note_room(space)
         if compacts:
             await self._compact(space)
         else:
@@ -121,6 +130,12 @@ class DiskKeeper:
         self.is_busy = True
         if (start := self._compacted) and space.file_bytes - start.file_bytes > start.slack_bytes // 3:
             await self._ask(_PAUSE)
+
+    def _note_room(self, space: DiskSpace) -> None:
+        self._spaces_bytes.append(space.room_bytes + space.file_bytes)
+        space_bytes = max(self._spaces_bytes)
+        room = DiskRoom(space_bytes, max(0, space_bytes - space.needed_bytes))
+        self.room = None if self.state == DiskState.FULL else room
 
     def _note(self, state: DiskState) -> None:
         if state > self.state:

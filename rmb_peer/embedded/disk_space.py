@@ -75,9 +75,14 @@ class DiskSpace:
     @property
     def is_low(self) -> bool:
         """Whether the disk is getting full, apart from what a compaction will free."""
-        kept_bytes = min(self.file_bytes, self.data_bytes) if self.slack_bytes > 0 else self.file_bytes
         is_crowded = self._space_bytes < min(LOW_BYTES, self.disk_bytes // 10)
-        return is_crowded or kept_bytes + self._room_bytes_min > self._space_bytes * LOW_FRACTION
+        return is_crowded or self.needed_bytes > self._space_bytes * LOW_FRACTION
+
+    @property
+    def needed_bytes(self) -> int:
+        """The space that the data needs after a compaction, with the room to drain it."""
+        kept_bytes = min(self.file_bytes, self.data_bytes) if self.slack_bytes > 0 else self.file_bytes
+        return kept_bytes + self._room_bytes_min
 
     @property
     def slack_bytes(self) -> int:

@@ -410,7 +410,7 @@ class Gateway:
             endpoint,
             cache,
             queues,
-            TopicStore(address),
+            TopicStore(address, capacity=queues.capacity),
             tasks,
             peers=rules.topic_peers(),
             closed=rules.closed_topics,

@@ -45,6 +45,7 @@ from rmb_peer.runtime.concurrency.tasks import TaskGroup, end_tasks, unless_stop
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.problems import ProblemSource
 from rmb_peer.store.address import StoreAddress
+from rmb_peer.store.capacity import DiskRoom
 from rmb_peer.store.data_format import COMPACT_FORMAT, check_format
 from rmb_peer.store.errors import Refused
 from rmb_peer.store.fence import Fence
@@ -209,7 +210,7 @@ async def open_store(
         Stopped: `stop` was set first.
     """
     name = gateway_client_name(os.urandom(8)) if fence is None else fence.client_name
-    async with AsyncExitStack() as after_redis, _server(config, stop) as (url, entrance, disk):
+    async with AsyncExitStack() as after_redis, _server(config, stop) as (url, entrance, disk, disk_room):
         redis = await unless_stopped(connect_site(url, name, fence), stop)
         guard = InstanceGuard(redis, name, fenced=fence is not None)
         queues = RedisQueues(
@@ -223,6 +224,7 @@ async def open_store(
                 follows_redis=config.waiting_bytes_max == GatewayConfig().waiting_bytes_max,
             ),
         )
+        queues.capacity.disk = disk_room
         instance = InstanceKey(queues.call)
 
         async def check() -> bool:
@@ -299,12 +301,12 @@ async def _remove_expired(search: OverdueSearch) -> None:
 @asynccontextmanager
 async def _server(
     config: GatewayConfig, stop: asyncio.Event
-) -> AsyncIterator[tuple[str, Entrance | None, ProblemSource]]:
-    """Yield the URL of the gateway's Redis. An embedded one runs meanwhile, and has an entrance and disk problems."""
+) -> AsyncIterator[tuple[str, Entrance | None, ProblemSource, Callable[[], DiskRoom | None]]]:
+    """Yield the URL of the gateway's Redis. An embedded one runs meanwhile, and has an entrance and a known disk."""
     if not is_embedded(config.redis):
         if config.redis_fsync == "always":
             event(_LOG, logging.WARNING, FSYNC_NOT_APPLIED)
-        yield config.redis, None, tuple
+        yield config.redis, None, tuple, lambda: None
         return
     try:
         starting = EmbeddedValkey.start(
@@ -316,7 +318,12 @@ async def _server(
     embedded.disk.outgoing_queries = OUTGOING_QUERIES
     keeper = asyncio.create_task(embedded.keep_running())
     try:
-        yield embedded.url, Entrance(embedded.folder), lambda: disk_problems(embedded.disk_state())
+        yield (
+            embedded.url,
+            Entrance(embedded.folder),
+            lambda: disk_problems(embedded.disk_state()),
+            lambda: embedded.disk.room,
+        )
     finally:
         await embedded.stop()
         await keeper

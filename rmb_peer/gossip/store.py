@@ -20,6 +20,7 @@ from rmb_peer.queues.lists.list_room import ListRoom
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.address import Command, StoreAddress
+from rmb_peer.store.capacity import Capacity
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.full import DESPITE_FULL, Reserve, call_of, pipeline_despite_full
 from rmb_peer.store.script import Script
@@ -88,14 +89,14 @@ class TopicStore:
     publish and subscribe requests.
     """
 
-    def __init__(self, address: StoreAddress) -> None:
+    def __init__(self, address: StoreAddress, *, capacity: Capacity | None = None) -> None:
         self._client = StoreClient(address)
         self._store = RetryingStore(self._client)
         source = script_source("list_room.lua") + script_source("topic_deliver.lua")
         self._deliver = Script(source, (keys.TOPIC_WRITES,), (keys.LIST_ENTRIES_MAX,))
         self._deliver_anyway = Script(DESPITE_FULL + source, (keys.TOPIC_WRITES,))
         self._reserve = Reserve(call_of(self._client))
-        self._room = ListRoom(call_of(self._client))
+        self._room = ListRoom(call_of(self._client), capacity)
         self._writes = 0
         self._went_back = False
         self.publications = InputList(address, keys.PUBLICATIONS, keys.TAKING_PUBLICATIONS)

@@ -44,6 +44,7 @@ from rmb_peer.queues.records.answered import AnsweredRecords
 from rmb_peer.queues.scripts import with_constants
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command, StoreAddress
+from rmb_peer.store.capacity import Capacity
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES
 from rmb_peer.store.full import call_of, pipeline_despite_full, run_despite_full
@@ -79,6 +80,7 @@ class RedisQueues(LocalQueues):
 
     Attributes:
         dead_letters: enforces the dead-letter limits while its `run` is running.
+        capacity: the source of all quotas.
         service_lists: enforces the quotas of service lists.
         rollbacks: detects that Redis has lost data.
         needs_format_1: returns whether the data must stay readable for a standby that is older than 0.5.0.
@@ -111,7 +113,8 @@ class RedisQueues(LocalQueues):
         self._taker = Dequeuer(address, self._store, self._large_values, self._bury_entry, answer_s_max=ANSWER_S_MAX)
         self.rollbacks = Rollbacks(self._retrying)
         self._taker.on_rollback = self.rollbacks.suspect
-        self.dead_letters = DeadLetterTrimmer(self._store, dead_letter_limits)
+        self.capacity = Capacity(call_of(self._store))
+        self.dead_letters = DeadLetterTrimmer(self._store, dead_letter_limits, capacity=self.capacity)
         self.service_lists = ServiceLists(self._store, waiting_limits)
         self._journal_bytes = 0
         """Bytes appended to the journal (the Redis stream of message events) since its size was last measured."""

@@ -26,12 +26,14 @@ from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
+from rmb_peer.store.capacity import Capacity
 from rmb_peer.store.url import is_embedded
 
 
 class Queues(Protocol):
     """The parts of the gateway's Redis queues that durable messages use."""
 
+    capacity: Capacity
     dead_letters: DeadLetterTrimmer
     rollbacks: Rollbacks
     service_lists: ServiceLists
@@ -86,6 +88,7 @@ class DurableMessages(Durable):
             config.durable_share,
             backlog_filled_redis=queues.backlog_filled_redis,
             sharing=endpoint.gate.guests.sharing,
+            capacity=queues.capacity,
         )
         queues.dead_letters.durable = DurableQuota(
             quota.bytes_max, config.durable_share, keys.TOTALS, keys.DEADLINES, OVERHEAD_BYTES

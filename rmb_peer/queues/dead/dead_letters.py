@@ -18,29 +18,20 @@ from rmb_peer.queues.dead.dead_totals import CAUSES, INDEX_KEYS, NEAR_PERCENT, i
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.processes.memory import memory_bytes
 from rmb_peer.store import exceptions
+from rmb_peer.store.capacity import DEAD_BYTES_MAX, Capacity
 from rmb_peer.store.client import StoreClient
-from rmb_peer.store.full import DESPITE_FULL, REREAD_S, call_of, read_memory
+from rmb_peer.store.full import DESPITE_FULL, call_of
 from rmb_peer.store.script import Script
 
-BYTES_DEFAULT = 256 * 1024 * 1024
+BYTES_DEFAULT = DEAD_BYTES_MAX
 """Default limit on the Redis memory used by dead letters, except those of durable messages.
 
 The letters that an older release has left are neither counted nor deleted.
 """
 
-MEMORY_FRACTION = 1 / 16
-"""The part of Redis's memory above which `BYTES_DEFAULT` is lowered."""
-
 DURABLE_GROWTH = 4 / 3
 """The size of a durable message's dead letter relative to that of the message: it has the payload in base64."""
-
-DURABLE_MEMORY_FRACTION = 0.4
-"""The part of Redis's memory for waiting durable messages and their dead letters together.
-
-It is raised if a full queue would not fit as dead letters.
-"""
 
 TRIM_EVERY_S = 5.0
 """Seconds between periodic checks, which enforce the age limit and find the changes of other programs."""
@@ -94,17 +85,17 @@ class DeadLetterTrimmer:
         bytes_in_force: the size limit of the other letters; 0: none.
     """
 
-    def __init__(self, store: StoreClient, limits: DeadLetterLimits) -> None:
+    def __init__(self, store: StoreClient, limits: DeadLetterLimits, *, capacity: Capacity | None = None) -> None:
         self.durable: DurableQuota | None = None
         self.bytes_in_force = limits.bytes_in_force
         self._store = store
         self._limits = limits
-        self._memory_bytes = 0
+        self._capacity = capacity or Capacity(call_of(store))
         self._grown_bytes = self._grown_letters = 0
         self._grew = asyncio.Event()
         self._not_stored: Counter[str] = Counter()
         self._unlogged: Counter[str] = Counter()
-        self._logged_s = self._reread_s = -math.inf
+        self._logged_s = -math.inf
         self._has_noted = False
         self._earlier = Script(DESPITE_FULL + script_source("earlier.lua"), (keys.EARLIER, keys.DEAD))
         self._step = Script(indexed_source("dead_trim.lua"), INDEX_KEYS, (keys.DEAD_ENTRIES_MAX, NEAR_PERCENT))
@@ -175,17 +166,14 @@ class DeadLetterTrimmer:
 
     async def _limits_now(self) -> tuple[int | str, ...]:
         """Return the limits as the arguments of `dead_trim.lua`."""
-        if time.monotonic() - self._reread_s >= REREAD_S:
-            limit_bytes, _ = await read_memory(call_of(self._store)) or (0, 0)
-            self._memory_bytes = limit_bytes or memory_bytes()
-            self._reread_s = time.monotonic()
+        await self._capacity.refresh()
         if is_default := self._limits.bytes_max is None:
-            self.bytes_in_force = min(BYTES_DEFAULT, int(self._memory_bytes * MEMORY_FRACTION) or BYTES_DEFAULT)
+            self.bytes_in_force = self._capacity.dead_bytes
         others = self._limits.age_s_max, self.bytes_in_force, int(is_default)
         if (durable := self.durable) is None:
             return *others, 0, 0, "", "", "", "", 0
         queue_bytes = await durable.bytes_max()
         rooms = math.ceil(queue_bytes * DURABLE_GROWTH), self.bytes_in_force
         durable_bytes = max(rooms) if all(rooms) else 0  # never less than the other letters get
-        shared_bytes = max(durable_bytes, int(self._memory_bytes * DURABLE_MEMORY_FRACTION))
+        shared_bytes = max(durable_bytes, self._capacity.durable_and_dead_bytes)  # a full queue must fit
         return *others, durable_bytes, shared_bytes, queue_bytes, *durable[1:]

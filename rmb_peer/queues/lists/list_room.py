@@ -1,6 +1,6 @@
 """Keeps lists that nobody reads from filling Redis. `list_room.lua` applies the limit.
 
-It follows the free memory: a fixed size would drop messages that fit, and several lists could still fill Redis.
+It follows the free capacity: a fixed size would drop messages that fit, and several lists could still fill Redis.
 """
 
 import math
@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from rmb_peer.queues import keys
 from rmb_peer.store import exceptions
+from rmb_peer.store.capacity import Capacity
 from rmb_peer.store.full import RESERVE_BYTES, Call, read_memory
 
 USABLE_FRACTION = 0.9
@@ -25,9 +26,10 @@ REREAD_BYTES = 128 * 1024
 
 
 class ListRoom:
-    """Measures the memory that Redis has left for lists."""
+    """Measures the room that Redis has left for lists."""
 
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: Call, capacity: Capacity | None = None) -> None:
+        self._capacity = capacity or Capacity(call)
         self._call = call
         self._memory = 0, 0
         self._read_at_s = -math.inf
@@ -43,7 +45,8 @@ class ListRoom:
         used_bytes = self._memory[1] + self._pushed_bytes
         self._pushed_bytes += size_bytes
         short_bytes = max(SHORT_BYTES_MIN, int(limit_bytes * SHORT_FRACTION))
-        return int(limit_bytes * USABLE_FRACTION) - used_bytes, used_bytes, short_bytes
+        left_bytes = self._capacity.left_bytes(int(limit_bytes * USABLE_FRACTION) - used_bytes)
+        return left_bytes, used_bytes, short_bytes
 
     async def _measure(self) -> tuple[int, int]:
         """Return the limit and the bytes in use. Waiting publications do not count, since they move to the lists."""

@@ -1,0 +1,120 @@
+"""The capacity of a site, which is the lesser of Redis's memory and the usable disk, and the quotas that follow it.
+
+Limits that reject new work follow both. Limits that delete follow only the memory, because another program's file must
+not delete messages. `queues/DESIGN.md` lists what waits, and whose quota pays for it.
+"""
+
+import math
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+from rmb_peer.runtime.processes.memory import memory_bytes
+from rmb_peer.store import exceptions
+from rmb_peer.store.full import REREAD_S, Call, read_memory
+from rmb_peer.store.info import QUEUED_FRACTION
+
+DURABLE_BYTES_MAX = 1024**3
+DURABLE_FRACTION = 1 / 4
+"""The default limit of the durable messages that wait for other sites, and the part of the memory that lowers it."""
+
+DEAD_BYTES_MAX = 256 * 1024 * 1024
+DEAD_FRACTION = 1 / 16
+"""The same for dead letters, except those of durable messages."""
+
+DURABLE_AND_DEAD_FRACTION = 0.4
+"""The part of the memory for waiting durable messages and their dead letters together."""
+
+LEFT_MULTIPLE = 6
+PARTY_FRACTION = LEFT_MULTIPLE / (LEFT_MULTIPLE + 1)
+"""One party may hold this multiple of the room that is left. So it gets this part of what the others do not use."""
+
+BURST_FRACTION = 0.8
+"""The part of the disk's space that limits one destination between two measurements."""
+
+PARTY_BYTES_MIN = 128 * 1024
+"""What any party may hold on a disk that is not full."""
+
+OUTGOING_COST = 2
+"""Bytes of disk that each byte of a message for another site needs, because its delivery writes it again."""
+
+
+class DiskRoom(NamedTuple):
+    """The disk of an embedded Redis.
+
+    Attributes:
+        space_bytes: what other files leave to Redis.
+        left_bytes: how much of that can still be used before all new messages are rejected.
+    """
+
+    space_bytes: int
+    left_bytes: int
+
+
+class Capacity:
+    """The source of a site's quotas.
+
+    Attributes:
+        disk: returns the latest measurement; `None` for a disk that is unknown, or so full that Redis rejects writes.
+        redis_bytes: Redis's `maxmemory` at the last `refresh`; 0 for none.
+    """
+
+    def __init__(self, call: Call) -> None:
+        """`call` does not retry."""
+        self.disk: Callable[[], DiskRoom | None] = lambda: None
+        self.redis_bytes = 0
+        self._call = call
+        self._machine_bytes = memory_bytes()
+        self._reread_at_s = -math.inf
+
+    async def refresh(self) -> None:
+        """Read Redis's memory limit, unless that was done lately. After an error, the last value stays."""
+        if time.monotonic() >= self._reread_at_s:
+            with suppress(exceptions.RedisError, TimeoutError):
+                self.redis_bytes, _ = await read_memory(self._call) or (0, 0)
+                self._reread_at_s = time.monotonic() + REREAD_S
+
+    @property
+    def durable_bytes(self) -> int:
+        """The default total of the durable messages that wait for other sites."""
+        return min(DURABLE_BYTES_MAX, self._of_memory(DURABLE_FRACTION) or DURABLE_BYTES_MAX)
+
+    @property
+    def dead_bytes(self) -> int:
+        """The default total of the dead letters, except those of durable messages."""
+        return min(DEAD_BYTES_MAX, self._of_memory(DEAD_FRACTION) or DEAD_BYTES_MAX)
+
+    @property
+    def durable_and_dead_bytes(self) -> int:
+        """The total of the waiting durable messages and their dead letters."""
+        return self._of_memory(DURABLE_AND_DEAD_FRACTION)
+
+    @property
+    def received_bytes(self) -> float:
+        """The memory that received requests may really use by default."""
+        return self.redis_bytes * QUEUED_FRACTION or math.inf
+
+    @property
+    def sender_bytes(self) -> float:
+        """The most that one sender, or one partner, may have waiting here. It may be infinite."""
+        return min(self.received_bytes * PARTY_FRACTION, self._party_disk_bytes())
+
+    @property
+    def destination_bytes(self) -> float:
+        """The most that the disk allows to wait for one destination. It may be infinite."""
+        disk = self.disk()
+        burst_bytes = math.inf if disk is None else BURST_FRACTION * disk.space_bytes
+        return min(self._party_disk_bytes(), burst_bytes) / OUTGOING_COST
+
+    def left_bytes(self, memory_left_bytes: int) -> int:
+        """Return the lesser of this free memory and the room that is left on the disk."""
+        disk = self.disk()
+        return memory_left_bytes if disk is None else min(memory_left_bytes, disk.left_bytes)
+
+    def _of_memory(self, fraction: float) -> int:
+        return int((self.redis_bytes or self._machine_bytes) * fraction)
+
+    def _party_disk_bytes(self) -> float:
+        disk = self.disk()
+        return math.inf if disk is None else max(LEFT_MULTIPLE * disk.left_bytes, PARTY_BYTES_MIN)
