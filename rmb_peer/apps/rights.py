@@ -40,6 +40,9 @@ READ = (
 OF_A_RELAY = ("relay.", "{relay.", *(f"stream:{digit}" for digit in range(10)))
 """How a relay's keys begin, besides `rmb:`. On a shared server a login could reach them, as it starts in database 0."""
 
+UNCHECKED_BY_OLD_SERVERS = ("-georadius", "-georadiusbymember")
+"""Redis 7.0 checks only the first STORE of these, and writes to the last. The embedded server checks both."""
+
 _COMMANDS = (
     "+@read +@write +@connection +@transaction -@dangerous -@scripting -move -copy -select "
     "+eval +evalsha +script|load +script|exists +info +role +time +wait"

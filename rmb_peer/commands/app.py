@@ -20,7 +20,7 @@ from redis.connection import parse_url
 from rmb_peer.apps.listening import listen, remove_unused
 from rmb_peer.apps.logins import APPLIED, CHANGED, LOGINS, USER_PREFIX, Login, read_logins
 from rmb_peer.apps.passwords import digest_of
-from rmb_peer.apps.rights import OF_A_RELAY, acl_rules
+from rmb_peer.apps.rights import OF_A_RELAY, UNCHECKED_BY_OLD_SERVERS, acl_rules
 from rmb_peer.commands.backup import add_place_flags, place_of
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_action, complain, make_parser, print_table
 from rmb_peer.commands.shared.store import print_json
@@ -266,7 +266,7 @@ def external_login(url: str, user: str, password: str, parameters: Collection[st
 def acl_command(url: str, user: str, digest: str) -> str:
     """Return the command that creates an application's user on the external Redis at `url`."""
     database = parse_url(split_primary(url)[0]).get("db", 0)  # type: ignore[no-untyped-call]
-    return " ".join(("ACL SETUSER", user, *acl_rules(digest, database, OF_A_RELAY)))
+    return " ".join(("ACL SETUSER", user, *acl_rules(digest, database, OF_A_RELAY), *UNCHECKED_BY_OLD_SERVERS))
 
 
 def _name(text: str) -> str:
