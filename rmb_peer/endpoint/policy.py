@@ -39,6 +39,28 @@ class Policy:
     is_stable: bool = False
 
 
+def with_interim(policy: Policy, may_still_call: Callable[[int, str | None], bool]) -> Policy:
+    """Return `policy`, which also admits what `may_still_call` allows: a twin's command, or with `None`, any."""
+
+    def check(request: "Arrival") -> None:
+        try:
+            if policy.check is not None:
+                policy.check(request)
+        except NotAllowed:
+            if not may_still_call(request.source.twin, request.envelope.request.command):
+                raise
+
+    def is_outsider(twin: int) -> bool:
+        return policy.is_outsider is not None and policy.is_outsider(twin) and not may_still_call(twin, None)
+
+    return replace(
+        policy,
+        check=check,
+        is_outsider=policy.is_outsider and is_outsider,
+        may_call=lambda twin, command: policy.may_call(twin, command) or may_still_call(twin, command),
+    )
+
+
 def _deny(request: "Arrival") -> None:
     raise NotAllowed(request.source.twin, request.envelope.request.command[:80])
 

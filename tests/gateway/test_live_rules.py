@@ -3,8 +3,11 @@
 from dataclasses import replace
 from unittest.mock import Mock
 
+import pytest
+
 from rmb_peer.gossip.core.tickets import Ticket
 from rmb_peer.protocol.directory.facts import Membership
+from rmb_peer.protocol.errors import NotAllowed
 from rmb_peer.runtime.tunnel_reports import Outline, Report
 from tests.gateway.test_partner_rules import SHOP, Site
 
@@ -45,3 +48,29 @@ def test_a_caller_that_is_removed_from_a_served_table_may_not_finish():
 
     assert may_continue_with("7", "8")
     assert not may_continue_with("8")
+
+
+@pytest.mark.parametrize("rules", [{"deny": ("kiosk:*",)}, {"allow": ("shop:sale",)}])
+def test_a_new_name_in_a_rule_stops_no_allowed_caller_until_it_is_looked_up(rules):
+    site = Site(allow=["7:sale"])
+    site.rules.restrict(site.gate)
+
+    def is_admitted(twin, command):
+        try:
+            site.gate.check_request(Mock(source=Mock(twin=twin), envelope=Mock(request=Mock(command=command))))
+        except NotAllowed:
+            assert not site.gate.allows(twin, command)
+            return False
+        return site.gate.allows(twin, command) and twin not in site.gate.outsiders
+
+    site.reloads.reload(lambda: replace(site.reloads.config, **rules))
+    assert (is_admitted(7, "sale"), is_admitted(7, "other"), is_admitted(8, "sale")) == (True, False, False)
+    site.rules.restrict(site.gate)  # no site has the name
+    assert not is_admitted(7, "sale")
+
+
+def test_a_denial_by_id_applies_at_once_beside_a_new_name():
+    site = Site(allow=["7,8:sale"])
+    site.rules.restrict(site.gate)
+    site.reloads.reload(lambda: replace(site.reloads.config, deny=("8,kiosk:*",)))
+    assert (site.gate.allows(7, "sale"), site.gate.allows(8, "sale")) == (True, False)

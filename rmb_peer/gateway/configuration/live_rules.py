@@ -12,7 +12,7 @@ from typing import Any
 
 from rmb_peer.endpoint.closed_commands import ClosedCommands
 from rmb_peer.endpoint.gate import Gate
-from rmb_peer.endpoint.policy import NOBODY
+from rmb_peer.endpoint.policy import NOBODY, Policy, with_interim
 from rmb_peer.gateway.access_control.access import EVERYTHING, Access, site_label, topic_lists, topic_twins, twin_ids
 from rmb_peer.gateway.access_control.exposure import OWN_SITES_ADVICE, UNSTATED, exposure
 from rmb_peer.gateway.configuration.config import GatewayConfig
@@ -46,6 +46,10 @@ _WAIT_AGAIN_S = 600.0
 _HELD = "No `allow` rule names an own site any more, so the gateway stays closed to own sites"
 _NO_TWIN = 0
 _LOG = get_logger("gateway")
+
+
+def _passes(access: Access, twin: int, command: str | None) -> bool:
+    return not access.excludes(twin) if command is None else access.permits(twin, command)
 
 
 class LiveRules:
@@ -98,6 +102,7 @@ class LiveRules:
         self.tunnels.on_change = self._end_drains
         self.tunnels.allowed_as = self._allowed_as
         self._are_names_checked = False
+        self._unasked: set[str] = set()
         reloads.on_changes(
             ("allow", "deny", "tables", "own_sites", "group", "topic_members", "topic_peers", "pin_partner_names"),
             self._apply_access,
@@ -179,6 +184,7 @@ class LiveRules:
 
     def restrict(self, gate: Gate) -> None:
         """End the streams and connections of local services to callers that the current rules deny."""
+        self._unasked = set()
         gate.enforce(self._policy)
         gate.rules_changed()
         self._are_names_checked = True
@@ -202,26 +208,33 @@ class LiveRules:
             return None
         if self._policy.may_call(twin, command):
             return list(self._policy.allowed_as(twin, command))
-        return None if self._is_undecided(twin, command) or self._awaits_names(twin, command) else []
+        return None if self._is_undecided(twin, command) else []
 
-    def _awaits_names(self, twin: int, command: str) -> bool:
-        """Return whether a denial could be lifted by the names about which the registry has not answered."""
-        unanswered = self.refresher.unanswered()
+    def _at_best(self, twin: int) -> Access:
+        """Return the rules if the groups that are not loaded, and the names without an answer, all favour `twin`."""
+        unknown = {name for name in (*self.refresher.unanswered(), *self._unasked) if self.id_of(name) is None}
         at_best = self.access.resolved_by(
-            lambda name: twin if name in unanswered else self.id_of(name),
-            holders_of=lambda name: self._holders_of(name) or ([_NO_TWIN] if name in unanswered else []),
+            lambda name: twin if name in unknown else self.id_of(name),
+            holders_of=lambda name: self._holders_of(name) or ([_NO_TWIN] if name in unknown else []),
         )
-        return at_best.lenient().permits(twin, command)
+        return at_best.lenient()
+
+    def _while_names_are_unasked(self, former: Policy) -> Policy:
+        """Return the policy until `restrict`. A new name in a rule must not stop the callers that it does not mean."""
+
+        def may_still_call(twin: int, command: str | None) -> bool:
+            was_outsider = former.is_outsider is not None and former.is_outsider(twin)
+            was_allowed = not was_outsider if command is None else former.may_call(twin, command)
+            return was_allowed and _passes(self._at_best(twin), twin, command)
+
+        policy = with_interim(self._policy, may_still_call) if self._unasked and former is not NOBODY else self._policy
+        return replace(policy, may_continue=former.may_continue)  # what is open keeps the former rules
 
     def _is_undecided(self, twin: int, command: str | None) -> bool:
         """Return whether news from the directory could lift a denial. The first call starts the twin's `JOINING_S`."""
-
-        def passes(access: Access) -> bool:
-            return not access.excludes(twin) if command is None else access.permits(twin, command)
-
-        if passes(self.access.lenient()):  # a group is not loaded: unknown is not "no", however long it takes
+        if _passes(self._at_best(twin), twin, command):  # unknown is not "no", however long it takes
             return True
-        if not (passes(self.access.joined(twin)) or passes(self._with_new_holders())):
+        if not (_passes(self.access.joined(twin), twin, command) or _passes(self._with_new_holders(), twin, command)):
             return False
         now_s = time.monotonic()
         since_s = self._denied_at_s.get(twin)
@@ -297,13 +310,13 @@ class LiveRules:
             self.groups.accept_by(names.changes, pins_rules=config.pin_partner_names)
         self._apply_names(config)
         self._are_names_checked = False
+        self._unasked = self.refresher.unasked(config.site_names())
         self.refresher.wake()
         if self._enforced_at is not None and names is not None:
             gate, own_twin = self._enforced_at
             names.on_holder = gate.forget
             self._policy = self.access.policy(own_twin, draining, self._is_undecided)
-            # What is open keeps the former rules until `restrict`, when the names in the new ones are resolved.
-            gate.enforce(replace(self._policy, may_continue=gate.policy.may_continue))
+            gate.enforce(self._while_names_are_unasked(gate.policy))
             self._exposure = exposure(access, on_tfchain=config.is_on_tfchain)
             names.on_change()  # the mirror leaves out denied twins
 

@@ -54,6 +54,10 @@ class NameRefresher:
         """Return the names that are not resolved because the registry could not be asked."""
         return self._configured.unanswered
 
+    def unasked(self, names: Collection[str]) -> set[str]:
+        """Return those of `names` that have not been looked up yet."""
+        return set(names) - self._configured.ids.keys() - self._configured.failures.keys()
+
     def problems(self, config: GatewayConfig, names: SiteNames) -> Iterator[Problem]:
         """Yield a warning for each name that matches no site. Tables, conflicts and outages have their own problems."""
         if not self.failures():
