@@ -43,7 +43,7 @@ def test_a_peer_that_missed_a_night_may_be_the_first_of_the_next(retention, dela
     assert second.judge(b"down", 100 + delay) == verdict
 
 
-@pytest.mark.parametrize("record", [b"x", b"[]", b"{}", b'{"used": 1}'])
+@pytest.mark.parametrize("record", [b"x", b"[]", b"{}", b'{"used": 1}', b'{"used": {"a": Infinity}}'])
 def test_a_damaged_record_is_not_taken_for_none(record):
     with pytest.raises(ValueError, match=r"."):
         Round(record, 0)

@@ -24,7 +24,7 @@ class Round:
             earlier = json.loads(record) if record else {"used": {}, "missed": []}
             self._used_ns = {peer: int(time_ns) for peer, time_ns in earlier["used"].items()}
             self._missed = set(earlier["missed"])
-        except (KeyError, TypeError, AttributeError) as error:
+        except (KeyError, TypeError, AttributeError, OverflowError) as error:
             raise ValueError(error) from None
         if retention_ns:
             last_round_ns = max(self._used_ns.values(), default=began_ns)
