@@ -19,6 +19,7 @@ from rmb_peer.runtime.configuration.site_files import (
     config_file,
     named_config,
     own_file,
+    pin_file,
     read_tunnel_tables,
     relay_file,
     with_service_data,
@@ -128,6 +129,7 @@ def main(argv: list[str]) -> int:
         gateway = Gateway(config, identity)
         gateway.relay_file = flags["config"] and relay_file(flags["config"])
         gateway.own_file = flags["config"] and own_file(flags["config"])
+        gateway.pin_file = flags["config"] and pin_file(flags["config"])
         gateway.reloads.on_changes(("debug", "log_format"), lambda new: setup_logging(new.debug, new.log_format))
         gateway.tunnels.read = lambda: with_tables(config_of(layers_of(flags)), flags["config"])
         return gateway

@@ -62,6 +62,7 @@ from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.persistent_cache import PersistentTwinCache
 from rmb_peer.registry.pin_copy import PinCopy
+from rmb_peer.registry.pin_file import PinFile
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.tasks import Stopped, end_tasks, in_own_task, unless_stopped, until_stopped
 from rmb_peer.runtime.configuration.reloads import Reloads
@@ -107,6 +108,9 @@ class Gateway:
 
     names: SiteNames
     _relays: OwnRelays
+
+    pin_file: Path | None = None
+    """Where the pins are saved."""
 
     own_file: Path | None = None
     """Where the site's own entries of a network's directory are saved."""
@@ -243,6 +247,8 @@ class Gateway:
                 stack.enter_context(self._standby_status.showing(collector))
             registry = await stack.enter_async_context(self._registry(self._config.relay))
             pin_copy = PinCopy() if self._standby is None else self._standby.pins
+            if self.pin_file is not None:
+                await stack.enter_async_context(PinFile(self.pin_file, queues.call).following(pin_copy))
             registry.remember(await pin_copy.open(queues.call))
             queues.rollbacks.copies.append(pin_copy.commands)
             if self._standby is not None:

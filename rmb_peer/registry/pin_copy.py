@@ -1,7 +1,7 @@
 """A gateway's copy in memory of its pins and its directory, which it writes back if Redis loses data."""
 
 import asyncio
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -17,9 +17,14 @@ REFRESH_S = 2.0
 
 
 class PinCopy:
-    """All entries that this process has read or written. Reads still go to Redis, which other programs change too."""
+    """All entries that this process has read or written. Reads still go to Redis, which other programs change too.
+
+    Attributes:
+        on_write: gets the Redis key of a table that this process has changed.
+    """
 
     def __init__(self) -> None:
+        self.on_write: Callable[[str], None] = lambda key: None
         self._tables: dict[str, dict[str, bytes]] = {}
 
     async def open(self, call: "Call") -> KnownTwins:
@@ -40,7 +45,7 @@ class PinCopy:
             for key in [key for key in self._tables if not key.endswith((":directory", ":cached"))]:
                 with suppress(RegistryUnavailable):  # the outage is logged elsewhere
                     async with storage("the pinned keys"):
-                        await _CopiedTable(call, key, self._tables[key]).copy_missing()
+                        await _CopiedTable(call, key, self._tables[key], self).copy_missing()
 
     def commands(self) -> Iterator[tuple[str, str, str, bytes]]:
         """Yield the Redis commands that write the copy back.
@@ -55,13 +60,14 @@ class PinCopy:
     def _table(self, call: "Call", key: str) -> PinTable:
         if key.endswith(":changed"):  # `twin accept` ends conflicts, and the next lookup finds a lost one again
             return RedisPinTable(call, key)
-        return _CopiedTable(call, key, self._tables.setdefault(key, {}))
+        return _CopiedTable(call, key, self._tables.setdefault(key, {}), self)
 
 
 class _CopiedTable(RedisPinTable):
-    def __init__(self, call: "Call", key: str, seen: dict[str, bytes]) -> None:
+    def __init__(self, call: "Call", key: str, seen: dict[str, bytes], copy: PinCopy) -> None:
         super().__init__(call, key)
         self._seen = seen
+        self._copy = copy
 
     async def get(self, fields: Sequence[str]) -> list[bytes | None]:
         found = await super().get(fields)
@@ -82,8 +88,10 @@ class _CopiedTable(RedisPinTable):
             self._seen.pop(field, None)  # keeps the order of writing: a position follows its entries
             self._seen[field] = value.encode()
         await super().put_many(values)
+        self._copy.on_write(self._key)
 
     async def delete_many(self, fields: Sequence[str]) -> None:
         for field in fields:
             self._seen.pop(field, None)
         await super().delete_many(fields)
+        self._copy.on_write(self._key)

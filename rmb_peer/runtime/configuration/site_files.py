@@ -39,6 +39,11 @@ def own_file(path: str | Path) -> Path:
     return config_file(path).with_suffix(".site.json")
 
 
+def pin_file(path: str | Path) -> Path:
+    """Return the file beside the configuration in which a gateway saves its pins."""
+    return config_file(path).with_suffix(".pins.json")
+
+
 def config_file(path: str | Path) -> Path:
     """Return the configuration file that `path` names: itself, or `gateway.toml` in it if it is a directory."""
     named = file_path(path)

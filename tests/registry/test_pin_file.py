@@ -1,0 +1,61 @@
+"""Pins survive a Redis that loses them while the gateway is down."""
+
+import pytest
+
+from rmb_peer.registry.known_twins import KNOWN_TWINS
+from rmb_peer.registry.pin_copy import PinCopy
+from rmb_peer.registry.pin_file import SAVES, PinFile
+from tests.support.services import emptied
+from tests.support.waiting import until
+
+
+@pytest.fixture
+async def redis(store_of_worker):
+    async with emptied(store_of_worker) as client:
+        yield client
+
+
+def gateway(redis, file, copy=None):
+    return PinFile(file, redis.execute_command).following(copy or PinCopy())
+
+
+@pytest.fixture
+async def file(redis, tmp_path):
+    """A gateway has pinned two twins, and was killed."""
+    path = tmp_path / "gateway.pins.json"
+    copy = PinCopy()
+    async with gateway(redis, path, copy):
+        for twin in ("7", "8"):
+            await copy._table(redis.execute_command, KNOWN_TWINS).put(twin, "first")
+            await until(lambda twin=twin: path.exists() and f'"{twin}"' in path.read_text())
+    return path
+
+
+async def test_lost_pins_are_put_back_beside_newer_ones(redis, file):
+    await redis.flushdb()
+    await redis.hset(KNOWN_TWINS, "8", "accepted")
+    async with gateway(redis, file):
+        assert await redis.hgetall(KNOWN_TWINS) == {b"7": b"first", b"8": b"accepted"}
+
+
+async def test_a_restored_backup_gets_the_later_pins(redis, file):
+    await redis.hdel(KNOWN_TWINS, "8")
+    await redis.decr(SAVES)
+    async with gateway(redis, file):
+        assert await redis.hlen(KNOWN_TWINS) == 2
+
+
+async def test_pins_that_the_operator_has_removed_stay_removed(redis, file):
+    await redis.delete(KNOWN_TWINS)
+    for _ in range(2):
+        async with gateway(redis, file):
+            assert not await redis.exists(KNOWN_TWINS)
+        await redis.flushdb()
+
+
+@pytest.mark.parametrize("content", ["", "[]", '{"saves": 1, "tables": {}}'])
+async def test_a_damaged_file_is_reported_and_replaced(redis, file, content, caplog):
+    file.write_text(content)
+    async with gateway(redis, file):
+        assert "the saved pins are unusable" in caplog.text
+    assert '"first"' in file.read_text()
