@@ -1,4 +1,4 @@
-"""`rmb-peer cancel`: cancels a request that was sent through this gateway, or many waiting durable messages."""
+"""`rmb-peer cancel`: cancels a request that was sent through this gateway, or many waiting messages."""
 
 import argparse
 from typing import TYPE_CHECKING
@@ -36,6 +36,7 @@ examples:
   rmb-peer cancel 0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11
   rmb-peer cancel 0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11 --json --timeout 30
   rmb-peer cancel --site lisbon --command orders.new --dry-run
+  rmb-peer cancel --retries --site porto
 
 Run it at the site that sent the request. `rmb-peer where` lists the UIDs of recent requests. A caller that still waits
 gets error 499. A request that has timed out is cancelled too, at the sites that the journal lists for it.
@@ -48,6 +49,9 @@ With --responses, --site instead cancels the responses and receipts that wait fo
 good. The responses become dead letters, and their callers get a timeout.
 --json: one object: cancelled, uncertain, unreported, sites, dry_run. The exit code is {EXIT_FAILED} if too few Redis
 replicas confirm or, except in a dry run, none matches; {EXIT_TIMEOUT} if no gateway has reported the errors yet.
+
+--retries runs at the receiver. It cancels the requests of --site that wait for a retry there, with error 499. One that
+is due or running at that moment stays. --json: one object: cancelled, sites, dry_run.
 
 exit codes (the highest, if there are several destinations):
   {EXIT_OK}  removed: no service will get it; or stopped: its handler is cancelled
@@ -75,6 +79,7 @@ def build_parser() -> argparse.ArgumentParser:
     add_selection_flags(parser, "the waiting durable messages for these sites")
     parser.add_argument("--ordering-key", metavar="KEY", help="only messages with this ordering key")
     parser.add_argument("--responses", action="store_true", help="with --site alone: responses instead of requests")
+    parser.add_argument("--retries", action="store_true", help="the requests from --site that wait for a retry here")
     parser.add_argument("--dry-run", action="store_true", help="without a UID: change nothing, only count")
     parser.add_argument(
         "--timeout",
@@ -91,6 +96,10 @@ def main(argv: list[str]) -> int:
     """Run `rmb-peer cancel` and return its exit code; the help lists the codes."""
     parser = build_parser()
     arguments = parser.parse_args(argv)
+    if arguments.retries:
+        if arguments.site is None or arguments.uid or arguments.ordering_key is not None or arguments.responses:
+            parser.error("--retries needs --site, and cannot be combined with a UID, --ordering-key or --responses")
+        return with_store(PROG, arguments.redis, lambda store: _cancel_retries(store, arguments))
     is_bulk = (arguments.site, arguments.command, arguments.ordering_key) != (None, None, None)
     if is_bulk == (arguments.uid is not None):
         parser.error("give either a UID, or at least one of --site, --command and --ordering-key")
@@ -99,6 +108,23 @@ def main(argv: list[str]) -> int:
     if arguments.responses and (arguments.uid, arguments.command, arguments.ordering_key) != (None, None, None):
         parser.error("--responses can be combined only with --site")
     return with_store(PROG, arguments.redis, lambda store: (_cancel_waiting if is_bulk else _cancel)(store, arguments))
+
+
+def _cancel_retries(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    from rmb_peer.commands.bulk.given_back import cancel_retries
+
+    names = store.site_names()
+    selection = selection_of(arguments, names)
+    counts = cancel_retries(store, selection, arguments.dry_run)
+    if arguments.json:
+        sites = {str(twin): count for twin, count in counts.items()}
+        print_json({"cancelled": counts.total(), "sites": sites, "dry_run": arguments.dry_run})
+    else:
+        for twin, count in counts.items():
+            print(printable(f"{twin_label(twin, names)}: {count} {'would be ' * arguments.dry_run}cancelled"))
+    if not counts:
+        complain(PROG, "; ".join(filter(None, ("no waiting retry matches", selection.hint))))
+    return EXIT_OK if arguments.dry_run or (counts and is_confirmed(PROG, store, arguments.redis)) else EXIT_FAILED
 
 
 def _cancel_waiting(store: "StoreReader", arguments: argparse.Namespace) -> int:

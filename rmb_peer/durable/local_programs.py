@@ -83,10 +83,8 @@ class LocalPrograms:
             account = (await self.accounts.of([source]))[source]
             await self.reports.evictions.refresh()
         waits = any(message.wants_copy for message in messages) and await self.reports.keeps_too_much(source)
-        commands = {message.command for message in messages if message.kind == Message.REQUEST}
-        blocked = await self.reports.blocked_by_retries(commands)
         return [
-            self.reports.push_of(source, message, sealed, account, waits=waits or message.command in blocked)
+            self.reports.push_of(source, message, sealed, account, waits=waits)
             if message.kind == Message.REQUEST
             else (NO_PUSH if message.uid in expected else STRAY)
             for message in messages

@@ -50,9 +50,6 @@ HELD_S = 10
 ONE_WAY_OWED_MAX = 50_000
 """Maximum one-way messages of one sender that are owed a report. The oldest end early, as no response may come."""
 
-RETRIES_WAITING_MAX = 20_000
-"""Number of waiting retries from which durable messages stay at their senders, well before retries are rejected."""
-
 SMALL_STRETCH = 1.25
 """Factor by which the errors that replace responses may exceed the quotas."""
 
@@ -118,7 +115,6 @@ class Reports:
         self._names = names
         self._message_bytes_max = message_bytes_max
         self._untaken = Script(lua_source("untaken.lua"), (), (keys.OWED_PREFIX, keys.FAILED_PREFIX))
-        self._many_retries = Script(lua_source("many_retries.lua"), (LATER,), ())
         self._one_way_senders: set[int] = set()
         self._held: set[str] = set()
         self._has_news = asyncio.Event()
@@ -175,13 +171,6 @@ class Reports:
         """Return whether a twin must take its reports before it sends more, because their copies fill the quota."""
         kept_bytes = int(await self._queue.state(report_queue(twin), "failed") or 0)
         return kept_bytes > await self._quota.spare_bytes_max()
-
-    async def blocked_by_retries(self, commands: set[str]) -> set[str]:
-        """Return those of `commands` whose requests must stay at their senders, because too many retries wait."""
-        if not commands:
-            return set()
-        limits = RETRIES_WAITING_MAX, await self._quota.spare_bytes_max()
-        return {name.decode() for name in await self._store.run(self._many_retries, (*limits, *commands))}
 
     async def take(self, replies: Sequence[Reply]) -> list[Reply]:
         """Replace the outbox entries of responses by reports. Return the responses that no durable request is owed."""

@@ -15,6 +15,7 @@ from rmb_peer.gateway.features.departed_sites import DepartedSites
 from rmb_peer.gateway.features.durable_setup import DurableMessages
 from rmb_peer.gateway.features.feature import Feature
 from rmb_peer.gateway.features.outgoing_openings import OutgoingOpenings
+from rmb_peer.gateway.monitoring.held_back import destination_problems, sender_problems
 from rmb_peer.gateway.receiving.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gateway.receiving.inbound import Inbound
 from rmb_peer.gateway.receiving.incoming_openings import IncomingOpenings
@@ -28,6 +29,7 @@ from rmb_peer.gateway.site_store import SiteStore
 from rmb_peer.monitoring.prometheus import family
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, CANCELLED, CANCELLED_TEXT
 from rmb_peer.queues.lists.cancel_search import CancelSearch
+from rmb_peer.queues.lists.retry_census import RetryCensus
 from rmb_peer.queues.lists.unread import UnreadResponses
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.base import Registry
@@ -171,6 +173,16 @@ class MessagePath:
                 starts_early=True,
                 status=lambda: {"unread": unread.status()},
                 metrics=partial(_unread_metrics, unread),
+            ),
+            Feature(
+                run=RetryCensus(queues.store, queues.service_lists).run,
+                starts_early=True,
+                problems=lambda: (
+                    *sender_problems(
+                        queues.service_lists.held.lasting(time.monotonic()), waiting.serving, names.peek_name
+                    ),
+                    *destination_problems(durable.held_back(), names.peek_name),
+                ),
             ),
             Feature(run=partial(openings.run, queues.call), starts_early=True),
             Feature(run=None if returned is None else returned.run, starts_early=True),

@@ -50,7 +50,7 @@ class RetryQueue(Queue):
 
 def waiting_retries(store: _Store) -> Iterator[WaitingRetry]:
     """Yield the requests that wait for another attempt."""
-    for member, due_s in _members(store):
+    for member, due_s in members(store):
         if (pause := parse_pause(member)) is None or not 0 <= due_s < 2**35:
             continue
         try:
@@ -85,7 +85,8 @@ def retry_queues(store: _Store, count_max: int | None = None) -> list[RetryQueue
     return found
 
 
-def _members(store: _Store) -> Iterator[tuple[bytes, float]]:
+def members(store: _Store) -> Iterator[tuple[bytes, float]]:
+    """Yield the members of the retry set with their due times, some possibly twice."""
     cursor = None
     with suppress(ResponseError):  # the key is not a sorted set; the gateway logs that
         while cursor != 0:

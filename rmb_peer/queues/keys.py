@@ -446,7 +446,7 @@ workers. `retry.lua` adds those that workers give back, and marks them with a le
 """
 
 LATER_ENTRIES_MAX = 50_000
-"""Maximum size of `LATER`. Beyond it, a dead worker's request is requeued at once, and a worker's error is final."""
+"""The number of one sender's members of `LATER` at which its new requests are turned away."""
 
 
 def lease_list(worker: str, slot: str, command: str) -> str:

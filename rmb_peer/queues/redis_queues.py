@@ -115,7 +115,7 @@ class RedisQueues(LocalQueues):
         self._taker.on_rollback = self.rollbacks.suspect
         self.capacity = Capacity(call_of(self._store))
         self.dead_letters = DeadLetterTrimmer(self._store, dead_letter_limits, capacity=self.capacity)
-        self.service_lists = ServiceLists(self._store, waiting_limits)
+        self.service_lists = ServiceLists(self._store, waiting_limits, capacity=self.capacity)
         self._journal_bytes = 0
         """Bytes appended to the journal (the Redis stream of message events) since its size was last measured."""
 

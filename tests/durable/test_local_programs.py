@@ -343,24 +343,6 @@ async def test_a_retry_that_no_worker_takes_fails_with_its_last_error(site: Site
     assert report.error_text.endswith("may have processed it; the last error was: no database")
 
 
-@pytest.mark.parametrize("limit", ["number", "bytes"])
-async def test_messages_stay_at_their_sender_while_many_retries_wait(site: Site, monkeypatch, limit: str) -> None:
-    async def waiting() -> list[bool]:
-        messages = [Message(uid="u", command=command) for command in ("x", "xy")]
-        return [push.waits for push in await site.local.pushes(7, messages, True)]
-
-    if limit == "number":
-        monkeypatch.setattr("rmb_peer.durable.reports.RETRIES_WAITING_MAX", 2)
-    else:
-        monkeypatch.setattr("rmb_peer.durable.quota.Quota.spare_bytes_max", lambda _: asyncio.sleep(0, 10_000))
-    await site.redis.zadd("rmb:later", {"invalid": 1})
-    assert await waiting() == [False, False]
-    await site.redis.zadd("rmb:later", {"01:1:x" + "y" * 11_000: 1})
-    assert await waiting() == [True, False]
-    await site.redis.zadd("rmb:later", {"02:1:x" + "y" * 11_000: 1})
-    assert await waiting() == [True, True]
-
-
 @pytest.mark.parametrize("is_delayed", [False, True])
 @pytest.mark.parametrize("responds", [False, True])
 async def test_a_one_way_message_has_no_outcome_while_a_worker_has_it(site: Site, is_delayed, responds) -> None:

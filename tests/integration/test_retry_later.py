@@ -71,3 +71,20 @@ async def test_only_the_wait_after_the_pause_counts_as_stuck(net, due_in_s, is_s
     await place.redis.lpush("msgbus.x", entry(now=now_s - 3600, retry_at=now_s + due_in_s))
     assert ("service_waiting" in await shown(place, "status", "--json")) == is_stuck
     await place.redis.delete("msgbus.x")
+
+
+@pytest.mark.parametrize("fields", [{"exp": 3000}, {"keep": 86400, "exp": 3000}, {"keep": 86400, "one_way": True}])
+async def test_the_receiver_cancels_the_retries_of_one_sender(net, fields):
+    a, b = net.sites
+    for sender in (a, b):
+        await sender.push(b.twin, cmd="x", **fields)
+        await give_back(b, "no account", 1000)
+    words = "cancel", "--retries", "--site", str(a.twin)
+    assert "1 would be cancelled" in await shown(b, *words, "--dry-run")
+    assert await shown(b, *words, "--command", "y") == ""
+    assert json.loads(await shown(b, *words, "--json")) == {"cancelled": 1, "sites": {str(a.twin): 1}, "dry_run": False}
+    error = (await a.pop())["err"]
+    assert (error["code"], error["message"].endswith("no account")) == (499, True)
+    assert await b.redis.zcard(keys.LATER) == 1
+    await shown(b, "cancel", "--retries", "--site", str(b.twin))
+    assert (await b.pop())["err"]["code"] == 499

@@ -12,7 +12,6 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.leasing import janitor as module
 from rmb_peer.queues.leasing.janitor import Janitor
 from rmb_peer.queues.leasing.lease_events import LeaseEvent, LeaseStep
 from tests.support.requests import answered, entry
@@ -189,16 +188,16 @@ async def test_noise_in_its_keys_is_forgotten(redis: Any) -> None:
     assert await redis.zcard(keys.LATER) == 0
 
 
-async def test_what_waits_is_bounded(redis: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """At the limit an entry goes back without a pause; it is not lost."""
-    monkeypatch.setattr(module, "LATER_ENTRIES_MAX", 1)
+async def test_the_retries_of_others_cost_no_entry_its_pause(redis: Any) -> None:
+    fill = "for i = 1, ARGV[1] do redis.call('ZADD', KEYS[1], ARGV[2], '0' .. i .. ':1:y{}') end"
+    await redis.eval(fill, 1, keys.LATER, keys.LATER_ENTRIES_MAX, time.time() + 3600)
     for number in range(2):
         raw = entry(ref=f"u-{number}")
         await hold(redis, f"w{number}", raw)
         await redis.eval("redis.call('SET', 'rmb:tries:' .. redis.sha1hex(ARGV[1]), 1)", 0, raw)
         await die(redis, f"w{number}")
     assert await Janitor(redis).sweep() == 2
-    assert (await redis.zcard(keys.LATER), await redis.llen("msgbus.x")) == (1, 1)
+    assert (await redis.zcard(keys.LATER), await redis.llen("msgbus.x")) == (keys.LATER_ENTRIES_MAX + 2, 0)
 
 
 async def test_it_waits_for_a_store_that_comes_back(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -97,11 +97,11 @@ async def test_the_error_is_final_if_no_attempt_can_follow(redis, uid, life_s, d
     assert not await redis.exists(keys.LATER, "rmb:lease:w:1:x")
 
 
-async def test_the_error_says_so_if_too_many_wait(redis):
+async def test_the_retries_of_others_make_no_error_final(redis):
     await redis.eval("for i = 1, ARGV[1] do redis.call('ZADD', KEYS[1], i, i) end", 1, keys.LATER, 50_000)
     await redis.lpush("msgbus.x", request())
-    assert await give_back(redis) == 2
-    assert (await answered(redis))["err"]["message"] == "no database (not retried: too many retries wait)"
+    assert await give_back(redis) == 1
+    assert await redis.zcard(keys.LATER) == 50_001
 
 
 async def test_an_expiry_during_the_pause_has_the_last_error(redis):

@@ -174,7 +174,7 @@ def service_lists_measured_long_ago(queues: RedisQueues) -> None:
 
 
 async def test_the_default_total_follows_redis_and_rejects_only_near_its_limit(tmp_path: Path) -> None:
-    """Small requests count with their real size, and one sender may use it all."""
+    """Small requests count with their real size, and one sender may use most of it."""
     async with setup(tmp_path, WaitingLimits(follows_redis=True)) as (queues, redis, _):
         await redis.config_set("maxmemory", 20_000_000)
         following = asyncio.create_task(queues.service_lists.follow_redis())
@@ -183,7 +183,10 @@ async def test_the_default_total_follows_redis_and_rejects_only_near_its_limit(t
         await redis.config_set("maxmemory", 0)
         assert set(await queues.deliver([request("small", 7, b"x") for _ in range(2000)])) == {DELIVERED}
         large = [request("large", 7, bytes(1_000_000)) for _ in range(16)]
-        assert await queues.deliver(large) == [DELIVERED] * 15 + [NO_ROOM]
+        assert await queues.deliver(large) == [DELIVERED] * 13 + [SHARE_USED] * 3
+        assert await queues.deliver([request("large", 8, bytes(1_000_000)) for _ in range(3)]) == [DELIVERED] * 2 + [
+            NO_ROOM
+        ]
 
 
 async def test_a_full_redis_keeps_dead_letters_of_other_sites_only_within_the_reserve(tmp_path: Path) -> None:
@@ -233,7 +236,7 @@ async def test_a_service_that_the_burst_itself_slows_down_takes_it(tmp_path, mon
         return queues.deliver([request("a", senders[number % len(senders)], b"x") for number in range(count)])
 
     monkeypatch.setattr(service_lists, "time", SimpleNamespace(monotonic=lambda: now_s, thread_time=lambda: 0))
-    monkeypatch.setattr(service_lists, "asyncio", SimpleNamespace(sleep=pause))
+    monkeypatch.setattr(service_lists, "asyncio", SimpleNamespace(sleep=pause, Event=asyncio.Event))
     async with setup(tmp_path) as (queues, redis, _):
         await burst(2000)
         await redis.rpop("msgbus.a", 2)

@@ -58,6 +58,7 @@ class DurableMessages(Durable):
     Attributes:
         items: takes durable messages and their responses over from the outbound path.
         cancelled, fail_withheld: see `Reports`.
+        held_back: see `Quota`.
         other_with_key: see `Outcomes`.
         receiver: stores the durable messages of other gateways.
     """
@@ -138,6 +139,7 @@ class DurableMessages(Durable):
         local.outcomes.still_owed = partial(still_awaited, self._link)
         queues.rollbacks.listeners.append(self.note_rollback)
         self.items = DurableItems(local, writer, journal)
+        self.held_back = quota.held_back
         self.other_with_key = local.outcomes.other_with_key
         self.cancelled = local.reports.cancelled
         self.fail_withheld = local.reports.fail_withheld

@@ -350,7 +350,7 @@ class Janitor:
                 args=[
                     by, identity, action,
                     again.tries if again else 0, again.remember_s if again else 0,
-                    now_s + again.pause_s if again else 0, command.encode(errors="surrogateescape"), LATER_ENTRIES_MAX,
+                    now_s + again.pause_s if again else 0, command.encode(errors="surrogateescape"),
                     end.reason if end else "", keys.DEAD_OTHER, end.answer if end else b"",
                     begin, life_s, turn_s, RETRIES_DEFAULT,
                 ],

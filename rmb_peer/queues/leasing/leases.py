@@ -6,6 +6,7 @@ The policy applies to every worker that uses leases, in any language (docs/guide
 import re
 from dataclasses import dataclass
 
+from rmb_peer.protocol.cancellation import CANCELLED
 from rmb_peer.queues.codec.durable_fields import KEEP_S_MAX
 from rmb_peer.queues.codec.program_side import Request, ReturnTo, UnreadableRequest, answer_json, read_request
 from rmb_peer.queues.keys import LEASE_PREFIX, OWN_PREFIX, lease_list
@@ -190,6 +191,13 @@ def overdue(entry: bytes, now_s: int) -> GiveUp | None:
         return None
     text = EXPIRED_TEXT if request.attempt == 1 else "request expired before its next attempt"
     return _give_up(return_to, request.timestamp_s, now_s, EXPIRED, with_last_error(text, request.last_error))
+
+
+def cancellation(entry: bytes, now_s: int) -> tuple[str, GiveUp]:
+    """Return the source of a request that waits for a retry, and its end if the operator cancels it."""
+    request, return_to = _read(entry)
+    text = with_last_error("the receiver's operator cancelled the retry", request.last_error if request else "")
+    return return_to.source if return_to else "", _give_up(return_to, 0, now_s, CANCELLED, text)
 
 
 def pause_s(tries: int) -> float:

@@ -2,17 +2,17 @@
 
 A request stops counting once a service pops it. Redis is not polled for pops. Instead, each push returns the list's
 length, and the oldest entries are known to go first. List lengths are also read before a rejection, which reveals pops
-since the last push.
+since the last push. A request that a worker gives back counts again, once `retry_census.py` has found it.
 """
 
 import math
 from collections import Counter, OrderedDict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues.base import DeliveryResult
-from rmb_peer.queues.keys import LIST_ENTRIES_MAX
+from rmb_peer.queues.keys import LATER_ENTRIES_MAX, LIST_ENTRIES_MAX
 
 ENTRY_BYTES = 4096
 """Bytes counted against a sender's memory quota for each queued request, in addition to the size of its JSON.
@@ -25,6 +25,12 @@ MARKS_BYTES = 256
 
 The keys remain until the request expires, even after a service has popped it.
 """
+
+RETRY_BYTES = 512
+"""Bytes counted for each waiting retry in addition to its size. They cover its member of the set and its keys."""
+
+OTHER_COMMANDS_WEIGHT = 2 / 3
+"""How much a sender's retries count when it calls a command that has none, so that one failure does not stop all."""
 
 LONG_LIFE_S = LIFETIME_S_MAX + 60
 """Lifetime in seconds above which a request counts as long-lived.
@@ -48,6 +54,9 @@ Expired lists no longer count against the quotas. The check runs in memory, and 
 
 SHORT_SHARE = 0.02
 """The part of a sender's quota up to which its entries in one list count as small."""
+
+SMALL_SENDER_FRACTION = 0.95
+"""The part of Redis's room up to which a sender with little waiting is admitted. One sender cannot fill it."""
 
 BURST_S = 30.0
 """Seconds of work for its service up to which a list takes a sender's requests beyond that sender's share of entries.
@@ -83,6 +92,19 @@ class WaitingLimits:
     share_percent: int = 25
     keep_overdue: bool = False
     follows_redis: bool = field(default=False, kw_only=True)
+
+
+@dataclass(slots=True)
+class Retries:
+    """The number and size of some requests that wait for a retry."""
+
+    count: float = 0
+    size_bytes: float = 0
+
+    def add(self, count: float, size_bytes: float) -> None:
+        """Count further requests."""
+        self.count += count
+        self.size_bytes += size_bytes
 
 
 @dataclass(slots=True)
@@ -147,6 +169,13 @@ class SenderQuotas:
         self.entries = 0
         self.redis_bytes_max = math.inf
         """A further limit, on the memory that the requests really use. It is not divided among the senders."""
+        self.sender_bytes_max: Callable[[], float] = lambda: math.inf
+        """Returns a further limit, on the memory that one sender's requests really use."""
+        self._entries_of_twin = Counter[int]()
+        self._retries: dict[int, Retries] = {}
+        self._failing: set[tuple[int, str]] = set()
+        self._retried_bytes = 0.0
+        self._unchecked_bytes = 0
 
     def refusal(self, name: str, twin: int, size_bytes: int, fraction: float = 1.0) -> DeliveryResult | None:
         """Return why a message from `twin` to the list `name` must be rejected, or `None` if it fits.
@@ -157,31 +186,66 @@ class SenderQuotas:
         found = self._lists.get(name)
         if found is not None and found.of_twin.get(twin, 0) >= self._twin_entries_max * fraction:
             return DeliveryResult.SHARE_USED
-        return self.bytes_refusal(twin, size_bytes, fraction)
+        return self.bytes_refusal(twin, size_bytes, fraction, name=name)
+
+    def charge_retries(self, found: Mapping[tuple[int, str], Retries]) -> None:
+        """Replace the waiting retries, which are given by sender and list.
+
+        What a sender has beyond its quota, for example from an earlier release, does not count against the others.
+        """
+        self._failing = set(found)
+        self._retries = {}
+        for (twin, _), one in found.items():
+            self._retries.setdefault(twin, Retries()).add(one.count, one.size_bytes + one.count * RETRY_BYTES)
+        quota_bytes = min(self._twin_bytes_max, self.sender_bytes_max())
+        self._retried_bytes = sum(min(one.size_bytes, quota_bytes) for one in self._retries.values())
+
+    def should_count_retries(self) -> bool:
+        """Return true once for each quarter of a sender's quota that was added: it may all be retries by now."""
+        if not 0 < self._twin_bytes_max <= 4 * self._unchecked_bytes:
+            return False
+        self._unchecked_bytes = 0
+        return True
+
+    def has_many_retries(self, twin: int) -> bool:
+        """Return whether retries are the larger part of what is charged to `twin`."""
+        return twin in self._retries and self._retries[twin].size_bytes > self._of_twin.get(twin, 0)
 
     def fit_together(self, name: str, twin: int, sizes: Sequence[int]) -> bool:
         """Return whether `refusal` would certainly admit messages of these sizes, one after the other."""
         found = self._lists.get(name)
         total = sum(sizes) + len(sizes) * (ENTRY_BYTES + MARKS_BYTES)
-        if (0 if found is None else found.of_twin.get(twin, 0)) + len(sizes) > self._twin_entries_max:
+        entries = 0 if found is None else found.of_twin.get(twin, 0)
+        if twin in self._retries or entries + len(sizes) > self._twin_entries_max:
             return False
         return not self._bytes_max or (
-            self._of_twin.get(twin, 0) + total <= self._twin_bytes_max
-            and self.bytes + total <= min(self._bytes_max, self.redis_bytes_max)
+            self._of_twin.get(twin, 0) + total <= min(self._twin_bytes_max, self.sender_bytes_max())
+            and self.bytes + self._retried_bytes + total <= min(self._bytes_max, self.redis_bytes_max)
         )
 
-    def bytes_refusal(self, twin: int, size_bytes: int, fraction: float) -> DeliveryResult | None:
-        """Like `refusal`, for the memory limits alone."""
+    def bytes_refusal(self, twin: int, size_bytes: int, fraction: float, *, name: str = "") -> DeliveryResult | None:
+        """Like `refusal`, without the limit on a list's entries. One message is always allowed, however large."""
+        retries = self._retries.get(twin) or Retries()
+        weight = 1 if (twin, name) in self._failing else OTHER_COMMANDS_WEIGHT
+        if retries.count * weight >= LATER_ENTRIES_MAX * fraction:
+            return DeliveryResult.SHARE_USED
         if not self._bytes_max:
             return None
-        used_bytes = self.bytes - self.entries * (ENTRY_BYTES - MARKS_BYTES)
-        if self.entries and used_bytes + size_bytes > self.redis_bytes_max * fraction:
+        listed_bytes = self._of_twin.get(twin, 0)
+        own_bytes = listed_bytes + retries.size_bytes
+        all_bytes = self.bytes + self._retried_bytes
+        own_used_bytes = own_bytes - self._entries_of_twin[twin] * (ENTRY_BYTES - MARKS_BYTES)
+        all_used_bytes = all_bytes - self.entries * (ENTRY_BYTES - MARKS_BYTES)
+        is_small = own_used_bytes + size_bytes <= self.redis_bytes_max * SHORT_SHARE
+        redis_bytes_max = self.redis_bytes_max * (max(fraction, SMALL_SENDER_FRACTION) if is_small else fraction)
+        if (self.entries or self._retries) and all_used_bytes + size_bytes > redis_bytes_max:
             return DeliveryResult.NO_ROOM
-        size_bytes += ENTRY_BYTES
-        has = self._of_twin.get(twin, 0)
-        if has and has + size_bytes > self._twin_bytes_max * fraction:  # one message is always allowed, however large
+        if own_bytes and own_used_bytes + size_bytes > self.sender_bytes_max() * fraction:
             return DeliveryResult.SHARE_USED
-        return DeliveryResult.NO_ROOM if self.bytes and self.bytes + size_bytes > self._bytes_max * fraction else None
+        size_bytes += ENTRY_BYTES
+        if own_bytes and listed_bytes + retries.size_bytes * weight + size_bytes > self._twin_bytes_max * fraction:
+            return DeliveryResult.SHARE_USED
+        return DeliveryResult.NO_ROOM if all_bytes and all_bytes + size_bytes > self._bytes_max * fraction else None
 
     def drains_within(self, name: str, seconds: float, now_s: float) -> bool:
         """Return whether a service is popping the list `name` fast enough to empty it within `seconds`."""
@@ -233,6 +297,7 @@ class SenderQuotas:
         count = len(sizes)
         self._now_s = now_s
         self._added += count
+        self._unchecked_bytes += sum(sizes)
         if self._added >= FORGET_EVERY:
             for _ in self._sweep(2 * self._added, now_s):
                 pass
@@ -367,6 +432,9 @@ class SenderQuotas:
     def _count(self, of: _ServiceList, twin: int, size_bytes: int, change: int) -> None:
         """Add `change` entries with `size_bytes` in total; both are negative for a refund."""
         self.entries += change
+        self._entries_of_twin[twin] += change
+        if not self._entries_of_twin[twin]:
+            del self._entries_of_twin[twin]
         entries = of.of_twin.get(twin, 0) + change
         if entries:
             of.of_twin[twin] = entries

@@ -6,7 +6,7 @@
 import asyncio
 import math
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import groupby
@@ -19,14 +19,15 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, DeliveryResult
 from rmb_peer.queues.codec.plain_json import PAYLOAD_BYTES_MAX, size_without_large_json
 from rmb_peer.queues.database.retrying_store import RetryingStore
-from rmb_peer.queues.lists.quotas import BURST_S, RATE_S_MIN, SenderQuotas, WaitingLimits
+from rmb_peer.queues.lists.held_senders import HeldSenders
+from rmb_peer.queues.lists.quotas import BURST_S, RATE_S_MIN, Retries, SenderQuotas, WaitingLimits
 from rmb_peer.queues.records.marks import were_delivered
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.store.address import Command
+from rmb_peer.store.capacity import PARTY_FRACTION, Capacity
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import pack
-from rmb_peer.store.full import REREAD_S, call_of, read_memory
-from rmb_peer.store.info import QUEUED_FRACTION
+from rmb_peer.store.full import REREAD_S, call_of
 from rmb_peer.store.value_limit import ALWAYS_BYTES
 
 MEASURED_AT_ONCE = 1000
@@ -88,13 +89,22 @@ class ServiceLists:
     (`msgbus.<command>`).
     """
 
-    def __init__(self, store: StoreClient, limits: WaitingLimits) -> None:
+    def __init__(self, store: StoreClient, limits: WaitingLimits, *, capacity: Capacity | None = None) -> None:
         """Set up the enforcement of `limits` on requests queued for services.
 
         `store` is the Redis client for reading list lengths; the caller closes it.
         """
         self._store = store
         self._quotas = SenderQuotas(limits)
+        self._capacity = capacity or Capacity(call_of(store))
+        if limits.follows_redis and limits.share_percent < 100 * PARTY_FRACTION:
+            self._quotas.sender_bytes_max = lambda: self._capacity.sender_bytes
+        self.charge_retries: Callable[[Mapping[tuple[int, str], Retries]], None] = self._quotas.charge_retries
+        self.catch_up: Callable[[], Awaitable[None]] = partial(asyncio.sleep, 0)
+        """Waits briefly for the next `charge_retries`, if the retries have changed."""
+        self.held = HeldSenders()
+        self.arrivals = asyncio.Event()
+        """Set by each push of a message that counts against a quota."""
         self.share: ShareOf = share_of
         self.on_pushed: Callable[[Sequence[Delivery]], None] = lambda _: None
         """Gets pushed messages with the same sender, list and lifetime."""
@@ -112,9 +122,8 @@ class ServiceLists:
     async def follow_redis(self) -> None:
         """Keep the total quota below Redis's `maxmemory`, if the limits say so, until cancelled."""
         while self._follows_redis:
-            with suppress(exceptions.RedisError, TimeoutError):
-                limit_bytes, _ = await read_memory(call_of(self._store)) or (0, 0)
-                self._quotas.redis_bytes_max = limit_bytes * QUEUED_FRACTION or math.inf
+            await self._capacity.refresh()
+            self._quotas.redis_bytes_max = self._capacity.received_bytes
             await asyncio.sleep(REREAD_S)
 
     async def admit(self, deliveries: Sequence[Delivery], store: RetryingStore) -> list[int | DeliveryResult]:
@@ -127,6 +136,8 @@ class ServiceLists:
             deliveries: the messages, in the order in which they will be pushed.
             store: used to reread the list lengths and to check for duplicates before any rejection.
         """
+        if self._quotas.should_count_retries():
+            await self.catch_up()
         admitted: list[int | DeliveryResult] = []
         refused: list[int] = []
         full = set()
@@ -140,6 +151,7 @@ class ServiceLists:
                 admitted += [0] * len(alike)
             elif is_small and not stays and self._quotas.fit_together(name, share := self.share(sender), sizes):
                 life_s = self._quotas.add_all(name, share, sizes, now_s + ttl_s, now_s, True)
+                self.held.admitted(share, name)
                 admitted += [_whole_seconds(life_s)] * len(alike)
             else:
                 for delivery in alike:
@@ -193,6 +205,8 @@ class ServiceLists:
 
         Return the time to live for each message before that one.
         """
+        if self._quotas.should_count_retries():
+            await self.catch_up()
         lives_s = []
         for delivery in deliveries:
             life_s = self._admit(delivery, durable=True)
@@ -214,13 +228,16 @@ class ServiceLists:
             self._charged.put((name, len(request.value)), size_bytes)
         refusal = self._quotas.refusal(name, share, size_bytes, DURABLE_FRACTION if durable else 1.0)
         if refusal is None and durable and self._quotas.is_long(name, share):
-            refusal = self._quotas.bytes_refusal(share, size_bytes, LONG_LIST_FRACTION)
+            refusal = self._quotas.bytes_refusal(share, size_bytes, LONG_LIST_FRACTION, name=name)
         now_s = time.monotonic()
         may_burst = refusal is not None and not durable and not request.stays
         if may_burst and self._quotas.takes_burst(name, request.ttl_s, now_s):
-            refusal = self._quotas.bytes_refusal(share, size_bytes, 1.0)
+            refusal = self._quotas.bytes_refusal(share, size_bytes, 1.0, name=name)
         if refusal is not None:
+            if request.ending is None:  # not a surplus response
+                self.held.turned_away(share, request.sender, name, self._quotas.has_many_retries(share), now_s)
             return refusal
+        self.held.admitted(share, name)
         until_s = math.inf if request.stays else now_s + request.ttl_s
         return _whole_seconds(self._quotas.add(name, share, size_bytes, until_s, now_s, marks=not durable))
 
@@ -253,6 +270,7 @@ class ServiceLists:
                 self.pushed(request, length)
             return
         at = 0
+        self.arrivals.set()
         for (_, name, _, _), group in groupby(requests, _TERMS):
             self.on_pushed(alike := list(group))
             self._quotas.pushed(name, lengths[at], len(alike) - 1)
@@ -264,6 +282,7 @@ class ServiceLists:
         `length` is the list's new length, or 0 if the push failed, which refunds the sender's quota.
         """
         if length:
+            self.arrivals.set()
             self.on_pushed([request])
             self._quotas.pushed(request.list_name, length)
         else:

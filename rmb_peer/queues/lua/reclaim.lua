@@ -3,7 +3,7 @@
 -- ARGV: held by: "lease", "pause", or "stranded" for the oldest entry of a live worker's lease list
 --       its identity there: SHA-1 of that entry or else the newest of the lease list, or the member of the retry set
 --       action: "queue", "wait" or "bury"
---       attempts, expiry of the counter; due time, command, retry set limit; reason, dead letter group, error response
+--       attempts, expiry of the counter; due time, command; reason, dead letter group, error response
 --       for a member of the retry set: the offset of the entry in it, from 1
 --       the entry's remaining lifetime, which its queue must outlive; 0: no expiry
 --       seconds past its due time for which a last attempt may wait for its turn; the default number of retries
@@ -20,9 +20,9 @@ redis.call("LLEN", KEYS[7])
 -- A request that crashes its worker fails all that run beside it. So a command's last attempts run one at a time.
 local function must_wait(entry)
   local waited_s = redis.call("TIME")[1] - redis.call("ZSCORE", KEYS[1], identity)
-  local retries = tonumber(redis.call("HGET", keys.RETRIES, ARGV[7])) or tonumber(ARGV[15])
+  local retries = tonumber(redis.call("HGET", keys.RETRIES, ARGV[7])) or tonumber(ARGV[14])
   local function tries(request) return request and tonumber(redis.call("GET", tries_key(request))) or 0 end
-  if math.abs(waited_s) >= tonumber(ARGV[14]) or retries < 2 or tries(entry) < retries then return false end
+  if math.abs(waited_s) >= tonumber(ARGV[13]) or retries < 2 or tries(entry) < retries then return false end
   for index = 1, 256 do -- retries are at the workers' end
     local count = tries(redis.call("LINDEX", KEYS[3], -index))
     if count >= retries then return true end
@@ -38,7 +38,7 @@ if by ~= "pause" then
   if not entry or redis.sha1hex(entry) ~= identity then return 0 end
   redis.call(by == "lease" and "LPOP" or "RPOP", KEYS[1])
 else
-  entry = string.sub(identity, tonumber(ARGV[12]))
+  entry = string.sub(identity, tonumber(ARGV[11]))
   local is_known, waits = pcall(must_wait, entry)
   if is_known and waits then return nil end
   if redis.call("ZREM", KEYS[1], identity) == 0 then return 0 end
@@ -46,22 +46,22 @@ end
 
 if action == "bury" then
   -- A request that was given back ends like any that a worker fails, so only one site gets a dead letter.
-  if not (is_given_back and ARGV[11] ~= "" and pcall(keep_failed, entry, ARGV[11], KEYS[3])) then
-    redis.call("XADD", KEYS[6], "*", "kind", "unfinished", "reason", ARGV[9], "raw", entry, "list", KEYS[3],
-      "group", ARGV[10])
+  if not (is_given_back and ARGV[10] ~= "" and pcall(keep_failed, entry, ARGV[10], KEYS[3])) then
+    redis.call("XADD", KEYS[6], "*", "kind", "unfinished", "reason", ARGV[8], "raw", entry, "list", KEYS[3],
+      "group", ARGV[9])
   end
-  if ARGV[11] ~= "" then redis.call("LPUSH", KEYS[7], ARGV[11]) end
+  if ARGV[10] ~= "" then redis.call("LPUSH", KEYS[7], ARGV[10]) end
   return 1
 end
 if by ~= "pause" then redis.call("SET", KEYS[5], ARGV[4], "EX", ARGV[5]) end
-if action == "wait" and redis.call("ZCARD", KEYS[4]) < tonumber(ARGV[8]) then
+if action == "wait" then
   local now = redis.call("TIME")
   local number = now[1] .. string.format("%06d", now[2]) -- keeps identical entries distinct
   redis.call("ZADD", KEYS[4], ARGV[6], number .. ":" .. #ARGV[7] .. ":" .. ARGV[7] .. entry)
 else
   -- Workers pop from the right. What they gave back goes last, or it could keep them from all other requests.
   local push = is_given_back and "LPUSH" or "RPUSH"
-  local length, life_s = redis.call(push, KEYS[3], entry), tonumber(ARGV[13])
+  local length, life_s = redis.call(push, KEYS[3], entry), tonumber(ARGV[12])
   local left_s = length > 1 and redis.call("TTL", KEYS[3]) or 0
   if life_s == 0 then
     if left_s > 0 then redis.call("PERSIST", KEYS[3]) end

@@ -15,6 +15,7 @@ local function valid_utf8(text)
   end))
 end
 
+-- For `sdk/leasing.py`.
 local function with_cause(response, cause)
   local is_error, changed = pcall(function()
     local fields = cjson.decode(response)
@@ -37,7 +38,6 @@ local function retry(lease, request, response, reason, delay_s)
   local began = now_at and (request:match('^"now":%d+,"sealed":%l+,"received":(%d+)', now_at) or request:match('^"now": ?(%d+)', now_at))
   local life_s = request:match('"exp": ?(%d+)')
   if not began or not life_s or is_cancelled(request) then return response end
-  if redis.call("ZCARD", LATER) >= keys.LATER_ENTRIES_MAX then return with_cause(response, "too many retries wait") end
 
   local attempt_at = math.min(request:find('"attempt":', 1, true) or now_at, now_at)
   local attempt = tonumber(request:match('^"attempt": ?(%d+)', attempt_at)) or 1

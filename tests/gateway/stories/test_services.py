@@ -8,10 +8,11 @@ from dataclasses import replace
 import pytest
 from redis.asyncio import Redis
 
-from rmb_peer.commands import app, dead, queues
+from rmb_peer.commands import app, cancel, dead, queues
 from rmb_peer.inspection.waiting_work import LISTED_MAX
 from rmb_peer.queues import keys
 from rmb_peer.queues.leasing.worker_reports import KILLED_CHILDREN, LATE_HANDLERS
+from rmb_peer.queues.lists.held_senders import GAP_S
 from tests.gateway.stories.steps import (
     WEEK_S,
     comes,
@@ -73,6 +74,24 @@ async def test_workers_are_absent_or_lose_a_request(network):
     await LATE_HANDLERS.record(hq.redis.execute_command, "export")
     assert "export" in (await comes(hq, "handler_late")).cause
     await healthy(hq)
+
+
+@story
+async def test_a_sender_and_a_destination_reach_their_quotas(network):
+    hq, shop = await sites(network, "hq", "shop")
+    await restart(hq, waiting_bytes_max=400_000)
+    await restart(shop, durable_bytes_max=400_000)
+    for _ in range(12):
+        await shop.send("hq", "photo", keep=WEEK_S, json="x" * 30_000)
+    assert "site hq" in (await comes(shop, "destination_held_back")).cause
+    assert "site shop" in (await comes(hq, "sender_held_back")).cause
+    await run(shop, cancel, "--site", "hq")
+    await asyncio.sleep(GAP_S)
+    while await hq.redis.llen("msgbus.photo"):
+        await serve(hq, "photo")
+    await healthy(hq)
+    await run(shop, dead, "purge", "--all")
+    await healthy(shop)
 
 
 async def take_job(site):

@@ -1,0 +1,34 @@
+"""Cancels requests of other sites that wait for a retry here."""
+
+from collections import Counter
+
+from rmb_peer.commands.bulk.selection import Selection
+from rmb_peer.inspection.retries import members
+from rmb_peer.inspection.store_reader import StoreReader
+from rmb_peer.queues import keys
+from rmb_peer.queues.leasing.leases import cancellation, parse_pause
+from rmb_peer.queues.lists.cancel_search import twin_of
+from rmb_peer.store.full import DESPITE_FULL
+
+_CANCEL = f"""{DESPITE_FULL}
+if not redis.call('ZSCORE', KEYS[1], ARGV[1]) then return 0 end
+redis.call('LPUSH', KEYS[2], ARGV[2]) -- first, so that an error removes nothing
+return redis.call('ZREM', KEYS[1], ARGV[1])
+"""
+
+
+def cancel_retries(store: StoreReader, selection: Selection, is_dry_run: bool) -> Counter[int]:
+    """Replace each selected retry by an error for its caller, and return their number by sender."""
+    counts = Counter[int]()
+    now_s = int(store.now_s())
+    seen = set[int]()  # a scan can repeat a member
+    for member, _ in members(store):
+        pause = parse_pause(member)
+        if pause is None or not selection.has_command(pause.command) or hash(member) in seen:
+            continue
+        seen.add(hash(member))
+        source, end = cancellation(member[pause.entry_at :], now_s)
+        twin = twin_of(source)
+        if end.reply_list and selection.has_site(str(twin)):
+            counts[twin] += is_dry_run or store.call("EVAL", _CANCEL, 2, keys.LATER, end.reply_list, member, end.answer)
+    return +counts

@@ -1,0 +1,84 @@
+"""One sender at its limit never keeps another's small message out, and is reported."""
+
+import os
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from rmb_peer.gateway.monitoring.held_back import sender_problems
+from rmb_peer.protocol.address import Address
+from rmb_peer.queues import keys
+from rmb_peer.queues.codec.messages import incoming_request
+from rmb_peer.queues.lists.held_senders import GAP_S, HELD_S, HeldSenders
+from rmb_peer.queues.lists.quotas import Retries, SenderQuotas, WaitingLimits
+from rmb_peer.queues.lists.retry_census import RetryCensus
+from rmb_peer.queues.lists.service_lists import DURABLE_FRACTION
+from rmb_peer.store.capacity import Capacity
+from tests.queues.test_service_lists import DELIVERED, SHARE_USED, request, setup
+
+MIB = 2**20
+STEPS = st.lists(st.tuples(st.sampled_from("ab"), st.integers(0, MIB), st.integers(1, 60), st.booleans()), max_size=12)
+
+
+@pytest.mark.slow
+@given(st.integers(16, 256), st.integers(16, 256), st.integers(5, 50), st.integers(0, 1000), STEPS)
+def test_one_sender_leaves_room_for_another(total_mib, redis_mib, share_percent, stored_mib, steps):
+    """Its requests wait in lists or for a retry, and an earlier release may have stored any amount of retries."""
+    capacity = Capacity(None)
+    capacity.redis_bytes = redis_mib * MIB
+    quotas = SenderQuotas(WaitingLimits(total_mib * MIB, share_percent))
+    quotas.redis_bytes_max = capacity.received_bytes
+    quotas.sender_bytes_max = lambda: capacity.sender_bytes
+    retries = {(7, "a"): Retries(stored_mib, stored_mib * MIB)} if stored_mib else {}
+    quotas.charge_retries(retries)
+    for name, size_bytes, count, is_given_back in steps:
+        for _ in range(count):
+            if quotas.refusal(name, 7, size_bytes):
+                break
+            if is_given_back:
+                retries.setdefault((7, name), Retries()).add(1, size_bytes)
+                quotas.charge_retries(retries)
+            else:
+                quotas.add(name, 7, size_bytes, 60, 0)
+        assert quotas.refusal(name, 8, 1000) is None
+        assert quotas.refusal(name, 8, 1000, DURABLE_FRACTION) is None
+
+
+def test_small_retries_are_limited_by_number_and_leave_room_for_other_commands():
+    quotas = SenderQuotas(WaitingLimits(bytes_max=0))
+    quotas.charge_retries({(7, "a"): Retries(keys.LATER_ENTRIES_MAX, 0)})
+    assert [quotas.refusal(*to, 0) for to in (("a", 7), ("b", 7), ("a", 8))] == [SHARE_USED, None, None]
+    assert not quotas.fit_together("a", 7, [0])
+
+
+@pytest.mark.slow
+async def test_retries_in_redis_count_against_their_sender_or_partner(tmp_path):
+    async with setup(tmp_path, WaitingLimits(4 * MIB)) as (queues, redis, _):
+        queues.service_lists.share = lambda twin: -1 if twin in (7, 9) else twin
+        entry = incoming_request(
+            uid="u", source=Address(7), command="x", expiration_s=60, payload=os.urandom(3000), tags=None, schema=None,
+            timestamp_s=0,
+        )  # fmt: skip
+        await redis.zadd(keys.LATER, {b"0%d:1:x" % number + entry: number for number in range(300)} | {b"junk": 0})
+        census = RetryCensus(queues.store, queues.service_lists)
+        await census.count()
+        assert await queues.deliver([request("x", twin) for twin in (7, 9, 8)]) == [SHARE_USED, SHARE_USED, DELIVERED]
+        await redis.delete(keys.LATER)
+        await census.count()
+        assert await queues.deliver([request("x", 7)]) == [DELIVERED]
+
+
+def test_only_a_sender_that_gets_nothing_in_is_reported():
+    def reported(now_s, serving=()):
+        return [one.subject for one in sender_problems(held.lasting(now_s), serving, {7: "porto"}.get)]
+
+    held = HeldSenders()
+    for now_s in (0, HELD_S):
+        assert not reported(now_s)
+        held.admitted(9, "msgbus.x")
+        for twin in (7, 8, 9):
+            held.turned_away(twin, twin, "msgbus.x", twin == 7, now_s)
+    assert reported(HELD_S) == ["porto", "8"]
+    assert reported(HELD_S, ["x"]) == ["porto"]
+    assert not reported(HELD_S + GAP_S)
