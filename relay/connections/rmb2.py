@@ -2,8 +2,8 @@
 
 Frames are read as they arrive, and all output of an event loop iteration is written together. For clients, a task sends
 the entries of their mailbox, up to the limit on unacknowledged envelopes. A further task starts when received envelopes
-must wait for Redis or a registry lookup; the peer's acknowledgements never queue behind them. WebSocket pings only
-check liveness.
+must wait for Redis or a registry lookup; the peer's acknowledgements never queue behind them. WebSocket pings
+check liveness, and measure the path to a client (`paced_socket`).
 
 When the connection ends, the peer remains responsible for its unacknowledged envelopes, mailbox entries stay in the
 mailbox, and envelopes delivered directly from memory are stored (see `handover`).
@@ -18,6 +18,7 @@ from relay.connections.connection import Connection
 from relay.connections.ends import LOST, End
 from relay.connections.frames import WINDOW, Frames, frame_bytes_max
 from relay.connections.interfaces import LinkProtocol
+from relay.connections.paced_socket import PacedSocket
 from relay.connections.session import ClientSession, ConnectionContext
 from relay.delivery.blocks import Blocks
 from relay.delivery.handover import Handover, OnLink
@@ -53,7 +54,12 @@ class Rmb2(LinkProtocol):
     """
 
     def __init__(
-        self, connection: Connection, frames: Frames[OnLink], intake: Rmb2Intake, handover: Handover | None = None
+        self,
+        connection: Connection,
+        frames: Frames[OnLink],
+        intake: Rmb2Intake,
+        handover: Handover | None = None,
+        paced: PacedSocket | None = None,
     ) -> None:
         """Set up the rmb.2 protocol on one connection; `for_client` builds the arguments for a client.
 
@@ -62,11 +68,13 @@ class Rmb2(LinkProtocol):
             frames: decodes incoming frames and encodes outgoing frames.
             intake: routes received envelopes.
             handover: the queue of envelopes to send; `None` if the peer only sends.
+            paced: writes the frames, if there is a `handover`.
         """
         self._connection = connection
         self._frames = frames
         self._intake = intake
         self._handover = handover
+        self._paced = paced
         self._first_frame_seen = False
         self._closing = False
 
@@ -74,15 +82,16 @@ class Rmb2(LinkProtocol):
     def for_client(cls, connection: Connection, session: ClientSession, common: ConnectionContext) -> "Rmb2":
         """Set up the rmb.2 protocol on an authenticated client's connection, and give its session a send queue."""
         exchange = common.exchange
+        paced = PacedSocket(connection.socket)
         link: Link[OnLink] = Link(
             WINDOW,
             flow_by_source,
             envelope_bytes_max=frame_bytes_max(common.message_bytes_max),
             keeps_body=True,
             takes_blocks=True,
-            socket_capacity=connection.socket.capacity,
+            socket_capacity=paced.capacity,
         )
-        frames = Frames(link, exchange.metrics, connection.socket.write)
+        frames = Frames(link, exchange.metrics, paced.write)
         session.handover = handover = Handover(
             session.owner,
             link,
@@ -102,7 +111,7 @@ class Rmb2(LinkProtocol):
             send_back=handover.pong,
             since=session.since,
         )
-        return cls(connection, frames, intake, handover)
+        return cls(connection, frames, intake, handover, paced)
 
     @property
     def unconfirmed(self) -> int:
@@ -190,7 +199,9 @@ class Rmb2(LinkProtocol):
         await self._connection.pong(payload)
 
     def on_pong(self, payload: bytes) -> None:
-        """Record that the peer is alive."""
+        """Record that the peer is alive, and how far it has read."""
+        if self._paced is not None and self._paced.on_pong(payload):
+            self._frames.wake()
         self._connection.heartbeat.pong(payload)
         self._connection.answered()
 

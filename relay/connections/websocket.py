@@ -26,7 +26,7 @@ from relay.connections.upgrade import drained, read_on, takes_no_more
 from rmb_peer.transport.frame_writer import FrameWriter
 from rmb_peer.transport.socket_capacity import socket_capacity
 from rmb_peer.transport.splitter import BINARY, PING, PONG, RAW, Splitter
-from rmb_peer.transport.tcp import abort, backlog_position, limit_buffers, silent_s
+from rmb_peer.transport.tcp import abort, backlog_position, limit_buffers, shortest_round_trip_s, silent_s
 
 CLOSE_S_MAX = 2.0
 """Seconds to wait for the WebSocket closing handshake before aborting the connection.
@@ -200,6 +200,10 @@ class ClientSocket:
         """Return how many bytes can be written now without delaying later frames noticeably."""
         return socket_capacity(self._transport)
 
+    def shortest_round_trip_s(self) -> float:
+        """Return TCP's shortest round trip; see `tcp.shortest_round_trip_s`."""
+        return shortest_round_trip_s(self._transport)
+
     def silent_s(self) -> float | None:
         """Return the seconds since the last byte from the client, or `None` if the OS does not report it."""
         return silent_s(self._transport)
@@ -277,6 +281,11 @@ class ClientSocket:
             ConnectionError: the connection is gone.
         """
         await self._send_frame(payload, PING)
+
+    def ping_now(self, payload: bytes) -> None:
+        """Write a ping without waiting for the transport's buffer. Do nothing if the connection is closing."""
+        if not self._closing:
+            self._outgoing.add(payload, PING)
 
     async def pong(self, payload: bytes) -> None:
         """Write a pong.

@@ -48,6 +48,9 @@ It extracts retransmits, probes, last_data_recv and last_ack_recv (milliseconds)
 bytes_received and notsent_bytes.
 """
 
+_MIN_RTT = struct.Struct("=148xI")
+"""The place of `tcpi_min_rtt` (microseconds) in `struct tcp_info`."""
+
 _GONE = (OSError, ValueError)
 """Exceptions raised by socket calls on a closed connection: `OSError` with asyncio, `ValueError` with uvloop."""
 
@@ -152,6 +155,13 @@ def silent_s(transport: asyncio.Transport) -> float | None:
     """Return the seconds since the last byte was received; `None` if the OS cannot tell or the socket is closed."""
     info = _tcp_info(transport)
     return None if info is None else info[2] / 1000
+
+
+def shortest_round_trip_s(transport: asyncio.Transport) -> float:
+    """Return the shortest round trip that TCP has seen lately; 0 if the OS cannot tell or the socket is closed."""
+    info = read_tcp_info(transport, _MIN_RTT.size) or b""
+    round_trip_us: int = _MIN_RTT.unpack(info.ljust(_MIN_RTT.size, b"\0"))[0]
+    return round_trip_us / 1e6
 
 
 def backlog_position(transport: asyncio.Transport) -> int:
