@@ -69,6 +69,9 @@ class Feed:
         mailbox began. That read found every envelope that these senders had stored through other relay processes. So
         their new envelopes can be delivered from memory without overtaking older ones.
         """
+        self.inherited: EntryId = START
+        """ID of the newest entry that the session's first pass through the mailbox has found."""
+        self._is_first_pass = True
         self._foreign = 0
         """Highest known count of entries that other relay processes have appended to this mailbox."""
         self._again = False
@@ -213,7 +216,7 @@ class Feed:
         self._live = False
         self._rewound = True
         self._before = max(self._before, self._known)
-        self._known = self._paged = START
+        self._known = self._paged = self.inherited = START
         self._skip = frozenset(self._taken)
         self._changed.set()
 
@@ -252,6 +255,9 @@ class Feed:
             if entry.id not in skip:
                 self._enqueue(entry)
         self._known = self._paged = page.last
+        if self._is_first_pass:
+            self.inherited = page.last
+            self._is_first_pass = not page.complete
         if not page.complete or self._again:
             return
         self.verified = verified

@@ -27,6 +27,8 @@ from relay.mailboxes.base import EntryId, MailboxFailed, StoredEnvelope
 from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal, store_failed
 from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.large_envelope import readable
+from rmb_peer.protocol.link.flows import ends_with_connection
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome, Window
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
@@ -265,12 +267,19 @@ class Handover:
     def add(self, entries: list[StoredEnvelope]) -> None:
         """Queue entries read from the client's mailbox for sending.
 
-        Before adding more, wait for the event `entries_gone`, which is set once they have all been sent.
+        Before adding more, wait for the event `entries_gone`, which is set once they have all been sent. Pieces that
+        were cut for an earlier connection are deleted instead.
         """
         self.entries_gone.clear()
-        if not self._closed:  # once closed, `entries_gone` stays clear for good
-            self._entries.extend(entries)
-            self._wake()
+        if self._closed:  # `entries_gone` then stays clear for good
+            return
+        if stale := {entry.id for entry in entries if entry.id <= self.feed.inherited and _is_stale(entry.data)}:
+            self._metrics.dropped["reconnected"] += len(stale)
+            self._delete(list(stale))
+        self._entries.extend(entry for entry in entries if entry.id not in stale)
+        if not self._entries:
+            self.entries_gone.set()
+        self._wake()
 
     def pong(self, pong: DirectEnvelope) -> None:
         """Queue the reply to a ping that the client sent as an envelope (not as a WebSocket ping).
@@ -456,3 +465,8 @@ class Handover:
             self._back_up(envelope)
         if self._held:
             self._timer = self._loop.call_later(self._tick_s, self._on_tick)
+
+
+def _is_stale(data: bytes) -> bool:
+    envelope = readable(data)
+    return envelope is not None and ends_with_connection(envelope.uid, len(data))

@@ -31,9 +31,9 @@ Limit = Literal[
 A limit applies to one mailbox, to all mailboxes of a twin, to the whole relay, or to one sender's share of these.
 """
 
-Why = Literal["expired", "age", "cap", "excluded", "removed"]
+Why = Literal["expired", "age", "cap", "excluded", "removed", "reconnected"]
 """Reason for dropping an entry: its lifetime ended, it reached the maximum age, it was evicted for a newer one, its
-sender is removed or suspended, or its receiver is removed.
+sender is removed or suspended, its receiver is removed, or it was cut for its receiver's previous connection.
 """
 
 OnDropped = Callable[[bytes], None]

@@ -185,7 +185,7 @@ class Metrics:
         yield _gauge("rmb_cache_entries", "Cached twin records.", self.cache_entries())
         yield from self._chain_families()
         yield _counter("relay_replies_dropped_total", "Replies neither stored nor sent.", self.replies_dropped)
-        reasons: tuple[Why, ...] = ("expired", "age", "cap", "excluded", "removed")
+        reasons: tuple[Why, ...] = ("expired", "age", "cap", "excluded", "removed", "reconnected")
         dropped = [({"reason": reason}, self.dropped[reason]) for reason in reasons]
         yield "relay_dropped_total", "counter", "Stored envelopes that were dropped.", dropped
         yield _gauge("relay_stored_messages", "Envelopes in all mailboxes.", self.stored.count)

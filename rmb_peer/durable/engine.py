@@ -12,7 +12,6 @@ from rmb_peer.durable.backlog import find_ids, find_message
 from rmb_peer.durable.base import LocalSide, Outcome
 from rmb_peer.durable.fetching import Abandon, Fetcher, waiting_reports
 from rmb_peer.durable.link import EndpointLink
-from rmb_peer.durable.pieces import CONCLUDED_S, Pieces
 from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.readdressing import Readdressing
 from rmb_peer.durable.receiver import Receiver, Rules
@@ -26,6 +25,7 @@ from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.protocol.errors import BadRequest, UnknownBuiltin
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message
+from rmb_peer.protocol.pieces import CONCLUDED_S, Pieces
 from rmb_peer.queues.lists.service_lists import ServiceLists
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.site_names import SiteNames
@@ -105,7 +105,7 @@ class Durable:
             on_batch=lambda twin, batch: self._fetcher.heard_from(twin, batch.run),
             redis_sync=redis_sync,
         )
-        self.receiver.pieces = self._pieces = Pieces(endpoint.counts)
+        self.receiver.pieces = self._pieces = Pieces(endpoint.counts, endpoint.gate.guests.share)
         self.receiver.outsiders = endpoint.gate.outsiders
         self._fetcher = Fetcher(
             shared,

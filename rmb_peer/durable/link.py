@@ -14,6 +14,7 @@ from rmb_peer.protocol.envelope import FAIL_FAST, Envelope
 from rmb_peer.protocol.errors import OldFormat, RmbError
 from rmb_peer.protocol.forgery import safe_uid
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
+from rmb_peer.protocol.names import BULK_UID_PREFIX
 
 Response = asyncio.Future[bytes | RmbError]
 """The payload of a response, or the failure. Cancel it to stop waiting; it has no timeout."""
@@ -31,12 +32,19 @@ class Link(Protocol):
         """An event that is set while a relay is connected."""
 
     def request(
-        self, twin: int, command: str, payload: bytes, compress: bool = False, accounts: tuple[bytes, ...] = ()
+        self,
+        twin: int,
+        command: str,
+        payload: bytes,
+        compress: bool = False,
+        accounts: tuple[bytes, ...] = (),
+        *,
+        bulk: bool = False,
     ) -> Response:
         """Send a request. An error that the twin or a relay responds with is an `ErrorAnswer`.
 
         A reply in format 1 to a request in format 2 counts as a relay's error, since a relay may have forged it.
-        For `accounts`, see `Draft`.
+        For `accounts`, see `Draft`. Later requests overtake one with `bulk`, unless they have it too.
         """
 
     def renew_record(self, twin: int) -> None:
@@ -51,10 +59,17 @@ class EndpointLink:
         self.connected = endpoint.pool.anyone_connected
 
     def request(
-        self, twin: int, command: str, payload: bytes, compress: bool = False, accounts: tuple[bytes, ...] = ()
+        self,
+        twin: int,
+        command: str,
+        payload: bytes,
+        compress: bool = False,
+        accounts: tuple[bytes, ...] = (),
+        *,
+        bulk: bool = False,
     ) -> Response:
         """Send a request; see `Link`."""
-        uid = safe_uid(wire.UID_PREFIX, os.urandom(16))
+        uid = safe_uid(BULK_UID_PREFIX if bulk else wire.UID_PREFIX, os.urandom(16))
         large = DecodedPayload(payload) if len(payload) > LARGE_BYTES else None
         envelope = Envelope(uid=uid, expiration=wire.LIFETIME_S, tags=FAIL_FAST, plain=b"" if large else payload)
         envelope.request.command = command

@@ -11,7 +11,6 @@ from weakref import WeakValueDictionary
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import NO_PUSH, LocalSide, Push
 from rmb_peer.durable.failed_copies import lacking
-from rmb_peer.durable.pieces import PayloadId, Pieces
 from rmb_peer.durable.queue import lua_source
 from rmb_peer.durable.redis_sync import RedisSync
 from rmb_peer.durable.signers import SIGNER_BYTES, Signers
@@ -21,6 +20,7 @@ from rmb_peer.protocol.cancellation import CANCELLED
 from rmb_peer.protocol.errors import BadRequest, CommandRefused, MessageTooLarge, UnknownBuiltin
 from rmb_peer.protocol.names import BUILTIN_PREFIX, check_command
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message
+from rmb_peer.protocol.pieces import PayloadId, Pieces
 from rmb_peer.queues.base import Delivery
 from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX
 from rmb_peer.queues.codec.plain_json import PAYLOAD_BYTES_MAX, with_large_json
@@ -191,14 +191,15 @@ class Receiver:
         if payload is None:
             return
         pardons = len(payload.data) // PARDON_BYTES
-        payload.add(piece.offset, piece.data, time.monotonic())
+        self.pieces.add(name, payload, piece.offset, piece.data, time.monotonic())
         if self.outsiders is not None and source in self.outsiders and len(payload.data) // PARDON_BYTES > pardons:
             self.outsiders.pardon(source)
         if is_last and len(payload.data) == piece.size:
             batch.messages.append(piece.message)
             batch.messages[0].payload = bytes(payload.data)
             await self._store_batch(source, batch, sealed, signers, ack)
-            payload.has_result = bool(ack.results)
+            if ack.results:
+                self.pieces.conclude(name, time.monotonic())
         else:
             ack.received = len(payload.data)
 

@@ -38,6 +38,9 @@ PIECES_WINDOW_BYTES = wire.WINDOW_BATCHES_MAX * PIECE_BYTES_MAX
 WINDOW_BYTES_MIN = 32 * 1024
 """The first and smallest window: two seconds at 128 kbit/s."""
 
+BULK_BYTES = wire.WHOLE_BYTES_MAX + wire.FRAME_BYTES
+"""Bytes in flight above which a queue lets the others overtake it, since the link may slow down at any time."""
+
 SLACK_S = 1.5
 """Seconds of data in a window that cover the writes at both ends. They also open it within one fast round trip."""
 
@@ -102,12 +105,14 @@ class Limits:
         losses: by queue, a large message that it did not store although it was online, and how often.
         large: held while a message above `WINDOW_BYTES` is in memory for it, except those that pass.
         takes_pieces: it has announced that.
+        bulk: the queues that may have bulk batches in flight. Their further requests are bulk too, to stay in order.
     """
 
     bytes_max: int = 0
     losses: dict[str, tuple[MessageId, int]] = field(default_factory=dict)
     large: asyncio.Lock = field(default_factory=asyncio.Lock)
     takes_pieces: bool = False
+    bulk: set[str] = field(default_factory=set)
 
 
 @dataclass(slots=True)
@@ -358,10 +363,19 @@ class Transfer:
         self._batches += 1
         compress = all(record.compress for record in records)
         accounts = tuple({account_of(record, self._account) for record in records} - {b""})
-        response = self._shared.link.request(self._twin, wire.COMMAND, payload, compress, accounts)
+        if self._limits.takes_pieces and len(payload) + sum(sent.size_bytes for sent in self._window) > BULK_BYTES:
+            self._limits.bulk.add(self._destination)
+        response = self._request(payload, compress, accounts)
         size_bytes = len(payload) if upload else selection.size_bytes
         flight = self._path.start(size_bytes * self._parallel(), time.monotonic())
         self._window.append(_Sent(selection, records, response, size_bytes, flight, upload.offset if upload else 0))
+
+    @property
+    def _is_bulk(self) -> bool:
+        return self._destination in self._limits.bulk
+
+    def _request(self, payload: bytes, compress: bool = False, accounts: tuple[bytes, ...] = ()) -> Response:
+        return self._shared.link.request(self._twin, wire.COMMAND, payload, compress, accounts, bulk=self._is_bulk)
 
     async def _next_response(self) -> Interruption | None:
         """Wait for the response to the oldest batch, and report the outcomes in it."""
@@ -369,7 +383,8 @@ class Transfer:
         result = await self._response_to(sent)
         if result is None:
             reason = "the destination does not acknowledge messages"
-            if not (self._was_overtaken and self._upload is None and await self._gives_up(sent, reason)):
+            may_be_too_large = self._was_overtaken and self._upload is None and not self._is_bulk  # relays drop bulk
+            if not (may_be_too_large and await self._gives_up(sent, reason)):
                 return Interruption(reason)
         elif isinstance(result, AnotherAccount):
             await self._misaddressed(sent, result.twin)
@@ -402,6 +417,8 @@ class Transfer:
 
     def _slide_window(self) -> None:
         self._path.finish(self._window.popleft().flight, time.monotonic())
+        if not self._window:
+            self._limits.bulk.discard(self._destination)
         self._batches_max = min(self._batches_max + 1, wire.WINDOW_BATCHES_MAX)
 
     async def _piece_acknowledged(self, upload: Upload, ack: Ack) -> Interruption | None:
@@ -441,7 +458,7 @@ class Transfer:
                 if loop.time() >= end_s:
                     return None
                 if loop.time() >= probe_at_s:
-                    probes.append(self._shared.link.request(self._twin, wire.COMMAND, _PROBE_IN_ORDER))
+                    probes.append(self._request(_PROBE_IN_ORDER))
                     probe_at_s = loop.time() + timing.overdue_s * 2 ** len(probes)
                 added = asyncio.ensure_future(self._added.wait())
                 try:

@@ -43,6 +43,7 @@ from rmb_peer.gateway.monitoring.pin_conflicts import follow_pin_conflicts
 from rmb_peer.gateway.monitoring.probe import Prober
 from rmb_peer.gateway.monitoring.relay_comparison import compare_relays
 from rmb_peer.gateway.monitoring.status import GatewayComponents, StatusCollector, StatusProvider, identity_fields
+from rmb_peer.gateway.receiving.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gateway.sending.pending import longest_wait_s
 from rmb_peer.gateway.site_store import SiteStore, open_store
 from rmb_peer.gossip.store import TopicStore
@@ -427,6 +428,7 @@ class Gateway:
             warning_for=lambda topic: warning_for_author(topic, rules.closed_topics, rules.access, twin_id),
             compression=config.compression == "auto",
             metered=config.metered,
+            may_bury=partial(DeadLetterQuota(config.dead_letters, trimmer=queues.dead_letters).take, twin_id),
         )
         rules.restrict(endpoint.gate)
         ordered = OrderedLists(self._order_socket, config.order_groups, twin_id, address, queues)

@@ -10,7 +10,7 @@ from rmb_peer.gossip.core.messages import PeerId
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import InvalidPayloadData, RefusedByRelay, RmbError
 from rmb_peer.protocol.forgery import safe_uid
-from rmb_peer.protocol.names import TOPIC_COMMAND
+from rmb_peer.protocol.names import PIECE_UID_PREFIX, TOPIC_COMMAND, TOPIC_DATA_COMMAND
 
 LIFETIME_S = 20
 """Seconds that gossip messages may take to arrive.
@@ -75,7 +75,8 @@ class Envelopes:
 
     async def ask(self, peer: PeerId, command: str, payload: bytes, timeout_s: float) -> bytes:
         """Send a request to a peer through relays and return the response payload."""
-        return (await self._endpoint.ask(peer, command, payload, timeout_s=timeout_s, tags=_FAIL_FAST)).payload
+        uid = safe_uid(PIECE_UID_PREFIX, os.urandom(16)) if command == TOPIC_DATA_COMMAND else None
+        return (await self._endpoint.ask(peer, command, payload, timeout_s=timeout_s, tags=_FAIL_FAST, uid=uid)).payload
 
     def forget(self, peer: PeerId) -> None:
         """Stop listening for error responses to the gossip sent to `peer`, and discard the correlation id (uid) used

@@ -4,10 +4,12 @@ The data is fetched from the neighbor that sent the message, so it takes the sam
 """
 
 import asyncio
+import math
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from itertools import count
+from contextlib import suppress
+from itertools import count, dropwhile, filterfalse
 from typing import NamedTuple, TypeVar
 
 import blake3
@@ -20,11 +22,13 @@ from rmb_peer.gossip.core.messages import PeerId, TopicId
 from rmb_peer.gossip.core.publication import Publication, Reference
 from rmb_peer.gossip.core.tickets import SEAL_BYTES
 from rmb_peer.gossip.membership import JoinedTopic
+from rmb_peer.gossip.outage import RENEW_S
 from rmb_peer.gossip.pieces import REQUEST, Pieces
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.protocol.compression import compress
 from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
 from rmb_peer.protocol.names import TOPIC_DATA_COMMAND
+from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 
 COMMAND = TOPIC_DATA_COMMAND
@@ -51,7 +55,8 @@ ROUNDS = 3
 FETCH_TIMEOUT_S = 300.0
 """Seconds for which the download of a new topic message's large payload is retried.
 
-Retries continue while a peer is unreachable, or has not finished its own download of the payload.
+Retries continue while a peer is unreachable, or has not finished its own download of the payload. Progress restarts
+the time.
 """
 
 PATIENCE_S = FETCH_TIMEOUT_S
@@ -93,6 +98,8 @@ class LargeData:
         is_closed: Callable[[TopicId], bool] = lambda topic: False,
         may_read: Callable[[TopicId, PeerId], bool] = lambda topic, peer: True,
         bundles: Bundles | None = None,
+        *,
+        share: ShareOf = share_of,
     ) -> None:
         """Create the cache of large topic payloads, and start serving peers' requests for them through `endpoint`.
 
@@ -100,11 +107,12 @@ class LargeData:
         access-restricted. `bundles` knows which peers support pieces and compression.
         """
         self._bundles = bundles
-        self._pieces = Pieces(self._ask)
+        self._pieces = Pieces(self._ask, share=share)
         self.counts: Counter[str] = Counter()
         self._route = route
         self._may_read = may_read
         self._served: set[bytes] = set()
+        self._requested_s: dict[bytes, float] = {}
         self._kept: dict[bytes, dict[TopicId, _CacheEntry]] = {}
         self._by_author: dict[tuple[TopicId, PeerId], dict[bytes, None]] = {}
         """Hashes of the cached data by topic and publisher, oldest first."""
@@ -139,6 +147,22 @@ class LargeData:
         """Return whether a peer has downloaded the large topic payload with the hash `key` from this gateway."""
         return key in self._served
 
+    def requested_s(self, key: bytes) -> float:
+        """Return the monotonic time at which a peer last got a piece of the cached payload with the hash `key`."""
+        return self._requested_s.get(key, -math.inf)
+
+    async def find_copies(self, keys: Sequence[bytes], peers: Sequence[PeerId]) -> None:
+        """Count payloads as served if one of `peers` has them. Each is asked until it lacks one.
+
+        A peer does not download what it has in its cache, as after our restart, or when a payload is published twice.
+        """
+        for peer in peers:
+            with suppress(RmbError):
+                for key in filterfalse(self.was_served, keys):
+                    await self._ask(peer, REQUEST.pack(key, 0, 1) if self._serves_pieces(peer) else key)
+                    if key in self._kept:
+                        self._served.add(key)
+
     async def get(
         self,
         reference: Reference,
@@ -160,11 +184,13 @@ class LargeData:
         while topic in self._fetching.get(key, ()):
             await self._fetching[key][topic].wait()
         if topic in self._kept.get(key, ()):
+            self.renew(key, topic)  # for the author's `find_copies`
             return self._kept[key][topic].data
         done = self._fetching.setdefault(key, {})[topic] = asyncio.Event()
         try:
             asked = dict.fromkeys(peers)
             until_s = time.monotonic() + patience_s
+            most_bytes = 0
             for turn in count(1):
                 asked.update(dict.fromkeys(neighbors()))
                 all_answered = True
@@ -177,6 +203,9 @@ class LargeData:
                     if data is not None:
                         self.keep(data, topic, author)
                         return data
+                    if (received_bytes := self._pieces.received_bytes(peer, reference)) > most_bytes:
+                        most_bytes = received_bytes
+                        until_s = time.monotonic() + FETCH_TIMEOUT_S
                 if turn >= ROUNDS and (all_answered or time.monotonic() > until_s):
                     break
                 await asyncio.sleep(min(turn / 4, 5.0))
@@ -209,6 +238,7 @@ class LargeData:
     def sweep(self) -> None:
         """Remove the large topic payloads whose retention time has passed from the cache."""
         now_s = time.monotonic()
+        self._pieces.partial.expire(now_s, KEPT_S)
         for (topic, _), keys in list(self._by_author.items()):
             while keys and self._kept[key := next(iter(keys))][topic].expires_s < now_s:
                 self._forget(key, topic)
@@ -216,8 +246,11 @@ class LargeData:
     async def _ask(self, peer: PeerId, request: bytes) -> bytes:
         return await self._route.ask(peer, COMMAND, request, ANSWER_S)
 
+    def _serves_pieces(self, peer: PeerId) -> bool:
+        return self._bundles is not None and self._bundles.serves_pieces(peer)
+
     async def _fetch(self, peer: PeerId, reference: Reference) -> bytes | None:
-        if self._bundles is not None and self._bundles.serves_pieces(peer):
+        if self._serves_pieces(peer):
             data = await self._pieces.download(peer, reference)
         else:
             data = await self._ask(peer, reference.blake3)
@@ -254,6 +287,7 @@ class LargeData:
             raise ErrorAnswer(
                 NOT_YET if self._readable(self._fetching, key, peer) else NOT_HERE, "this data is not here"
             )
+        self._note_request(key, peer)
         if offset + size_bytes >= len(kept.data):
             self.counts["sent"] += 1
             self._served.add(key)
@@ -261,6 +295,14 @@ class LargeData:
         if is_piece and self._bundles is not None and self._bundles.compresses_for(peer):
             return compress(data) or data
         return data
+
+    def _note_request(self, key: bytes, peer: PeerId) -> None:
+        """Keep a payload and its author's later ones while a peer that has fallen behind is downloading it."""
+        self._requested_s[key] = now_s = time.monotonic()
+        for topic, entry in list(self._kept[key].items()):
+            if entry.expires_s < now_s + KEPT_S - RENEW_S and self._may_read(topic, peer):
+                for later in list(dropwhile(key.__ne__, self._by_author[topic, entry.author])):
+                    self.renew(later, topic)
 
     def _readable(self, table: dict[bytes, dict[TopicId, V]], key: bytes, peer: PeerId) -> V | None:
         return next((value for topic, value in table.get(key, {}).items() if self._may_read(topic, peer)), None)
@@ -272,6 +314,7 @@ class LargeData:
         _remove(self._by_author, (topic, author), key)
         if key not in self._kept:
             self._served.discard(key)
+            self._requested_s.pop(key, None)
 
 
 def _remove(table: dict[K, dict[bytes, V]], outer: K, inner: bytes) -> None:

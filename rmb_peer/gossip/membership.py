@@ -60,6 +60,8 @@ class JoinedTopic:
         claims: limits how often we restart our message numbering because a neighbor reports later messages of ours than
             we have sent.
         waiting: the batches of our publications that the `Outbox` has not broadcast yet, oldest first.
+        has_audience: whether the topic has had a neighbor, also in an earlier run, and no publication has since expired
+            without one.
     """
 
     name: str
@@ -75,6 +77,7 @@ class JoinedTopic:
     counts: Counter[str] = field(default_factory=Counter)
     claims: IncarnationLimiter = field(default_factory=IncarnationLimiter)
     waiting: deque[list[Publication]] = field(default_factory=deque)
+    has_audience: bool = False
 
     @property
     def said(self) -> int:
@@ -198,6 +201,7 @@ class JoinedTopics:
             self._swarm.join(topic.id, added)
 
     def _enter(self, topic: JoinedTopic, via: Sequence[PeerId], resume: tuple[Stamp, ...] | None) -> None:
+        topic.has_audience |= topic.name in self._known
         known = (*self.closed.peers_of(topic.name), *self._peers, *self._known.get(topic.name, ()))
         peers = tuple(peer for peer in dict.fromkeys((*via, *known)) if peer != self._me)
         topic.named = frozenset(via)

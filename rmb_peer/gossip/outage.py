@@ -1,5 +1,6 @@
 """The clock by which a topic's unconfirmed publications age. It stops during an outage. No I/O; see DESIGN.md."""
 
+import math
 from dataclasses import dataclass
 
 CATCH_UP_S = 120.0
@@ -14,19 +15,21 @@ RENEW_S = 60.0
 
 @dataclass(slots=True)
 class OutageClock:
-    """Counts time, except while the gateway is cut off or a neighbor is receiving the backlog.
+    """Counts time, except while the gateway is cut off, or a neighbor is receiving the backlog or a large payload.
 
     Attributes:
         checked_s: monotonic time of the last `advance`.
         now_s: the counted time.
         cut_off_s: the duration of the present outage.
         backlog_upto: the number of the last publication that an outage or restart has delayed; 0 if there is none.
+        fetched_s: monotonic time at which a peer last got a piece of an unconfirmed payload.
     """
 
     checked_s: float
     now_s: float = 0.0
     cut_off_s: float = 0.0
     backlog_upto: int = 0
+    fetched_s: float = -math.inf
     _progress_s: float = 0.0
     _renew_at_s: float = 0.0
     _has_stopped: bool = False
@@ -36,9 +39,9 @@ class OutageClock:
         self.cut_off_s = self.cut_off_s + monotonic_s - self.checked_s if is_cut_off else 0.0
         if is_cut_off:
             self._progress_s = monotonic_s
-        elif monotonic_s > self._progress_s + CATCH_UP_S:
+        elif monotonic_s > max(self._progress_s, self.fetched_s) + CATCH_UP_S:
             self.backlog_upto = 0
-        if is_cut_off or (self.backlog_upto and has_neighbors):
+        if is_cut_off or (self.backlog_upto and has_neighbors) or monotonic_s < self.fetched_s + CATCH_UP_S:
             self._has_stopped = True
         else:
             self.now_s += monotonic_s - self.checked_s

@@ -5,10 +5,11 @@ while too much is unconfirmed. While the gateway is cut off, it sends nothing an
 """
 
 import asyncio
+import math
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from rmb_peer.gossip.core.messages import Held, Stamp
 from rmb_peer.gossip.core.publication import INLINE_BYTES_MAX, Publication, batches, encode_batch
@@ -62,11 +63,13 @@ PATIENCE_S = WINDOW_TIMEOUT_S
 """
 
 FETCHED_WITHIN_S = 60.0
-"""Seconds to wait for a neighbor to download one of our large payloads from us.
+"""Seconds to wait for the download of a large payload whose batch the neighbors have skipped, as newcomers do.
 
-Such a payload does not fit into the gossip message. After this time, the neighbor is assumed to have downloaded it from
-another peer.
+It is also the interval at which neighbors are asked for a payload that they do not download.
 """
+
+FIRST_INQUIRY_S = 10.0
+"""Seconds without a download after which the neighbors are first asked whether they already have a payload."""
 
 LINGER_S = 60.0
 """Seconds for which Redis keeps a publication after a neighbor has confirmed it, in case both gateways crash.
@@ -77,19 +80,22 @@ At most `WINDOW_BYTES` of such publications are kept.
 _OVERHEAD_BYTES = 64
 
 
-class _Sent(NamedTuple):
+@dataclass(slots=True)
+class _Sent:
     """A batch of publications that was broadcast as one gossip message.
 
     Attributes:
         stamp: the id of that message.
         large: the hashes of the payloads that are too large to include, which peers fetch separately.
         at_s: the send time, by the `OutageClock`.
+        is_held: whether a neighbor has reported having it, and so needs its large payloads.
     """
 
     stamp: Stamp
     publications: list[Publication]
     large: list[bytes]
     at_s: float
+    is_held: bool = False
 
 
 class Outbox:
@@ -111,6 +117,11 @@ class Outbox:
         self._was_cut_off = self._had_neighbors = False
         self._is_from_outage = False
         """Whether an outage has delayed the backlog, and not just a restart."""
+        self._owed_upto = 0
+        """The number of the last publication that an outage has kept from the topic's audience."""
+        self._unfetched: list[Publication] = []
+        self._moved_s = self._inquired_s = -math.inf
+        """The monotonic times at which the oldest batch began to wait for its downloads, and of the last inquiry."""
         self._last_number = 0
         self._sent_bytes = 0
         self._swarm = swarm
@@ -134,7 +145,7 @@ class Outbox:
     @property
     def is_empty(self) -> bool:
         """Whether no publication is waiting to be sent, confirmed or deleted from Redis."""
-        return not (self._size_bytes or self._done)
+        return not (self._size_bytes or self._done or self._unfetched)
 
     @property
     def unconfirmed(self) -> list[Publication]:
@@ -185,13 +196,18 @@ class Outbox:
             stamp = self._swarm.node.last_stamp(self.topic.id)
             if stamp is not None:  # None while the gateway is shutting down
                 large = [each.reference.blake3 for each in light if each.reference is not None]
+                if not self._sent:
+                    self._moved_s = time.monotonic()
                 self._sent.append(_Sent(stamp, batch, large, self._clock.now_s))
                 self._sent_bytes += sum(map(_weight, batch))
 
     def look_after(self) -> None:
         """Keep a backlog available to neighbors, and send more of it. Call this regularly."""
+        self._clock.fetched_s = max((self._requested_s(sent) for sent in self._sent if sent.large), default=-math.inf)
         self._retire_done()
-        if self._clock.backlog_upto or self.topic.waiting:
+        while self._sent and self._is_passed_over(self._sent[0]):
+            self._give_up_oldest()
+        if self._clock.backlog_upto or self.topic.waiting or time.monotonic() < self._clock.fetched_s + CATCH_UP_S:
             self.topic.stays_until_s = time.monotonic() + KEPT_S
             self.flush()
         if self._clock.take_renewal():
@@ -207,13 +223,26 @@ class Outbox:
         while self._size_bytes > KEPT_BYTES_MAX and (self._sent or self.topic.waiting or self._unsent):
             self._batch_unsent()
             was_offered = bool(self._sent) and self._clock.now_s - self._sent[0].at_s > CATCH_UP_S
-            batch = self._take_oldest()
             if (self._was_cut_off or self._is_from_outage) and (self._had_neighbors or not was_offered):
-                delayed += batch
+                delayed += self._take_oldest()
             else:
-                self.topic.counts["unconfirmed"] += len(batch)
-                self._finish(batch)
+                self._give_up_oldest()
         return delayed
+
+    def take_unfetched(self) -> list[Publication]:
+        """Remove and return the publications that were given up although another site was waiting for them."""
+        unfetched, self._unfetched = self._unfetched, []
+        return unfetched
+
+    def take_inquiry(self) -> list[bytes]:
+        """Return the hashes of the payloads for which `LargeData.find_copies` is due."""
+        now_s = time.monotonic()
+        if not self._sent or not self._sent[0].is_held or now_s < self._inquired_s + FETCHED_WITHIN_S:
+            return []
+        if now_s < max(self._moved_s, self._requested_s(self._sent[0])) + FIRST_INQUIRY_S:
+            return []
+        self._inquired_s = now_s
+        return [key for sent in self._sent if sent.is_held for key in sent.large]
 
     def send_again(self) -> None:
         """Queue again the published messages whose receipt no other gateway has confirmed.
@@ -243,6 +272,8 @@ class Outbox:
             _, life, last = self._sent[-1].stamp
             if held.incarnation == life and held.upto <= last:
                 self._confirmed = max(self._confirmed, (life, held.upto))
+                for sent in self._sent:
+                    sent.is_held |= held.first <= sent.stamp.number <= held.upto
 
     def take_done(self) -> list[int]:
         """Remove and return the sequence numbers of the published messages that can now be deleted from Redis.
@@ -303,12 +334,15 @@ class Outbox:
     def _check_connection(self) -> None:
         is_cut_off = self._is_cut_off(self.topic)
         self._had_neighbors |= bool(self.topic.neighbors)
+        self.topic.has_audience |= bool(self.topic.neighbors)
         self._clock.advance(time.monotonic(), is_cut_off=is_cut_off, has_neighbors=bool(self.topic.neighbors))
         if is_cut_off and self._size_bytes:
             self._clock.delayed(self._last_number)
             self._is_from_outage |= not self.topic.search.is_looking  # a starting gateway has no relay either
         elif not self._clock.backlog_upto:
             self._is_from_outage = False
+        if self.topic.has_audience and (self._is_from_outage or self._clock.cut_off_s > CATCH_UP_S):
+            self._owed_upto = max(self._owed_upto, self._clock.backlog_upto)
         if self._was_cut_off and not is_cut_off:
             self.topic.search.wake()
         self._was_cut_off = is_cut_off
@@ -317,13 +351,45 @@ class Outbox:
         self._check_connection()
         while self._sent:
             sent = self._sent[0]
-            if self._is_confirmed(sent):
+            is_confirmed = sent.stamp[1:] <= self._confirmed
+            is_skipped = is_confirmed and not self._is_wanted(sent)
+            if is_confirmed and all(map(self._large.was_served, sent.large)):
                 self._clock.confirmed(sent.publications[-1].number)
-            elif self._clock.now_s - sent.at_s > KEPT_S:
-                self.topic.counts["unconfirmed"] += len(sent.publications)
+                self._finish(self._take_oldest())
+            elif self._clock.now_s - sent.at_s > (FETCHED_WITHIN_S if is_skipped else KEPT_S):
+                self.topic.has_audience = bool(self.topic.neighbors)
+                self._give_up_oldest()
             else:
                 return
-            self._finish(self._take_oldest())
+            self._moved_s = time.monotonic()
+
+    def _is_wanted(self, sent: _Sent) -> bool:
+        is_owed = sent.publications[0].number <= self._owed_upto
+        return is_owed or sent.is_held or self._requested_s(sent) > -math.inf
+
+    def _requested_s(self, sent: _Sent) -> float:
+        return max(map(self._large.requested_s, sent.large), default=-math.inf)
+
+    def _is_passed_over(self, oldest: _Sent) -> bool:
+        """Return whether peers download only later payloads. That stops the clock, so this batch would never expire."""
+        is_confirmed = oldest.stamp[1:] <= self._confirmed
+        return is_confirmed and self._clock.fetched_s > max(self._moved_s, self._requested_s(oldest)) + CATCH_UP_S
+
+    def _give_up_oldest(self) -> None:
+        """Remove the oldest batch. What no neighbor has of it becomes dead letters if it was wanted."""
+        sent = self._sent[0] if self._sent else None
+        batch = self._take_oldest()
+        lacking = batch
+        if sent is not None and sent.stamp[1:] <= self._confirmed:
+            large = (each for each in batch if len(each.data) > INLINE_BYTES_MAX)
+            lacking = [each for each, key in zip(large, sent.large, strict=True) if not self._large.was_served(key)]
+        if sent is not None and self._is_wanted(sent):
+            self._unfetched += lacking
+            numbers = {each.number for each in lacking}
+            batch = [each for each in batch if each.number not in numbers]
+        else:
+            self.topic.counts["unconfirmed"] += len(lacking)
+        self._finish(batch)
 
     def _take_oldest(self) -> list[Publication]:
         if self._sent:
@@ -339,11 +405,6 @@ class Outbox:
             weight = _weight(publication)
             self._done_bytes += weight
             self._done.append((publication.number, weight, time.monotonic()))
-
-    def _is_confirmed(self, sent: _Sent) -> bool:
-        age_s = self._clock.now_s - sent.at_s
-        fetched = age_s > FETCHED_WITHIN_S or all(map(self._large.was_served, sent.large))
-        return sent.stamp[1:] <= self._confirmed and fetched
 
 
 def _weight(publication: Publication) -> int:

@@ -3,7 +3,7 @@
 import logging
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from functools import cache
 
 import orjson
@@ -52,6 +52,8 @@ _EXCESS = (
     "retry it when the gateway is connected"
 )
 
+_UNFETCHED = "no other site has fetched this message in time; retry it when the subscribers are reachable"
+
 _OFFLINE = "This gateway is connected to no relay. It keeps the message, and sends it to other sites when it reconnects"
 
 _LOG = get_logger("topics")
@@ -76,11 +78,15 @@ class Publisher:
         names: SiteNames | None = None,
         warning_for: Callable[[JoinedTopic], str | None] = lambda topic: None,
         is_cut_off: Callable[[JoinedTopic], bool] = lambda topic: False,
+        *,
+        may_bury: Callable[[int], bool] = lambda size_bytes: True,
     ) -> None:
         """Create the publisher; `give` delivers a publication to this gateway's own subscribers, `names`
         resolves site names, `warning_for` returns the warning for a topic's receipts, and `is_cut_off` whether an
-        outage keeps a topic from all other sites.
+        outage keeps a topic from all other sites. `may_bury` charges an unfetched publication to the dead letters'
+        quota, and returns whether it fits.
         """
+        self._may_bury = may_bury
         self._is_cut_off = is_cut_off
         self._warning_for = warning_for
         self._me = me
@@ -242,6 +248,19 @@ class Publisher:
         """Store the withheld publications as dead letters, and return their field names in the outbox's Redis hash."""
         withheld, self._withheld = self._withheld, []
         return await self._bury(sorted(withheld, key=lambda each: each[1].order), _WITHHELD)
+
+    async def bury_unfetched(self) -> list[str]:
+        """Like `bury_withheld`, for the publications that other sites were waiting for and have not fetched."""
+        unfetched = [(topic.name, each) for topic, outbox in self._outboxes.items() for each in outbox.take_unfetched()]
+        fitting = [(name, each) for name, each in unfetched if self._may_bury(len(each.data) * 4 // 3)]  # as base64
+        await self._bury(fitting, _UNFETCHED)
+        return [_entry(name, each.number) for name, each in unfetched]
+
+    def inquiries(self) -> Iterator[Coroutine[None, None, None]]:
+        """Yield the due searches for payloads that neighbors do not download. Each must be run."""
+        for topic, outbox in self._outboxes.items():
+            if hashes := outbox.take_inquiry():
+                yield self._large.find_copies(hashes, tuple(topic.neighbors))
 
     def look_after(self) -> None:
         """Keep and send the backlogs of an outage. Call this regularly, before unused topics are left."""

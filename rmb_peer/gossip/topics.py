@@ -119,6 +119,7 @@ class Topics:
         metered: bool = False,
         names: SiteNames | None = None,
         warning_for: Callable[[JoinedTopic], str | None] = lambda topic: None,
+        may_bury: Callable[[int], bool] = lambda size_bytes: True,
     ) -> None:
         """Create the gateway's publish/subscribe service. Call this before the endpoint runs.
 
@@ -133,6 +134,7 @@ class Topics:
             socket: the QUIC socket for direct links to other gateways, which bypass the relays.
             permits: returns whether a twin may call a command; direct links bypass the endpoint's own check.
             wall_clock: returns Unix seconds.
+            may_bury: see `Publisher`.
             denies: returns whether a deny rule covers a twin and a command. Also applied to the publishers of forwarded
                 messages.
             compression: whether messages may be compressed, in both directions.
@@ -159,8 +161,11 @@ class Topics:
 
             self._direct = DirectRoute(socket, endpoint, registry, relays, tasks, permits, self._neighbors)
         self._bundles = Bundles(self._direct or relays, self._counts, compression=compression, metered=metered)
-        self._large = LargeData(endpoint, self._direct or relays, self._is_closed, self._may_read, self._bundles)
         share = endpoint.gate.guests.share
+        self._tasks = tasks
+        self._large = LargeData(
+            endpoint, self._direct or relays, self._is_closed, self._may_read, self._bundles, share=share
+        )
         self._signatures = Signatures(registry, endpoint.renew_record, tasks, self._counts, self._is_closed, share)
         self._carrier = carrier = GatewayCarrier(
             me, self._bundles, lambda: self._membership.closed, self._received, self._counts, is_joined=self._is_joined
@@ -186,7 +191,9 @@ class Topics:
         parts = (me, self._membership, swarm, self._large, queues, store)
         self._lags = ClockLags(wall_clock)
         self._subscriptions = Subscriptions(*parts, wall_clock, self._denies, names, share, self._lags.lag_s)
-        self._publisher = Publisher(*parts, self._subscriptions.give, wall_clock, names, warning_for, self._is_cut_off)
+        self._publisher = Publisher(
+            *parts, self._subscriptions.give, wall_clock, names, warning_for, self._is_cut_off, may_bury=may_bury
+        )
         self._has_relay = endpoint.pool.anyone_connected.is_set
         self._gaps = GapNotices(
             self._membership,
@@ -447,12 +454,15 @@ class Topics:
             await self._publisher.report_rollbacks(self._subscriptions.report_rollback)
             await self._subscriptions.look_after()
             self._publisher.look_after()
+            for inquiry in self._publisher.inquiries():
+                self._tasks.create_task(inquiry)
             self._membership.leave_unused()
             await self._membership.remember_neighbors()
             positions = self._membership.positions()
             done = self._publisher.take_done()
             await self._subscriptions.written()  # otherwise local subscribers could lose these in a crash
             done += await self._publisher.bury_withheld()
+            done += await self._publisher.bury_unfetched()
             await self._gaps.look_after(self._subscriptions.written, has_relay=self._has_relay())
             await self._membership.remember_positions(positions)
             if done:

@@ -54,6 +54,13 @@ NEED_WORKER = "need-worker"
 FAIL_FAST = "fail-fast"
 """Tag that makes relays reject a message immediately if the destination is offline (spec rmb 6.6)."""
 
+BULK_UID_PREFIX = "rmb-durable-bulk-"
+PIECE_UID_PREFIX = "rmb-piece-"
+"""The uid prefixes of the batches of a busy durable queue, and of the requests for pieces of a topic's payload.
+
+Other messages overtake them, and their senders repeat them if they are lost; see `link/flows.py`.
+"""
+
 
 @lru_cache(maxsize=256)
 def check_command(command: str) -> None:

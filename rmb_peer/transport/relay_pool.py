@@ -17,7 +17,8 @@ from functools import partial
 from heapq import merge
 from itertools import count
 
-from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block, LinkOutcome
+from rmb_peer.protocol.link.flows import ends_with_connection
+from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block, LinkOutcome, OutcomeCode
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.concurrency.tasks import TaskGroup, end_tasks
@@ -51,6 +52,8 @@ LARGE_BYTES = 64 * 1024
 Such an envelope stays with its relay as long as the relay responds to pings. A copy for another relay would compete for
 the same local bandwidth.
 """
+
+_CONNECTION_LOST = LinkOutcome(OutcomeCode.REFUSED, 503, "the connection to the relay has ended")
 
 _LOG = get_logger("link")
 
@@ -337,8 +340,12 @@ class RelayPool:
         """Put unacknowledged envelopes back into the send queue of `link`'s relay, after that connection has closed.
 
         They keep their order. An envelope is skipped if it is also queued or in flight on another usable relay.
+        Those that were cut for the connection's rate fail instead.
         """
         lane = self._lane_of[link]
+        for parcel in (*parcels, *lane.queue):
+            if not parcel.ended and parcel.places == lane.bit and ends_with_connection(parcel.uid, len(parcel.data)):
+                self._fail(parcel, _CONNECTION_LOST)
         now_s = self._clock()
         reliable = self._bits(other for other in self._lanes if other is not lane and other.takes(now_s))
         lane.paused.clear()

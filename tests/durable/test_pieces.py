@@ -1,5 +1,6 @@
 """Large messages travel in pieces, and resume."""
 
+import asyncio
 import random
 import re
 from collections import Counter
@@ -8,16 +9,17 @@ from pathlib import Path
 
 import pytest
 
-from rmb_peer.durable import keys, pieces, wire
+from rmb_peer.durable import keys, wire
 from rmb_peer.durable.backlog import find_ids
 from rmb_peer.durable.fetching import waiting_reports
-from rmb_peer.durable.pieces import PayloadId, Pieces
 from rmb_peer.durable.signers import Signers
 from rmb_peer.durable.transfer import LOSSES_MAX, Shared
 from rmb_peer.durable.upload import Upload
 from rmb_peer.endpoint.outsiders import Outsiders
+from rmb_peer.protocol import pieces
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message, Piece
+from rmb_peer.protocol.pieces import PayloadId, Pieces
 from tests.durable.test_fetching import fetch, uids
 from tests.durable.test_transfer import always, call_of, waits_because
 from tests.support.durable_pair import FAST, OFFLINE, SOURCE, TWIN, durable_pair
@@ -230,11 +232,45 @@ def test_what_is_kept_is_bounded_and_what_is_dropped_is_counted():
     assert [bool(begin(1, number)) for number in range(3)] == [True, True, False]
     active, concluded, *others = (begin(source, 1) for source in range(2, 9))
     assert list(map(bool, others)) == [True] * 4 + [False]
-    concluded.has_result = True
+    assert concluded
+    kept.conclude(PayloadId(3, 1, 1, 16 * 2**20, b"", True), 0)
     assert begin(9, 1)
     assert counts == {pieces.DECLINED: 2}
-    active.add(0, b"x", 1)
+    kept.add(PayloadId(2, 1, 1, 16 * 2**20, b"", True), active, 0, b"x", 1)
     assert begin(10, 1, pieces.IDLE_S_MIN)
     assert [one.source for one in kept.payloads] == [2, 10]
     kept.expire(pieces.IDLE_S_MAX + 1)
     assert ([one.source for one in kept.payloads], counts[pieces.DROPPED]) == ([10], 8)
+
+
+def test_the_sites_of_a_partner_share_one_quota():
+    kept = Pieces(Counter(), lambda twin: -1 if twin > 100 else twin)
+    names = [PayloadId(source, 1, 1, pieces.SENDER_BYTES_MAX // 2, b"", True) for source in (101, 102, 103, 1)]
+    assert [bool(kept.begin(one, 0)) for one in names] == [True, True, False, True]
+    kept.drop(names[0])
+    assert kept.begin(names[2], 0)
+
+
+async def test_a_busy_queue_is_bulk_with_its_probes_until_all_is_acknowledged(pair, monkeypatch):
+    monkeypatch.setattr("rmb_peer.durable.transfer.BULK_BYTES", 10_000)
+    released = asyncio.Event()
+
+    async def route(command, payload):
+        if (batch := Batch.FromString(payload)).in_order or batch.HasField("piece"):
+            await released.wait()
+        return await pair.deliver(command, payload)
+
+    def bulk_of(is_meant):
+        sent = zip(pair.requests, pair.bulk, strict=True)
+        return {bulk for (name, data), bulk in sent if name == wire.COMMAND and is_meant(Batch.FromString(data))}
+
+    pair.route = route
+    await pair.add("photo", payload=PHOTO)
+    await pair.add("next")
+    await pair.start_sender()
+    await pair.until(lambda: True in bulk_of(lambda batch: batch.in_order))
+    await pair.add("order", to=f"{TWIN}/1")
+    await pair.until(lambda: "order" in pair.reported)
+    released.set()
+    await pair.drained()
+    assert bulk_of(lambda batch: batch.messages) == {False}

@@ -48,9 +48,9 @@ async def test_large_messages_to_slow_sites_hold_up_no_other_site(pair, monkeypa
     slow_sites = set(range(10, 10 + LARGE_MAX))
     under_way = set()
 
-    def request(twin, command, payload, *options):
+    def request(twin, command, payload, *options, **more):
         if twin == TWIN or payload == PROBE:
-            return fast_request(TWIN, command, payload, *options)
+            return fast_request(TWIN, command, payload, *options, **more)
         under_way.add(twin)
         return asyncio.Future()
 

@@ -11,7 +11,9 @@ from rmb_peer.gossip.core.messages import Held
 from rmb_peer.gossip.core.node import GossipNode
 from rmb_peer.gossip.core.publication import Publication, decode_batch
 from rmb_peer.gossip.membership import JoinedTopic
+from rmb_peer.gossip.pieces import REQUEST
 from rmb_peer.gossip.swarm import Swarm
+from rmb_peer.protocol.errors import OtherError
 
 
 class Shop:
@@ -47,6 +49,7 @@ class Shop:
             self.memory.sweep(self.now_s)
             self.large.sweep()
             self.outbox.look_after()
+            self.dead += [each.number for each in self.outbox.take_unfetched()]
             self.deleted += self.outbox.take_done()
 
     async def fetch_batch(self):
@@ -59,6 +62,19 @@ class Shop:
             for each in decode_batch(self.memory.held(last._replace(number=self.batch)).content):
                 self.received.append(int.from_bytes(each.data or await self.large.serve(each.reference.blake3)))
             self.outbox.confirm(Held(7, last.incarnation, 1, self.batch))
+
+    def confirm(self, first=1):
+        """Report the batches from `first` on as a neighbor that downloads nothing yet, and return their payloads."""
+        self.topic.neighbors[8] = None
+        last = self.node.last_stamp(self.topic.id)
+        self.outbox.confirm(Held(7, last.incarnation, first, last.number))
+        batches = (self.memory.held(last._replace(number=n)) for n in range(first, last.number + 1))
+        return [each.reference for batch in batches for each in decode_batch(batch.content) if each.reference]
+
+    async def download_slowly(self, reference):
+        for offset in range(0, reference.size_bytes, 2000):
+            await self.large.serve(REQUEST.pack(reference.blake3, offset, 2000))
+            self.wait(1)
 
 
 @pytest.fixture
@@ -136,3 +152,70 @@ async def test_nothing_piles_up_without_subscribers_despite_short_outages(shop):
     shop.wait(12)
     assert shop.outbox.is_empty
     assert (shop.dead, shop.topic.counts["unconfirmed"]) == ([], 54)
+
+
+@pytest.mark.parametrize("is_backlog", [True, False])
+async def test_payloads_are_kept_while_they_are_downloaded_however_slowly(shop, is_backlog):
+    shop.say(*[40_000] * 3)
+    shop.is_cut_off = is_backlog
+    shop.wait(1)
+    shop.is_cut_off = False
+    for number, reference in enumerate(shop.confirm(), 1):
+        assert shop.outbox.unconfirmed[0].number == number
+        await shop.download_slowly(reference)
+    shop.wait(2)
+    assert (shop.deleted, shop.dead) == ([1, 2, 3], [])
+
+
+async def test_a_second_and_slower_subscriber_gets_the_payloads_too(shop):
+    shop.say(*[40_000] * 3)
+    references = shop.confirm()
+    for reference in references:
+        await shop.large.serve(reference.blake3)
+    for reference in references:
+        await shop.download_slowly(reference)
+    shop.wait(11)
+    assert not shop.large.was_served(references[-1].blake3)
+
+
+@pytest.mark.parametrize(("first", "dead", "unconfirmed"), [(1, [1, 3], 0), (3, [3], 1)], ids=["member", "newcomer"])
+async def test_what_a_neighbor_needed_and_has_not_fetched_becomes_a_dead_letter(shop, first, dead, unconfirmed):
+    shop.say(20_000, 10, 20_000)
+    shop.confirm(first)
+    shop.wait(13)
+    assert (shop.dead, shop.topic.counts["unconfirmed"]) == (dead, unconfirmed)
+    assert shop.outbox.is_empty
+
+
+async def test_a_payload_that_was_passed_over_does_not_outlast_the_later_ones(shop):
+    shop.say(20_000, 40_000)
+    await shop.download_slowly(shop.confirm()[1])
+    assert (shop.dead, shop.outbox.unconfirmed) == ([1], [])
+
+
+async def test_a_backlog_whose_subscribers_never_return_becomes_dead_letters_once(shop):
+    shop.topic.has_audience = True
+    for _ in range(2):
+        shop.is_cut_off = True
+        shop.say(10, 20_000)
+        shop.wait(30)
+        shop.is_cut_off = False
+        shop.wait(15)
+    assert (shop.dead, shop.topic.counts["unconfirmed"]) == ([1, 2], 2)
+
+
+async def test_a_payload_that_a_neighbor_already_has_is_no_dead_letter(shop):
+    shop.say(20_000, 20_000)
+    known, _ = shop.confirm()
+
+    async def ask(peer, _command, request, _timeout_s):
+        if peer != 9 or request != known.blake3:
+            raise OtherError("not here")
+
+    shop.large._route = SimpleNamespace(ask=ask)
+    assert shop.outbox.take_inquiry() == []
+    shop.wait(1)
+    await shop.large.find_copies(shop.outbox.take_inquiry(), [8, 9])
+    assert shop.outbox.take_inquiry() == []
+    shop.wait(12)
+    assert (shop.deleted, shop.dead) == ([1], [2])

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from rmb_peer.gossip import bundles, pieces
+from rmb_peer.gossip import bundles, large_data, pieces
 from rmb_peer.gossip.bundles import Bundles
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.core import codec
@@ -20,6 +20,7 @@ from rmb_peer.gossip.gateway_transport import GatewayCarrier
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.send_window import WINDOW_BYTES_MIN, SendWindow
 from rmb_peer.protocol.compression import BadCompression, compress
+from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.pb.gossip_pb2 import Bundle
 from tests.support.gossip_swarm import Swarm
 
@@ -183,6 +184,30 @@ async def test_large_data_crosses_a_slow_link_in_short_pieces(data):
     assert max(took_s[1:]) < 1.1 * pieces.PIECE_S
     assert (sum(took_s) < 10) == data.startswith(TEXT)
     assert large.was_served(reference.blake3)
+
+
+async def test_a_download_resumes_with_small_pieces_for_as_long_as_it_advances(monkeypatch):
+    data, clock, asked = random.Random(1).randbytes(200_000), SimpleNamespace(now_s=0), []
+
+    async def ask(_peer, _command, request, timeout_s):
+        _, offset, size_bytes = pieces.REQUEST.unpack(request)
+        asked.append(size_bytes)
+        if len(asked) % 2:
+            clock.now_s += timeout_s
+            raise OtherError("the link is down")
+        return data[offset : offset + size_bytes]
+
+    async def sleep(_):
+        clock.now_s += 200
+
+    monkeypatch.setattr(large_data, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    monkeypatch.setattr(large_data, "asyncio", SimpleNamespace(sleep=sleep, Event=asyncio.Event))
+    endpoint, peers = SimpleNamespace(on_request=lambda *_: None), SimpleNamespace(serves_pieces=bool)
+    large = LargeData(endpoint, SimpleNamespace(ask=ask), bundles=peers)
+    large._pieces._clock = lambda: clock.now_s
+    assert await large.get(LargeData(endpoint, None).keep(data), [1], large_data.FETCH_TIMEOUT_S) == data
+    assert (sum(asked[1::2]), max(asked[1::2])) == (len(data), pieces.BYTES_MIN)
+    assert not large._pieces.partial.payloads
 
 
 async def test_a_piece_cannot_expand_beyond_its_size():

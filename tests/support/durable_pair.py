@@ -48,6 +48,7 @@ class Pair:
     Attributes:
         route: carries one request, and returns its response or `None`; a test may replace it.
         requests: the command and payload of every request.
+        bulk: whether each of them was bulk.
         reported: the latest outcome by uid.
     """
 
@@ -57,6 +58,7 @@ class Pair:
         self.connected.set()
         self.route: Callable[[str, bytes], Awaitable[bytes | RmbError | None]] = self.deliver
         self.requests: list[tuple[str, bytes]] = []
+        self.bulk: list[bool] = []
         self.reported: dict[str, Outcome] = {}
         self.counts: Counter[str] = Counter()
         self.batch_bytes = 128 * 1024
@@ -150,7 +152,9 @@ class Pair:
 
         self.route = route
 
-    def request(self, twin: int, command: str, payload: bytes, compress: bool = False, accounts: Any = ()) -> Response:
+    def request(
+        self, twin: int, command: str, payload: bytes, compress: bool = False, accounts: Any = (), *, bulk: bool = False
+    ) -> Response:
         response: Response = asyncio.get_running_loop().create_future()
 
         async def carry() -> None:
@@ -159,6 +163,7 @@ class Pair:
                 response.set_result(result)
 
         self.requests.append((command, payload))
+        self.bulk.append(bulk)
         self._spawn(carry())
         return response
 

@@ -7,6 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rmb_peer.protocol.link.outcomes import LinkOutcome, OutcomeCode
+from rmb_peer.protocol.names import BULK_UID_PREFIX, PIECE_UID_PREFIX
 from rmb_peer.transport import deferred
 from rmb_peer.transport.health import PROBATION_S_FIRST, SILENT_S_MIN, STUCK_S
 from rmb_peer.transport.inbox import Inbox
@@ -160,6 +161,19 @@ def test_parcels_of_a_dead_link_leave_at_once_by_the_other(bed: Bed) -> None:
     bed.first.lose()
     assert bed.second.woken > woken
     assert bed.second.carry() == ["a", "b", "c"]
+
+
+def test_large_pieces_fail_with_their_connection(bed: Bed) -> None:
+    bed.connect_both()
+    bed.send("call", BULK_UID_PREFIX, size_bytes=20_000)
+    bed.send(probe := f"{BULK_UID_PREFIX}probe")
+    bed.first.carry()
+    bed.send(PIECE_UID_PREFIX, size_bytes=20_000)
+    bed.first.lose()
+    assert bed.second.carry() == ["call", probe]
+    assert [(uid, how.code) for uid, how in bed.endings.all] == [(BULK_UID_PREFIX, 503), (PIECE_UID_PREFIX, 503)]
+    bed.second.lose()
+    assert len(bed.endings.all) == 2
 
 
 def test_order_is_kept_when_both_links_die(bed: Bed) -> None:

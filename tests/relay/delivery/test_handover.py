@@ -21,8 +21,10 @@ from relay.routing.policy import ClientPolicy
 from relay.routing.rmb2_intake import Rmb2Intake
 from relay.routing_rules import Refusal
 from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome, Window
+from rmb_peer.protocol.names import BULK_UID_PREFIX
 from tests.support.memory_mailboxes import MemoryMailboxes
 from tests.support.relay import DOMAIN, Directory, request
 from tests.support.steady_clock import steady_clock
@@ -169,6 +171,22 @@ async def test_from_memory_in_order() -> None:
         client.settle(2, 1)
         assert bench.ear.heard == {1: IS_AT_PEER, 2: IS_AT_PEER}
         assert bench.mailboxes.queue == []
+
+
+@pytest.mark.parametrize("others", [[], [("call", 20_000), (BULK_UID_PREFIX, 100)]])
+async def test_a_large_piece_for_an_earlier_connection_is_deleted(others) -> None:
+    piece, *kept = (
+        Envelope(uid=uid, plain=bytes(size)).SerializeToString() for uid, size in [(BULK_UID_PREFIX, 20_000), *others]
+    )
+    async with Bench() as bench:
+        bench.mailboxes.hold = False
+        for data in (piece, *kept):
+            await bench.delivery.deliver(D, data, 300)
+        client = await bench.connect()
+        assert client.data == await bench.mailboxes.stored() == kept
+        await bench.delivery.deliver(D, piece, 300)
+        await turns()
+        assert (client.data, bench.metrics.dropped) == ([*kept, piece], {"reconnected": 1})
 
 
 async def test_not_while_something_is_on_its_way_to_the_store() -> None:
