@@ -21,7 +21,7 @@ from statistics import median
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.queues import keys
 from tests.support.ports import server_port
-from tests.support.programs import GatewayProgram, RelayProgram, Site, new_secret, running
+from tests.support.programs import GatewayProgram, RelayProgram, Site, new_secret, request_json, running
 
 LOADS = [("durable", 200_000, 60), ("durable", 3_000_000, 6), ("topic", 1_000_000, 12)]
 """The kind, size and number of the messages of one run."""
@@ -55,7 +55,7 @@ async def two_sites(stack: AsyncExitStack, folder: Path, pythons: list[str]) -> 
 
 
 async def megabytes_per_s(sender: Site, receiver: Site, kind: str, size_bytes: int, count: int) -> float:
-    durable = {"dst": [receiver.twin], "cmd": "photo", "one_way": True, "keep": 3600, "ret": "receipts"}
+    durable = json.loads(request_json(receiver.twin, cmd="photo", one_way=True, keep=3600, exp=600))
     name, fields = (keys.LOCAL_REQUESTS, durable) if kind == "durable" else (keys.PUBLICATIONS, {"top": "t"})
     payloads = (base64.b64encode(os.urandom(size_bytes)).decode() for _ in range(count))
     entries = [json.dumps(fields | {"ver": 1, "dat": payload}) for payload in payloads]
@@ -71,7 +71,9 @@ async def megabytes_per_s(sender: Site, receiver: Site, kind: str, size_bytes: i
 async def main(baseline: str, rounds: int) -> int:
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="rmb-bench-")))
-        pairs = [await two_sites(stack, folder / str(n), [one] * 3) for n, one in enumerate((baseline, sys.executable))]
+        pairs = await asyncio.gather(
+            *(two_sites(stack, folder / str(n), [one] * 3) for n, one in enumerate((baseline, sys.executable)))
+        )
         ratios = []
         for load in LOADS:
             runs = [[await megabytes_per_s(*pair, *load) for pair in pairs] for _ in range(rounds + 1)][1:]
