@@ -31,6 +31,9 @@ DROPPED = "local message dropped"
 BACKLOG_BYTES_MAX = 32 * 2**20
 """Maximum bytes that wait for one socket, or for Redis."""
 
+ADVERT_CHANNEL = "rmb:connections:advert"
+"""Gets the value of `CONNECTION_TRUST`, a space and the advert, every `RETRY_S` while an embedded Redis cannot save."""
+
 TOKEN_BYTES = 16
 REDIS_S_MAX = 10.0
 RETRY_S = 1.0

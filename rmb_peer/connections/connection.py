@@ -261,7 +261,7 @@ class Connection:
             if frame.HasField("reset"):
                 self._finish(tell=False)
                 return
-        self._is_heard = True
+        self._is_heard |= self._core.error is None  # after a replay, the caller's gateway repeats an old final ack
         self._readable.set()
         self._writable.set()
         self._flush()

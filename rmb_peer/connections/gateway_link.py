@@ -5,17 +5,30 @@ import binascii
 import logging
 import socket
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from typing import Any, cast
 
-from rmb_peer.connections.channels import DROPPED, REDIS_S_MAX, RETRY_S, Advert, ListChannel, Receiver, SocketChannel
+from redis.exceptions import ResponseError
+
+from rmb_peer.connections.channels import (
+    ADVERT_CHANNEL,
+    DROPPED,
+    REDIS_S_MAX,
+    RETRY_S,
+    Advert,
+    ListChannel,
+    Receiver,
+    SocketChannel,
+)
 from rmb_peer.connections.connection import Send
 from rmb_peer.connections.core.frames import NO_END, Kind, message_head
 from rmb_peer.queues.keys import CONNECTION_ADVERT, CONNECTION_TRUST
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.concurrency.tasks import end_tasks, is_set_within
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.store.errors import cannot_save
 from rmb_peer.store.library import AWAY, open_redis
 from rmb_peer.store.url import APP_USER_PREFIX
 
@@ -58,6 +71,10 @@ class GatewayLink:
         self._hurry = SingleWaiterEvent()
         self._looked = asyncio.Event()
         self._advert: Advert | None = None
+        self._published_trust = b""
+        self._is_application = (self._redis.connection_pool.connection_kwargs.get("username") or "").startswith(
+            APP_USER_PREFIX
+        )
         self._later: list[tuple[bytes, bytes]] = []
         self._later_timer: asyncio.TimerHandle | None = None
 
@@ -114,8 +131,27 @@ class GatewayLink:
         self._hurry.clear()
         with suppress(*AWAY):
             async with asyncio.timeout(REDIS_S_MAX):
-                return Advert.decode(await self._redis.get(CONNECTION_ADVERT))
+                return Advert.decode(await self._published() or await self._redis.get(CONNECTION_ADVERT))
         return otherwise
+
+    async def _published(self) -> bytes:
+        """Return the advert that the gateway publishes if Redis cannot save it; otherwise no bytes."""
+        self._published_trust = advert = b""
+        if not self._is_application and await self._cannot_save():
+            with suppress(TimeoutError, ResponseError):
+                async with self._redis.pubsub() as channel, asyncio.timeout(2 * RETRY_S):
+                    await channel.subscribe(ADVERT_CHANNEL)
+                    while not advert:
+                        if message := await channel.get_message(ignore_subscribe_messages=True, timeout=RETRY_S):
+                            self._published_trust, _, advert = message["data"].partition(b" ")
+        return advert
+
+    async def _cannot_save(self) -> bool:
+        try:
+            await cast(Awaitable[Any], self._redis.ping())
+        except ResponseError as error:
+            return cannot_save(error)
+        return False
 
     def _use(self, send: Send | None) -> None:
         self._send = send
@@ -164,11 +200,11 @@ class GatewayLink:
 
     async def _token_of(self, advert: Advert) -> bytes:
         """Return this gateway's token for openings; empty if it has none, or the login may not read it."""
-        if (self._redis.connection_pool.connection_kwargs.get("username") or "").startswith(APP_USER_PREFIX):
+        if self._is_application:
             return b""  # an attempt would appear in the server's ACL log
         with suppress(ValueError, *AWAY):
             async with asyncio.timeout(REDIS_S_MAX):
-                stored = binascii.unhexlify(await self._redis.get(CONNECTION_TRUST) or b"")
+                stored = binascii.unhexlify(self._published_trust or await self._redis.get(CONNECTION_TRUST) or b"")
             if stored.startswith(advert.key):
                 return stored.removeprefix(advert.key)
         return b""

@@ -14,10 +14,13 @@ from pathlib import Path
 from typing import Any
 
 from redis.asyncio import Redis
+from redis.exceptions import ResponseError
 
 from rmb_peer.connections.channels import (
+    ADVERT_CHANNEL,
     DROPPED,
     REDIS_S_MAX,
+    RETRY_S,
     TOKEN_BYTES,
     Advert,
     ListChannel,
@@ -31,7 +34,8 @@ from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.network.unix_socket import short_directory
 from rmb_peer.runtime.tunnel_reports import QUESTION, REPORT
-from rmb_peer.store.full import call_despite_full
+from rmb_peer.store.errors import cannot_save
+from rmb_peer.store.full import Call, call_despite_full
 from rmb_peer.store.heartbeats import Renewal
 from rmb_peer.store.library import AWAY
 
@@ -126,18 +130,24 @@ class Listener:
             return None
 
     async def _advertise(self, advert: Advert) -> None:
-        call = self._redis.execute_command
+        call: Call = self._redis.execute_command
         trust = (advert.key + self._switch.token).hex()
         values = {CONNECTION_TRUST: trust.encode(), CONNECTION_ADVERT: advert.encode()}
         renewals = {key: Renewal(call, key, ADVERT_TTL_S) for key in values}
         while True:
+            every_s = ADVERT_EVERY_S
             with suppress(*AWAY):  # other parts of the gateway report a Redis outage
                 async with asyncio.timeout(REDIS_S_MAX):
-                    for key, value in values.items():
-                        if not (self._is_embedded and await renewals[key].renew(value)):
-                            await call_despite_full(call, "SET", key, value, "EX", ADVERT_TTL_S)
+                    try:
+                        for key, value in values.items():
+                            if not (self._is_embedded and await renewals[key].renew(value)):
+                                await call_despite_full(call, "SET", key, value, "EX", ADVERT_TTL_S)
+                    except ResponseError as error:
+                        if self._is_embedded and cannot_save(error):  # another Redis shares its channels among sites
+                            every_s = RETRY_S
+                            await call("PUBLISH", ADVERT_CHANNEL, b" ".join(values.values()))
             self.is_known.set()
-            await next_tick(ADVERT_EVERY_S)
+            await next_tick(every_s)
             self._switch.review()
 
     def _from_list(self, sender: bytes, message: memoryview) -> None:
@@ -187,7 +197,8 @@ class Listener:
 async def expire_former_advert(redis: Redis) -> None:
     """Give the keys of an earlier gateway their normal life, after an embedded Redis has loaded them from its file."""
     for key in (CONNECTION_TRUST, CONNECTION_ADVERT):
-        await redis.expire(key, ADVERT_TTL_S)
+        with suppress(ResponseError):  # its disk is full; `Listener` replaces the keys when there is room
+            await redis.expire(key, ADVERT_TTL_S)
 
 
 def _open_to_all_users(address: str) -> None:

@@ -188,7 +188,9 @@ class Switch:
         end = End(sender.other, id_, source.twin)
         entry = self._entries.get(key_of(sender.other, id_, source.twin))
         if entry is not None and entry.end.twin in (0, source.twin):
-            if self._admits(entry, entry.end.twin):
+            if sender is Side.CALLER and uid != entry.end.uid and not is_reset(frame):  # the uid may be a challenge
+                self.counts["frame of no connection"] += 1
+            elif self._admits(entry, entry.end.twin):
                 entry.send(message_head(Kind.FRAME, end), frame)
                 self.counts["frame received"] += 1
             return True

@@ -11,6 +11,7 @@ import errno
 import os
 import struct
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 _FTRUNCATE = {"x86_64": (0xC000003E, 77), "aarch64": (0xC00000B7, 46)}
 """The kernel's id of each architecture, and the number of the system call there."""
@@ -20,9 +21,12 @@ _CALL_OFFSET, _ARCHITECTURE_OFFSET = 0, 4
 _FAIL, _ALLOW = 0x00050000, 0x7FFF0000
 _PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS, _MODE_FILTER = 22, 38, 2
 
+NO_FILTER = "no seccomp filter protects the embedded Redis, so a disk that fills twice can damage its data"
+NO_FILTER_ADVICE = "keep space free on that disk, or use Linux on x86-64 or Arm64 and allow prctl(PR_SET_SECCOMP)"
+
 
 def deny_truncation() -> None:
-    """Make `ftruncate` fail in this process and the programs that it starts, if the system has seccomp filters."""
+    """Make `ftruncate` fail in this thread and the programs that it starts, if the system has seccomp filters."""
     if sys.platform == "linux" and os.uname().machine in _FTRUNCATE:
         architecture, call = _FTRUNCATE[os.uname().machine]
         steps = (
@@ -37,3 +41,9 @@ def deny_truncation() -> None:
         prctl = ctypes.CDLL(None).prctl
         prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
         prctl(_PR_SET_SECCOMP, _MODE_FILTER, struct.pack("HP", len(steps), ctypes.addressof(code)), 0, 0)
+
+
+def can_deny_truncation() -> bool:
+    """Return whether `deny_truncation` works here. It is tried in a thread, with which the filter ends."""
+    with ThreadPoolExecutor(1, initializer=deny_truncation) as thread:
+        return isinstance(thread.submit(os.ftruncate, -1, 0).exception(), PermissionError)

@@ -22,7 +22,7 @@ from rmb_peer.embedded.folder import EmbeddedServerFailed as EmbeddedServerFaile
 from rmb_peer.embedded.folder import free_port, make_folder
 from rmb_peer.embedded.repair import close_gap, damaged_files, describe_loss, trim_zeros
 from rmb_peer.embedded.server import POLL_S, START_S_MAX, STOP_S_MAX, EmbeddedServer
-from rmb_peer.embedded.short_writes import deny_truncation
+from rmb_peer.embedded.short_writes import NO_FILTER, NO_FILTER_ADVICE, can_deny_truncation, deny_truncation
 from rmb_peer.embedded.valkey_socket import checked_url_in as checked_url_in
 from rmb_peer.embedded.valkey_socket import planted_socket, socket_path
 from rmb_peer.embedded.valkey_socket import url_in as url_in
@@ -134,6 +134,8 @@ class EmbeddedValkey(EmbeddedServer):
             EmbeddedServerFailed: the server did not start, or another program uses the directory.
         """
         server = await cls(make_folder(folder), port, fsync, memory_bytes_max)._take_folder_and_start()
+        if not can_deny_truncation():
+            server._report(NO_FILTER, logging.WARNING, advice=NO_FILTER_ADVICE)
         if memory_bytes_max is None:
             try:
                 await server._leave_headroom()
@@ -267,7 +269,7 @@ class EmbeddedValkey(EmbeddedServer):
         if answer is not None and answer.startswith(b"-LOADING"):
             done = _LOADED_PERCENT.search(await self._ask(b"INFO persistence") or b"")
             self._loading = f"{0 if done is None else done[1].decode()} %"
-        return answer == b"+PONG"
+        return answer is not None and answer.startswith((b"+PONG", b"-MISCONF"))  # a full disk still allows reads
 
     def _why_ended(self) -> str:
         if self.port and "Address already in use" in self._log_tail():

@@ -45,7 +45,7 @@ from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND, Negotiation
 from rmb_peer.endpoint.sender import Draft, LocalTwin, Sender
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope
-from rmb_peer.protocol.errors import NoAnswer, OldFormat, PeerError, RmbError
+from rmb_peer.protocol.errors import NoAnswer, NoRoom, OldFormat, PeerError, RmbError
 from rmb_peer.protocol.link.outcomes import Block
 from rmb_peer.protocol.names import BUILTIN_PREFIX
 from rmb_peer.protocol.token import make_token
@@ -153,6 +153,8 @@ class Endpoint:
         self.who = who
         self.message_bytes_max = relays.message_bytes_max
         self.counts: Counter[str] = Counter()
+        self.sheds: Callable[[Arrival], bool] = lambda _: False
+        """Returns whether to reject a request that would hold up other messages if it had to wait for Redis."""
         journal = journal or Journal()
         self._registry = registry
         self._tasks = tasks
@@ -473,6 +475,8 @@ class Endpoint:
                 self._check_format_1(arrival)
             if is_request := arrival.kind == "request":
                 self.gate.check_request(arrival)
+                if self.sheds(arrival) and (arrival.is_large or self._receiver.is_crowded):
+                    raise NoRoom(None, redis_full=True)
             route = self._route(arrival.command) if is_request else self._expected.get(arrival.uid, self._answers)
             if route is None:
                 self._drop(_UNMATCHED, arrival)

@@ -70,6 +70,10 @@ UNSETTLED_MAX = 2048
 It allows several batches, and is twice the flow-control window of one relay connection.
 """
 
+CROWDED = 512
+CROWDED_BYTES = 8 * 1024 * 1024
+"""Unacknowledged messages, and their bytes, beyond which little is left of a relay connection's window."""
+
 UNSETTLED_BYTES_MAX = 64 * 1024 * 1024
 """Limit on the total bytes of received messages that this gateway has not yet acknowledged.
 
@@ -208,6 +212,11 @@ class Receiver:
         if self._negotiation is not None and self._negotiation.locked:
             return False
         return not (len(self._inbox) or self._verified or self._lookups.waiting or self._queue.busy or self._unacked)
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether so many messages are unacknowledged that a relay may soon send no more."""
+        return self._unacked > CROWDED or self._unacked_bytes > CROWDED_BYTES
 
     async def run(self) -> None:
         """Verify, decrypt and dispatch the messages received from relays, in batches, until cancelled."""

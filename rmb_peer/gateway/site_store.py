@@ -4,9 +4,10 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from redis.asyncio import Redis
 from redis.exceptions import RedisError
@@ -16,6 +17,7 @@ from rmb_peer.connections.listener import expire_former_advert
 from rmb_peer.durable.keys import TOTALS
 from rmb_peer.embedded.disk_space import disk_problems
 from rmb_peer.embedded.left_behind import left_behind
+from rmb_peer.embedded.short_writes import can_deny_truncation
 from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED, EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.monitoring.redundancy import RedisRedundancy
@@ -33,7 +35,7 @@ from rmb_peer.queues.database.instance_guard import (
     gateway_client_name,
 )
 from rmb_peer.queues.database.instance_key import InstanceKey
-from rmb_peer.queues.keys import FORMAT, LOCAL_REQUESTS, OWN_RECORD
+from rmb_peer.queues.keys import FORMAT, LOCAL_REQUESTS, OWN_RECORD, STATUS, UID_KEY
 from rmb_peer.queues.leasing.lease_events import LeaseEvent, listen
 from rmb_peer.queues.leasing.lease_upkeep import GatewayJanitor, await_workers, let_workers_finish
 from rmb_peer.queues.leasing.stranded import StrandedRequests
@@ -47,7 +49,7 @@ from rmb_peer.runtime.problems import ProblemSource
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.capacity import DiskRoom
 from rmb_peer.store.data_format import COMPACT_FORMAT, check_format
-from rmb_peer.store.errors import Refused
+from rmb_peer.store.errors import Refused, cannot_save
 from rmb_peer.store.fence import Fence
 from rmb_peer.store.full import Call
 from rmb_peer.store.library import open_redis
@@ -61,6 +63,7 @@ FIRST_SEARCH_S_MAX = 3.0
 """Seconds for which applications wait at startup while expired requests are removed."""
 
 _FLUSH_S_MAX = 1.0
+_POLL_S = 0.1
 OUTGOING_QUERIES = (f"HMGET {TOTALS} bytes spare", f"MEMORY USAGE {LOCAL_REQUESTS}")
 """Measure the payloads that may be written to disk again before they leave the site."""
 
@@ -69,6 +72,41 @@ _LOG = get_logger("gateway")
 
 class RedisUnavailable(OtherError):
     """Redis failed while the gateway was starting."""
+
+
+class EmbeddedQueues(RedisQueues):
+    """The queues in an embedded Redis. While it cannot save, a starting gateway's writes go on in the background."""
+
+    async def uid_key(self) -> bytes:
+        stored: bytes | None = await self.store.call(("GET", UID_KEY))
+        if stored is None:
+            return await super().uid_key()
+        self.rollbacks.keep(UID_KEY, ("SET", UID_KEY, stored))
+        return stored
+
+    async def announce(self, status: dict[str, str]) -> None:
+        await self._write_or_defer(STATUS, super().announce(status))
+
+    async def keep_own_record(self, record: bytes) -> None:
+        await self._write_or_defer(OWN_RECORD, super().keep_own_record(record))
+
+    async def close(self) -> None:
+        await end_tasks(list(self._writes.values()))
+        await super().close()
+
+    @cached_property
+    def _writes(self) -> dict[str, asyncio.Task[None]]:
+        return {}
+
+    async def _write_or_defer(self, key: str, write: Coroutine[None, None, None]) -> None:
+        if key in self._writes:
+            self._writes[key].cancel()  # its retry must not replace the newer value
+        task = self._writes[key] = asyncio.create_task(write)
+        while not task.done():
+            if cannot_save(self.trouble):
+                return
+            await asyncio.wait([task], timeout=_POLL_S)
+        task.result()
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +158,7 @@ class SiteStore:
             app_problems=self.app_problems,
         )
         collector.doubtful_leases = lambda: {lease.list_name: held for lease, held in self.stranded.doubtful.items()}
+        collector.lacks_seccomp = self.is_embedded and not can_deny_truncation()
         collector.save_next = queues.rollbacks.save_next
         if not self.is_embedded:
             logins = UnservedLogins(queues.call)
@@ -173,14 +212,16 @@ class SiteStore:
         return redis if self.fence is None else self.fence.apply(redis)
 
 
-async def connect_site(url: str, name: str | None = None, fence: Fence | None = None) -> Redis:
+async def connect_site(
+    url: str, name: str | None = None, fence: Fence | None = None, *, must_save: bool = True
+) -> Redis:
     """Connect to the gateway's Redis; see `connect`.
 
     Raises:
         OtherError: the server is unavailable or unsuitable.
     """
     try:
-        return await connect(url, name, fence=fence)
+        return await connect(url, name, fence=fence, must_save=must_save)
     except Refused as error:
         raise RedisUnavailable(str(error)) from None
     except (ConnectionError, ValueError) as error:
@@ -211,9 +252,9 @@ async def open_store(
     """
     name = gateway_client_name(os.urandom(8)) if fence is None else fence.client_name
     async with AsyncExitStack() as after_redis, _server(config, stop) as (url, entrance, disk, disk_room):
-        redis = await unless_stopped(connect_site(url, name, fence), stop)
+        redis = await unless_stopped(connect_site(url, name, fence, must_save=not is_embedded(config.redis)), stop)
         guard = InstanceGuard(redis, name, fenced=fence is not None)
-        queues = RedisQueues(
+        queues = (EmbeddedQueues if is_embedded(config.redis) else RedisQueues)(
             redis,
             random_bytes=os.urandom,
             dead_letter_limits=config.dead_letters,

@@ -234,6 +234,11 @@ class LocalQueues(Protocol):
         """Return the items of outbox entries that `take` has returned before, except those that are gone."""
         ...
 
+    @property
+    def trouble(self) -> str | None:
+        """The error with which Redis calls are currently failing; `None` while they succeed."""
+        return None
+
     def is_full(self) -> bool:
         """Return whether Redis currently rejects writes for lack of memory."""
         ...

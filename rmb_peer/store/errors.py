@@ -77,6 +77,11 @@ def store_cause(error: BaseException | str) -> StoreCause:
     return next(cause for cause in StoreCause if re.search(cause.value, str(error)))
 
 
+def cannot_save(error: BaseException | str | None) -> bool:
+    """Return whether an error says that Redis rejects all writes, because it cannot write to its disk."""
+    return error is not None and store_cause(error) is StoreCause.CANNOT_SAVE
+
+
 class Refused(ConnectionError):
     """A running server has rejected the connection. The text is a complete message."""
 

@@ -19,7 +19,7 @@ from rmb_peer.runtime.concurrency.tasks import TaskSet
 from rmb_peer.store import demotion
 from rmb_peer.store.address import CONNECT_S_MAX as CONNECT_S_MAX
 from rmb_peer.store.address import SILENT_S, StoreAddress
-from rmb_peer.store.errors import demoted, unwrapped
+from rmb_peer.store.errors import cannot_save, demoted, unwrapped
 from rmb_peer.store.exceptions import away
 from rmb_peer.store.refusal import BlockingRefusal, Refusal
 from rmb_peer.store.replica_setting import split_replicas
@@ -284,8 +284,8 @@ def responds(url: str, answer_s_max: float = SILENT_S) -> bool:
     try:
         with open_synchronous_redis(url, answer_s_max=answer_s_max) as redis:
             return bool(redis.ping())
-    except (*AWAY, ValueError):
-        return False
+    except (*AWAY, ValueError) as error:
+        return cannot_save(error)
 
 
 def _connect_s_max(primary: Primary | None) -> float:

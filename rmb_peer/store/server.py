@@ -19,7 +19,7 @@ from rmb_peer.store.advice import PERSISTENCE_ADVICE as PERSISTENCE_ADVICE
 from rmb_peer.store.advice import eviction_problem as eviction_problem
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, pack
-from rmb_peer.store.errors import StoreCause, store_cause
+from rmb_peer.store.errors import StoreCause, cannot_save, store_cause
 from rmb_peer.store.info import fields_of
 from rmb_peer.store.info import info_of as info_of
 from rmb_peer.store.replicas import TooFewReplicas, replica_warning, setup_warnings
@@ -78,13 +78,14 @@ class StoreServer:
         return f"it is Redis {self.version}, which lacks commands that are needed: use Redis 6.2 or later, or Valkey"
 
 
-async def ask_server(redis: Redis, answer_s_max: float = ANSWER_S_MAX) -> StoreServer:
+async def ask_server(redis: Redis, answer_s_max: float = ANSWER_S_MAX, *, must_save: bool = True) -> StoreServer:
     """Wait until the server of a redis-py client and its required replicas are ready, and return its properties.
 
     Log a warning if a failover can lose confirmed writes. For a cluster, `check_shard_replicas` does that.
+    Without `must_save`, a server that cannot write to its disk counts as ready.
     """
     address = StoreAddress.of(redis)
-    server = await _probe(replace(address, replicas=0), answer_s_max)
+    server = await _probe(replace(address, replicas=0), answer_s_max, must_save=must_save)
     if address.replicas and not server.is_replica:  # any node can be a cluster's seed
         server = await _probe(address, answer_s_max)
     if not server.is_cluster:
@@ -117,16 +118,16 @@ async def check_shard_replicas(primaries: Sequence[StoreAddress], timeout_s: flo
         event(_LOG, logging.WARNING, f"a shard of Redis {warning}")
 
 
-async def _probe(address: StoreAddress, answer_s_max: float) -> StoreServer:
+async def _probe(address: StoreAddress, answer_s_max: float, *, must_save: bool = True) -> StoreServer:
     client = StoreClient(address, answer_s_max=answer_s_max)
     try:
-        return await server_when_ready(client)
+        return await server_when_ready(client, must_save=must_save)
     finally:
         await client.close()
 
 
-async def server_when_ready(client: StoreClient) -> StoreServer:
-    """Return a server's properties. While it is loading its data or cannot save it, log a warning and wait.
+async def server_when_ready(client: StoreClient, *, must_save: bool = True) -> StoreServer:
+    """Return a server's properties. While it is loading its data or `must_save` and cannot, log that and wait.
 
     Raises:
         exceptions.RedisError: the server does not respond, authentication fails, or it is a Sentinel.
@@ -136,13 +137,14 @@ async def server_when_ready(client: StoreClient) -> StoreServer:
     while True:
         try:
             ready, hello, info = await client.answers_of(_PROBES)
-            if not isinstance(ready, exceptions.RedisError) or isinstance(ready, exceptions.NoPermissionError):
+            is_tolerated = isinstance(ready, exceptions.NoPermissionError) or (not must_save and cannot_save(ready))
+            if is_tolerated or not isinstance(ready, exceptions.RedisError):
                 if isinstance(info, bytes) and info_of(info).get("connected_slaves", "0") != "0":
                     note_replicas(client.address.primary)
                 return _server_of(hello, info)
             raise ready
         except exceptions.RedisError as error:
-            if not isinstance(error, _TRANSIENT) and store_cause(error) is not StoreCause.CANNOT_SAVE:
+            if not isinstance(error, _TRANSIENT) and not cannot_save(error):
                 raise
             if isinstance(error, exceptions.BusyLoadingError):
                 extend_start()

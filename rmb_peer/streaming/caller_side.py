@@ -79,7 +79,7 @@ class CallerSide:
             if isinstance(request, PendingRequest) and request.destinations:
                 self._start(Address(request.destinations[0], None), uid, *position)
             else:
-                await self._store.forget_received(uid)
+                self._tasks.create_task(self._store.forget_received(uid))  # a full disk must not stop the start
 
     def is_open(self, twin: int, uid: str) -> bool:
         """Return whether the request `uid` has an open stream from `twin`."""

@@ -148,14 +148,14 @@ async def test_it_continues_when_a_clock_that_is_too_wrong_is_corrected(world, s
         world.clock.set(0)
 
 
-async def test_it_survives_full_redis_servers_and_a_new_one_is_rejected_with_a_reason(world, setup, caplog):
+async def test_it_survives_full_redis_servers_and_a_new_one_opens(world, setup):
     await setup.serve()
     await setup.forward()
     try:
         async with transfer(setup):
             for place in world.net.sites:
                 await place.redis.config_set("maxmemory", 1)
-        await setup.is_rejected(caplog, "Redis is full")
+        await setup.pair()
     finally:
         for place in world.net.sites:
             await place.redis.config_set("maxmemory", 0)

@@ -10,8 +10,11 @@ import pytest
 from redis.exceptions import ResponseError
 
 from rmb_peer.cli import main
+from rmb_peer.commands.diagnostics.store import examine_store
+from rmb_peer.embedded import short_writes
 from rmb_peer.embedded.damage import ECHO_BYTES_MAX, Damage, find_damage
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
+from rmb_peer.gateway.configuration.config import GatewayConfig
 from tests.support.services import valkey
 from tests.support.waiting import until
 
@@ -164,3 +167,16 @@ async def test_a_store_with_a_damaged_base_keeps_every_file_and_gets_a_remedy(tm
     main(["repair", str(tmp_path)])
     assert "restore a backup" in capsys.readouterr().out
     assert copy.exists()
+
+
+@only_linux
+@pytest.mark.parametrize("has_filter", [True, False])
+async def test_a_missing_filter_is_reported(tmp_path, monkeypatch, caplog, has_filter):
+    if not has_filter:
+        monkeypatch.setattr(short_writes, "_MODE_FILTER", 99)  # the kernel rejects it
+    findings = examine_store(GatewayConfig(redis="embedded", data=tmp_path))
+    assert (short_writes.NO_FILTER in repr(list(findings))) != has_filter
+    async with valkey(tmp_path):
+        assert (short_writes.NO_FILTER in caplog.text) != has_filter
+    with (tmp_path / "file").open("wb") as file:
+        file.truncate(1)  # the trial has left no filter in this thread

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import own_network
+from tests.support.waiting import PATIENCE_S
 
 
 def run_on_small_disk(folder: Path, mib: int, module: str, *arguments: str) -> None:
@@ -15,4 +16,4 @@ def run_on_small_disk(folder: Path, mib: int, module: str, *arguments: str) -> N
         pytest.skip("needs a user namespace")
     mounting = ("unshare", "--mount", "sh", "-c", f'mount -t tmpfs -o size={mib}m,mode=700 none "$0" && exec "$@"')
     program = (sys.executable, "-m", module, str(folder), *arguments)
-    subprocess.run(own_network.command(*mounting, str(folder), *program), check=True, timeout=120)
+    subprocess.run(own_network.command(*mounting, str(folder), *program), check=True, timeout=2 * PATIENCE_S)

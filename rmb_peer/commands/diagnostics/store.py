@@ -12,6 +12,7 @@ from redis.exceptions import NoPermissionError, RedisError
 from rmb_peer.bridges.state.positions import LEASE_KEY
 from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wrong
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.embedded.short_writes import NO_FILTER, NO_FILTER_ADVICE, can_deny_truncation
 from rmb_peer.embedded.valkey import checked_url_in
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.identity.database_owner import OWN_DATABASE, read_owner
@@ -94,6 +95,8 @@ def examine_store(config: GatewayConfig) -> Iterator[Finding]:
     url = store_url(config)
     embedded = config.redis.startswith("embedded")
     with open_synchronous_redis(url, answer_s_max=ANSWER_S_MAX) as redis:
+        if embedded and _lacks_filter(redis):
+            yield doubtful("disk", NO_FILTER, NO_FILTER_ADVICE)
         try:
             redis.ping()
         except RedisError as error:
@@ -113,6 +116,14 @@ def examine_store(config: GatewayConfig) -> Iterator[Finding]:
             yield from _gateway(StoreReader(redis), config.tables.names)
         except RedisError as error:
             yield wrong("store", reason_of(error), "see the requirements in docs/operations/redis.md")
+
+
+def _lacks_filter(redis: Redis) -> bool:
+    """Ask the running gateway, which may have other restrictions than this process. Without one, try the filter."""
+    try:
+        return bool(StoreReader(redis).gateway_state()["live"].get("lacks_seccomp"))
+    except RedisError:
+        return not can_deny_truncation()
 
 
 def examine_server(redis: Redis, shown: str) -> Iterator[Finding]:

@@ -166,6 +166,12 @@ def is_fresh(opening: bytes, now_s: float) -> bool:
     return isinstance(made_s, int | float) and abs(now_s - made_s) < FRESH_S
 
 
+def fresh_for_s(opening: bytes, now_s: float) -> float:
+    """Return the seconds after which `is_fresh` stays false for a valid opening."""
+    made_s = orjson.loads(opening).get("time")
+    return max(0.0, made_s + FRESH_S - now_s) if isinstance(made_s, int | float) else 0.0
+
+
 def encode_acceptance(uid: str) -> bytes:
     """Return the payload of the response that accepts a connection. `uid` is the request's."""
     return orjson.dumps({"uid": uid})

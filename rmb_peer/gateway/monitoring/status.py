@@ -125,6 +125,7 @@ class StatusCollector:
         relays_problem: returns why the site cannot follow the relays of its network, if so.
         doubtful_leases: returns the lease lists whose request may be stranded, with its id.
         pins_problem: says that the pinned keys have started again at a new address.
+        lacks_seccomp: whether the embedded Redis runs without its seccomp filter, which `doctor` reports.
         save_next: has the next status survive a restart of Redis.
         state: "starting", "running", "stopping" or "stopped".
     """
@@ -171,6 +172,7 @@ class StatusCollector:
         self.doubtful_leases: Callable[[], dict[str, str]] = dict
         self.pins_problem: str | None = None
         self.save_next: Callable[[], None] = lambda: None
+        self.lacks_seccomp = False
         self.state = "starting"
         self._saved: object = None
         self._pin_conflicts: list[int] = []
@@ -325,6 +327,8 @@ class StatusCollector:
             "order": None,
             "connections": None,
         }
+        if self.lacks_seccomp:
+            fields["lacks_seccomp"] = True
         if self.parts is not None:
             pool = self.parts.endpoint.pool
             fields["relays"] = [

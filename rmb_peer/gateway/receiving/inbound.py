@@ -8,7 +8,7 @@ message that is not yet in a list.
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from functools import lru_cache
 
 from rmb_peer.endpoint.answers import UnknownCommand
@@ -18,10 +18,11 @@ from rmb_peer.endpoint.large import in_pieces
 from rmb_peer.gateway.access_control.known_commands import KnownCommands
 from rmb_peer.gateway.receiving.dead_letter_quota import UNVERIFIED, DeadLetterQuota
 from rmb_peer.gateway.receiving.extra_answers import ExtraAnswers
-from rmb_peer.gateway.receiving.incoming_openings import IncomingOpenings
+from rmb_peer.gateway.receiving.incoming_openings import IncomingOpenings, is_opening
+from rmb_peer.gateway.receiving.unstored_openings import UnstoredOpenings
 from rmb_peer.gateway.sending.outbox_writer import OutboxWriter
 from rmb_peer.gateway.sending.pending import PendingRequests
-from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.envelope import NEED_WORKER, Envelope
 from rmb_peer.protocol.errors import (
     CannotDecrypt,
     InvalidSignature,
@@ -57,6 +58,7 @@ from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.concurrency.tasks import TaskSet
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.store.errors import cannot_save
 from rmb_peer.store.value_limit import TOO_LARGE
 from rmb_peer.streaming.core.limits import UID_CHARS_MAX
 from rmb_peer.streaming.store import request_mark, stream_id
@@ -72,6 +74,10 @@ The destination does not record the request as seen, so a retransmitted copy may
 _STREAM_AWAITED_S = 60
 _DELIVERED = DeliveryResult.DELIVERED
 _IN_LIST = (_DELIVERED, DeliveryResult.REPEATED)  # a push is repeated if its reply was lost
+_NOT_STORED = (DeliveryResult.REDIS_FULL, DeliveryResult.NO_ROOM)
+
+_STALLED_S = 1.0
+"""Seconds after which the openings in a batch stop waiting for a Redis that cannot save."""
 
 _PLAIN_AFTER_PARTS = 502, "the service's gateway has lost the state of the stream"
 
@@ -133,6 +139,7 @@ class Inbound:
         self._takes_frame = takes_frame
         self._on_queued = on_queued
         self._openings = openings or IncomingOpenings(endpoint, journal)
+        self._unstored = UnstoredOpenings(endpoint, self._openings, lambda: cannot_save(queues.trouble))
         self.streams = streams
         self._name_of: Callable[[int], str | None] = (lambda twin: None) if names is None else names.peek_name
         self._endpoint = endpoint
@@ -178,6 +185,13 @@ class Inbound:
             if (outsiders.includes or twin in outsiders.guests) and self.streams.expects(arrival.envelope.uid, twin):
                 outsiders.await_from(twin, _STREAM_AWAITED_S)
             self.streams.on_frame(arrival)
+        elif self._unstored.cannot_save() and self._unstored.takes(arrival):
+            if delivery := self._for_service(arrival, self._name_of(arrival.source.twin), set(), is_large=False):
+                self._unstored.hand_over(arrival, delivery.value)
+            arrival.settle()
+        elif self._unstored.cannot_save() and is_opening(arrival) and NEED_WORKER in arrival.envelope.tags:
+            self._endpoint.refuse(NoRoom(None, redis_full=True), arrival.envelope)  # its caller cannot wait for that
+            arrival.settle()
         elif arrival.size_bytes <= LARGE_BYTES or not arrival.is_large:
             if not self._ready:
                 self._batch_ready.set()
@@ -197,15 +211,37 @@ class Inbound:
     async def _deliver(self, batch: Sequence[Arrival]) -> None:
         arrivals, deliveries = await self._prepare(batch, await self._look_up(batch))
         openings = {}
+        tcp_openings = {}
         for index, arrival in enumerate(arrivals):
-            if arrival.kind == "request" and self._openings.takes(arrival):
+            if not is_opening(arrival):
+                continue
+            if self._unstored.takes(arrival):
+                tcp_openings[index] = deliveries[index].value
+            if self._openings.takes(arrival):
                 # An opening bypasses the list. Redis still gets its deduplication keys, with an empty entry.
                 openings[index] = deliveries[index].value
                 deliveries[index] = deliveries[index]._replace(value=b"")
-        results = await self._queues.deliver(deliveries)
-        self._record(arrivals, deliveries, results)
+        unstored = set()
+
+        def open_unstored(index: int) -> None:
+            unstored.add(index)
+            self._unstored.hand_over(arrivals[index], tcp_openings.pop(index))
+
+        def check_stall() -> None:
+            for index in tcp_openings.keys() & openings.keys() if self._unstored.cannot_save() else ():
+                open_unstored(index)
+
+        timer = asyncio.get_running_loop().call_later(_STALLED_S, check_stall) if tcp_openings else None
+        try:
+            results = await self._queues.deliver(deliveries)
+        finally:
+            if timer is not None:
+                timer.cancel()
+        for index in [index for index in tcp_openings if results[index] in _NOT_STORED]:
+            open_unstored(index)
+        self._record(arrivals, deliveries, results, unstored)
         for index, entry in openings.items():
-            if results[index] is _DELIVERED:
+            if results[index] is _DELIVERED and index not in unstored:
                 self._openings.hand_over(arrivals[index].envelope, entry)
         for arrival in batch:  # also those that were dropped or rejected
             arrival.settle()
@@ -379,13 +415,21 @@ class Inbound:
         twin = waiting.destinations[0]
         return self.streams is not None and self.streams.received.interrupt(twin, waiting.uid, error)
 
-    def _record(self, arrivals: list[Arrival], deliveries: list[Delivery], results: Sequence[DeliveryResult]) -> None:
-        """Count and journal the results of a push, and reject what was not pushed."""
+    def _record(
+        self,
+        arrivals: list[Arrival],
+        deliveries: list[Delivery],
+        results: Sequence[DeliveryResult],
+        handled: Container[int] = (),
+    ) -> None:
+        """Count and journal the results of a push, and reject what was not pushed, unless its index is `handled`."""
         note = self._journal.note
         is_logged = _LOG.isEnabledFor(logging.DEBUG)
         if delivered := results.count(_DELIVERED):
             self._endpoint.counts["delivered"] += delivered
-        for arrival, delivery, result in zip(arrivals, deliveries, results, strict=True):
+        for index, (arrival, delivery, result) in enumerate(zip(arrivals, deliveries, results, strict=True)):
+            if index in handled:
+                continue
             envelope = arrival.envelope
             kind = arrival.kind
             source = arrival.source_text

@@ -55,6 +55,13 @@ class _Service:
     unanswered: dict[bytes, _Opening] = field(default_factory=dict)
 
 
+def is_opening(arrival: Arrival) -> bool:
+    """Return whether a message is a request for a connection, and fits the socket."""
+    request = arrival.envelope
+    has_schema = arrival.kind == "request" and request.schema == SCHEMA
+    return has_schema and not request.stream and arrival.size_bytes <= OPENING_BYTES_MAX
+
+
 class IncomingOpenings:
     """The services on the socket, by their worker id and command. `Inbound` has checked what it passes here."""
 
@@ -92,12 +99,27 @@ class IncomingOpenings:
     def takes(self, arrival: Arrival) -> bool:
         """Return whether a message is an opening that needs no list. One that may wait for a service needs it."""
         request = arrival.envelope
-        if request.schema != SCHEMA or request.stream or arrival.size_bytes > OPENING_BYTES_MAX:
-            return False
-        if NEED_WORKER not in request.tags or not self._takers(request.request.command):
+        if not is_opening(arrival) or NEED_WORKER not in request.tags or not self._takers(request.request.command):
             return False
         self._is_used.set()
         return request.request.command not in self._listed
+
+    def is_served(self, command: str | None = None) -> bool:
+        """Return whether a service takes the openings for `command`, or for any command, from the socket."""
+        return any(one.takes_openings and command in (None, one.end.command) for one in self._services.values())
+
+    def hand_over_after(self, delay_s: float, request: Envelope, entry: bytes) -> None:
+        """Call `hand_over` after a delay, during which the opening counts as unanswered."""
+        twin = request.source.twin
+
+        def go_on() -> None:
+            self._limit.leave(len(entry), sender=twin)
+            self.hand_over(request, entry)
+
+        if self._limit.enter(len(entry), sender=twin):
+            asyncio.get_running_loop().call_later(delay_s, go_on)
+        else:
+            self._endpoint.refuse(NoRoom(twin), request)
 
     def hand_over(self, request: Envelope, entry: bytes) -> None:
         """Pass an opening to one of its services, or reject it. `entry` is what the list would have held."""

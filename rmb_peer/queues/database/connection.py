@@ -1,7 +1,6 @@
 """Connection to a gateway's Redis server, with checks that the server is ready and suitable."""
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Awaitable
 from typing import Any, cast
@@ -12,7 +11,7 @@ from redis.asyncio import Redis
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.connection import ANSWER_S_MAX
-from rmb_peer.store.errors import Refused, StoreCause, is_refusal, reason_of, store_cause
+from rmb_peer.store.errors import Refused, StoreCause, cannot_save, is_refusal, reason_of, store_cause
 from rmb_peer.store.fence import Fence
 from rmb_peer.store.library import open_redis
 from rmb_peer.store.server import IN_CLUSTER_MODE, NOT_PERSISTENT, PERSISTENCE_ADVICE, ask_server, when_confirmed
@@ -24,13 +23,16 @@ CONNECTIONS_MAX = 8
 _LOG = get_logger("queues")
 
 
-async def connect(url: str, client_name: str | None = None, fence: Fence | None = None) -> Redis:
+async def connect(
+    url: str, client_name: str | None = None, fence: Fence | None = None, *, must_save: bool = True
+) -> Redis:
     """Connect to Redis, wait for its data and replicas, check that a gateway can use it, and return the client.
 
     Args:
         url: see `normal_url`.
         client_name: the connections' name in CLIENT LIST, if the server allows names.
         fence: the fence to put the client behind.
+        must_save: whether to wait while the server cannot write to its disk.
 
     Raises:
         ConnectionError: the server does not respond, or is not Redis.
@@ -41,14 +43,14 @@ async def connect(url: str, client_name: str | None = None, fence: Fence | None 
     if fence is not None:
         fence.apply(redis)
     try:
-        unfit = await _why_unfit(redis)
+        unfit = await _why_unfit(redis, must_save)
         if unfit is None:
             return redis
     except (exceptions.ResponseError, exceptions.AuthenticationError) as error:
         unfit = reason_of(error)
         if isinstance(error, exceptions.ResponseError) and client_name is not None and fence is None:
             await redis.aclose()
-            return await connect(url)  # the server may reject only the client name
+            return await connect(url, must_save=must_save)  # the server may reject only the client name
     except (exceptions.RedisError, TimeoutError) as error:
         await redis.aclose()
         if is_refusal(str(error)):
@@ -59,8 +61,8 @@ async def connect(url: str, client_name: str | None = None, fence: Fence | None 
     raise OtherError(f"cannot use Redis at {public_url(url)}: {unfit}")
 
 
-async def _why_unfit(redis: Redis) -> str | None:
-    server = await ask_server(redis, ANSWER_S_MAX)
+async def _why_unfit(redis: Redis, must_save: bool) -> str | None:
+    server = await ask_server(redis, ANSWER_S_MAX, must_save=must_save)
     if server.unfit_for_gateway is not None:
         return server.unfit_for_gateway
     if server.lacks_persistence:
@@ -72,8 +74,11 @@ async def _why_unfit(redis: Redis) -> str | None:
 
 async def _hidden_cluster(redis: Redis) -> str | None:
     async with asyncio.timeout(ANSWER_S_MAX):
-        with contextlib.suppress(exceptions.NoPermissionError):
+        try:
             await cast(Awaitable[Any], redis.ping())  # connect now: `instance_guard` compares connection ids
+        except exceptions.ResponseError as error:
+            if not (isinstance(error, exceptions.NoPermissionError) or cannot_save(error)):
+                raise
         try:  # a proxy may hide cluster mode, but not that one script cannot use keys of two slots
             await redis.eval("return 0", 2, "rmb:status", "rmb:format")
         except exceptions.ResponseError as error:
