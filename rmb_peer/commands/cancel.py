@@ -36,7 +36,7 @@ examples:
   rmb-peer cancel 0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11
   rmb-peer cancel 0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11 --json --timeout 30
   rmb-peer cancel --site lisbon --command orders.new --dry-run
-  rmb-peer cancel --retries --site porto
+  rmb-peer cancel --retries --site lisbon --dry-run
 
 Run it at the site that sent the request. `rmb-peer where` lists the UIDs of recent requests. A caller that still waits
 gets error 499. A request that has timed out is cancelled too, at the sites that the journal lists for it.

@@ -29,13 +29,13 @@ PROG = "rmb-peer dev"
 
 _EPILOG = """\
 examples:
-  rmb-peer dev                     start, show, keep running until Ctrl-C
-  rmb-peer dev --sites office,shop a named network with the site directories ./office and ./shop
-  rmb-peer dev --once              send one message, show its path, stop
-  rmb-peer dev --keep ./net        keep data and identities for the next time
-  rmb-peer dev --json >net.json &  addresses and examples for a script
-  rmb-peer dev --bridges           with NATS and S3 on each side, bridged; replicates a message and an object
-  rmb-peer dev --partners          two named networks that are partners; traces a request from one to the other
+  rmb-peer dev                      start, show, keep running until Ctrl-C
+  rmb-peer dev --sites office,shop  a named network with the site directories ./office and ./shop
+  rmb-peer dev --once               send one message, show its path, stop
+  rmb-peer dev --keep ./net         keep data and identities for the next time
+  rmb-peer dev --json >net.json &   addresses and examples for a script
+  rmb-peer dev --bridges            with NATS and S3 on each side, bridged; replicates a message and an object
+  rmb-peer dev --partners           two named networks that are partners; traces a request from one to the other
 
 Everything listens on 127.0.0.1 only, on free ports. Two Redis servers (Valkey), a relay with a twin registry, two
 gateways with fresh identities, and an echo service on side B are started as separate processes. A Redis that dies
