@@ -16,7 +16,7 @@ from rmb_peer.commands.shared.command_line import EXIT_OK, add_redis_flag, compl
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.runtime.configuration.setting_values import plain
 from rmb_peer.runtime.configuration.settings import path_type
-from rmb_peer.runtime.files.secret_output import add_output_flag, print_secret
+from rmb_peer.runtime.files.secret_output import add_output_flag, print_secret, warn_if_readable
 from rmb_peer.runtime.network.address import address_text, parse_address
 from rmb_peer.runtime.processes.signal_copies import without_copies
 
@@ -124,8 +124,10 @@ async def join(arguments: argparse.Namespace) -> int:
         iroh.changed = lambda peer: _report(f"neighbor {'up' if peer in iroh.neighbors else 'down'}: {peer:064x}")
         at = " ".join(f"{iroh.address.key.hex()}@{address}" for address in iroh.address.addresses)
         ticket = f"the ticket in {arguments.output}" if arguments.output else "this ticket:"
+        if not arguments.output:
+            warn_if_readable("rmb-peer topic")  # first, so that the ticket directly follows its announcement
         _report(f"topic {name!r} joins {identity.hex()}; others can join {at}, or by {ticket}")
-        print_secret("rmb-peer topic", iroh.ticket, arguments.output)
+        print_secret("rmb-peer topic", iroh.ticket, arguments.output, is_secret=False)
     return EXIT_OK
 
 
