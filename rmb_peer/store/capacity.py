@@ -1,7 +1,7 @@
 """The capacity of a site, which is the lesser of Redis's memory and the usable disk, and the quotas that follow it.
 
-Limits that reject new work follow both. Limits that delete follow only the memory, because another program's file must
-not delete messages. `queues/DESIGN.md` lists what waits, and whose quota pays for it.
+Limits that reject new work follow both. Limits that delete what is stored follow only the memory, because another
+program's file must not cause that. `queues/DESIGN.md` lists what waits, and whose quota pays for it.
 """
 
 import math

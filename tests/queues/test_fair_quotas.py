@@ -13,7 +13,7 @@ from rmb_peer.queues.codec.messages import incoming_request
 from rmb_peer.queues.lists.held_senders import GAP_S, HELD_S, HeldSenders
 from rmb_peer.queues.lists.quotas import Retries, SenderQuotas, WaitingLimits
 from rmb_peer.queues.lists.retry_census import RetryCensus
-from rmb_peer.queues.lists.service_lists import DURABLE_FRACTION
+from rmb_peer.queues.lists.service_lists import DURABLE_FRACTION, LONG_LIST_FRACTION
 from rmb_peer.store.capacity import Capacity
 from tests.queues.test_service_lists import DELIVERED, SHARE_USED, request, setup
 
@@ -43,6 +43,23 @@ def test_one_sender_leaves_room_for_another(total_mib, redis_mib, share_percent,
                 quotas.add(name, 7, size_bytes, 60, 0)
         assert quotas.refusal(name, 8, 1000) is None
         assert quotas.refusal(name, 8, 1000, DURABLE_FRACTION) is None
+
+
+@pytest.mark.parametrize(("senders", "total_mib", "redis_mib"), [(1, 1024, 32), (5, 16, 1024)])
+def test_a_failing_command_leaves_room_for_durable_messages_to_another(senders, total_mib, redis_mib):
+    capacity = Capacity(None)
+    capacity.redis_bytes = redis_mib * MIB
+    quotas = SenderQuotas(WaitingLimits(total_mib * MIB))
+    quotas.redis_bytes_max = capacity.received_bytes
+    quotas.sender_bytes_max = lambda: capacity.sender_bytes
+    retries = {}
+    for twin in list(range(1, senders + 1)) * 1000:
+        if not quotas.refusal(
+            "order", twin, 50_000, LONG_LIST_FRACTION if quotas.is_long("order", twin) else DURABLE_FRACTION
+        ):
+            retries.setdefault((twin, "order"), Retries()).add(1, 50_000)
+            quotas.charge_retries(retries)
+    assert quotas.refusal("stock", 1, 60_000, DURABLE_FRACTION) is None
 
 
 def test_small_retries_are_limited_by_number_and_leave_room_for_other_commands():

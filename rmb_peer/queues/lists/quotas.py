@@ -173,7 +173,7 @@ class SenderQuotas:
         """Returns a further limit, on the memory that one sender's requests really use."""
         self._entries_of_twin = Counter[int]()
         self._retries: dict[int, Retries] = {}
-        self._failing: set[tuple[int, str]] = set()
+        self._failing: dict[tuple[int, str], int] = {}
         self._retried_bytes = 0.0
         self._unchecked_bytes = 0
 
@@ -193,7 +193,7 @@ class SenderQuotas:
 
         What a sender has beyond its quota, for example from an earlier release, does not count against the others.
         """
-        self._failing = set(found)
+        self._failing = {key: one.size_bytes for key, one in found.items()}
         self._retries = {}
         for (twin, _), one in found.items():
             self._retries.setdefault(twin, Retries()).add(one.count, one.size_bytes + one.count * RETRY_BYTES)
@@ -278,9 +278,12 @@ class SenderQuotas:
             found.quiet_until_s = until_s
 
     def is_long(self, name: str, twin: int) -> bool:
-        """Return whether the entries of `twin` in the list `name` use a notable part of its memory quota."""
+        """Return whether the entries of `twin` in the list `name` and its retries use a notable part of its quota."""
         found = self._lists.get(name)
-        return found is not None and found.bytes_of_twin.get(twin, 0) > self._twin_bytes_max * SHORT_SHARE
+        listed_bytes = 0 if found is None else found.bytes_of_twin.get(twin, 0)
+        quota_bytes = min(self._twin_bytes_max, self.sender_bytes_max())
+        is_failing = self._failing.get((twin, name), 0) > quota_bytes * SHORT_SHARE
+        return is_failing or listed_bytes > self._twin_bytes_max * SHORT_SHARE
 
     def add(self, name: str, twin: int, size_bytes: int, until_s: float, now_s: float, marks: bool = True) -> float:
         """Charge a message for the list `name` to the quota of its sender `twin`, before it is pushed.
