@@ -82,7 +82,9 @@ async def script_loaded_once(site):
     await site.round_trip()
     site.line.repair()
     await site.settle()
-    assert not any(b"redis.call" in sent for sent in site.line.sent.values()), "the worker sent the script again"
+    mark = b"local function withdraw("  # also in the SDK's script for a response, but not in that for a heartbeat
+    assert mark in await site.redis.get("rmb:worker-script")
+    assert not any(mark in sent for sent in site.line.sent.values()), "the worker sent the script again"
     await site.redis.script_flush()
     await site.round_trip()
 
