@@ -19,15 +19,15 @@ from rmb_peer.durable.transfer import PROBE, TRANSIENT_CODES, Interruption, Limi
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
-from rmb_peer.protocol.causes import OFFLINE, Cause
+from rmb_peer.protocol.causes import Cause
 from rmb_peer.protocol.discovery import one_line
 from rmb_peer.protocol.errors import (
-    CannotEncrypt,
     MessageTooLarge,
     NotShared,
     RequestExpired,
     RmbError,
     UnknownDestination,
+    root_reason,
 )
 from rmb_peer.queues.keys import DEPARTED
 from rmb_peer.registry.errors import AnotherAccount, FormerPartner
@@ -434,9 +434,7 @@ class Sender:
         destination.unsupported = destination.unsupported + 1 if sign else 0
         if not sign:
             failure = result if isinstance(result, RmbError) else None
-            reason = "the destination does not respond" if failure is None else str(failure)
-            if isinstance(failure, CannotEncrypt) and failure.cause is Cause.OFFLINE:
-                reason = OFFLINE  # the missing prekey is only a consequence
+            reason = "the destination does not respond" if failure is None else root_reason(failure)
             if failure and failure.cause is Cause.OFFLINE and time.monotonic() - destination.heard_s < ONE_WAY_S:
                 reason = f"{reason} ({_ONE_WAY})"
             return Interruption(reason, failure)

@@ -12,7 +12,7 @@ rmb-peer extensions with their HTTP meanings.
 
 from typing import TYPE_CHECKING
 
-from rmb_peer.protocol.causes import Cause, relay_cause
+from rmb_peer.protocol.causes import OFFLINE, Cause, relay_cause
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.pb.envelope_pb2 import Envelope
@@ -405,3 +405,8 @@ class PeerSideFailure(PeerError):
 
     def __init__(self, detail: str) -> None:
         super().__init__(f"other: {detail}")
+
+
+def root_reason(error: RmbError) -> str:
+    """Return why a message was not sent, for the operator. An offline site's missing prekey is only a consequence."""
+    return OFFLINE if isinstance(error, CannotEncrypt) and error.cause is Cause.OFFLINE else str(error)

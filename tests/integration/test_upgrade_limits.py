@@ -13,7 +13,6 @@ from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter
 from rmb_peer.queues.database.connection import connect
-from rmb_peer.queues.dead import dead_letters
 from rmb_peer.queues.leasing.janitor import Janitor
 from rmb_peer.queues.lists.quotas import WaitingLimits
 from rmb_peer.queues.redis_queues import RedisQueues
@@ -42,7 +41,7 @@ async def open_queues(redis_url):
 
 async def test_only_the_operator_limits_earlier_dead_letters(redis, open_queues, monkeypatch):
     """Later ones are bounded by the default, also after a restart."""
-    monkeypatch.setattr(dead_letters, "BYTES_DEFAULT", 100_000)
+    monkeypatch.setattr("rmb_peer.store.capacity.DEAD_BYTES_MAX", 100_000)
     earlier = [await redis.xadd(keys.DEAD, {"raw": os.urandom(50_000)}, id=f"{n}-0") for n in range(1, 6)]
     for _ in range(2):
         queues = await open_queues(dead_letter_limits=GatewayConfig().dead_letters)

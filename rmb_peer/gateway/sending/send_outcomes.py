@@ -12,7 +12,7 @@ from rmb_peer.gateway.sending.outgoing import Outgoing
 from rmb_peer.gateway.sending.parked_responses import ParkedResponses
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.causes import Cause
-from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, OtherError, RefusedByRelay, RmbError
+from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, OtherError, RefusedByRelay, RmbError, root_reason
 from rmb_peer.protocol.ids import once_id, request_uid
 from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
 from rmb_peer.protocol.plain_message import PlainMessage
@@ -146,7 +146,7 @@ class SendOutcomes:
             self.postponed(copy, error)
             self.parked.add(plan)
             return
-        self._journal.note(plan.uid, "not-sent", twin=to.twin, code=error.code, why=str(error))
+        self._journal.note(plan.uid, "not-sent", twin=to.twin, code=error.code, why=root_reason(error))
         if plan.waiting is None or isinstance(error, BadRequest):  # a request's large payload is validated late
             self.add_dead_letter(plan.taken, error, plan.uid)
         if plan.waiting is not None:
