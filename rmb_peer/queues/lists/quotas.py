@@ -173,7 +173,7 @@ class SenderQuotas:
         """Returns a further limit, on the memory that one sender's requests really use."""
         self._entries_of_twin = Counter[int]()
         self._retries: dict[int, Retries] = {}
-        self._failing: dict[tuple[int, str], int] = {}
+        self._failing: dict[tuple[int, str], float] = {}
         self._retried_bytes = 0.0
         self._unchecked_bytes = 0
 
