@@ -66,4 +66,5 @@ async def test_only_what_a_relay_cannot_cause_shows_a_lack_of_support(store_of_w
         await pair.add("a")
         await pair.start_sender()
         await pair.until(lambda: pair.reported if fails else pair.reported or len(probes) > 4)
+        await pair.stop_sender()  # before the nodes that it sends through
         assert [outcome.error[0] for outcome in pair.reported.values()] == [501] * fails
