@@ -85,11 +85,21 @@ def test_a_reload_applies_to_what_is_open_only_after_its_names_are_resolved():
     site = Site()
     site.rules.restrict(site.gate)
     site.reloads.reload(lambda: replace(site.reloads.config, allow=("porto:*",)))
+    site.gate.check_request(costly(SHOP, "work"))  # it was allowed, and may turn out to be porto
+    assert site.gate.policy.may_continue(SHOP, "work")
+    site.rules.restrict(site.gate)
+    with pytest.raises(NotAllowed):
+        site.gate.check_request(costly(SHOP, "work"))
+    assert not site.gate.policy.may_continue(SHOP, "work")
+
+
+def test_a_reload_applies_at_once_to_new_calls_that_no_name_could_allow():
+    site = Site()
+    site.rules.restrict(site.gate)
+    site.reloads.reload(lambda: replace(site.reloads.config, allow=("porto:sale",)))
     with pytest.raises(NotAllowed):
         site.gate.check_request(costly(SHOP, "work"))
     assert site.gate.policy.may_continue(SHOP, "work")
-    site.rules.restrict(site.gate)
-    assert not site.gate.policy.may_continue(SHOP, "work")
 
 
 def test_nothing_is_allowed_before_the_rules_are_loaded():

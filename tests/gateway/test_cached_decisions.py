@@ -8,6 +8,7 @@ import pytest
 from rmb_peer.endpoint import gate as gate_module
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.gateway.access_control.access import Access
 from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.protocol.address import Address
@@ -84,7 +85,7 @@ async def test_a_name_that_moves_or_ends(setting):
         async def get_by_name(self, name):
             return holder and Twin(holder, bytes(32), frozenset(), None)
 
-    names, gate = SiteNames(Registry(), {}), lone_gate()
+    names, gate = SiteNames(Registry(), {}), lone_gate(NOBODY)  # as a gateway starts
     LiveRules(Reloads(config(**{setting: ["porto:*"]}), "gateway"), lambda: names).enforce_at(gate, OWN)
     for holder in 7, 8:
         assert await names.resolve("porto") == holder
