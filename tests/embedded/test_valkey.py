@@ -148,13 +148,24 @@ async def test_a_failing_start_says_why(tmp_path: Path) -> None:
         await EmbeddedValkey.start(tmp_path)
 
 
-def test_a_full_disk_is_named(tmp_path: Path) -> None:
-    """The server cannot write the reason into its log."""
+def on_a_full_disk(mount: Path, commands: str) -> subprocess.CompletedProcess[str]:
+    """Run shell commands in which `$0` is Python, and `$1` a directory on a full disk."""
     if not own_network.is_possible():
         pytest.skip("this machine gives no user namespace")
-    script = 'mount -t tmpfs -o size=64k none "$1" && cat /dev/zero > "$1/fill"; exec "$0" -m relay --data "$1/data"'
-    words = own_network.command("unshare", "--mount", "sh", "-c", script, sys.executable, str(tmp_path))
-    ended = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False, timeout=10 * PATIENCE_S)
+    script = f'mount -t tmpfs -o size=64k none "$1" && cat /dev/zero > "$1/fill"; {commands}'
+    words = own_network.command("unshare", "--mount", "sh", "-c", script, sys.executable, str(mount))
+    return subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False, timeout=10 * PATIENCE_S)
+
+
+def test_a_full_disk_leaves_no_new_directory_that_git_would_add(tmp_path: Path) -> None:
+    ended = on_a_full_disk(tmp_path, '"$0" -m relay --data "$1/data"; ls "$1"')
+    assert f"No space left on device: '{tmp_path}/data'" in ended.stderr
+    assert ended.stdout == "fill\n"
+
+
+def test_a_full_disk_is_named(tmp_path: Path) -> None:
+    """The server cannot write the reason into its log."""
+    ended = on_a_full_disk(tmp_path, 'mkdir -m 700 "$1/data"; exec "$0" -m relay --data "$1/data"')
     assert "exited during startup, and its disk is full" in ended.stderr
 
 

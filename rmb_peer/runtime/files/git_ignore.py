@@ -18,11 +18,18 @@ KEYS = "# Private keys must not be committed.\n*.key\n"
 
 def make_ignored_directory(directory: Path, rules: str = DATA, mode: int = 0o700) -> None:
     """Create a missing directory with a `.gitignore`. An existing one gets none, since it may hold the user's files."""
-    if not directory.is_dir():
-        make_directory(directory, mode)
+    if directory.is_dir():
+        return
+    make_directory(directory, mode)
+    try:
         with (
             suppress(FileExistsError),  # another process was faster
             open(directory / GIT_IGNORE, "xb", buffering=0, opener=partial(open_output, mode=0o600)) as file,
         ):
             file.write(rules.encode())
             sync_file(file.fileno())
+    except OSError as error:
+        with suppress(OSError):  # otherwise the next attempt would find a directory, and write no rules
+            (directory / GIT_IGNORE).unlink(missing_ok=True)
+            directory.rmdir()
+        raise OSError(error.errno, error.strerror, str(directory)) from None
