@@ -117,6 +117,7 @@ async def request(
     printer = Printer()
     answers = ReplyCollector(outgoing.settings, expected, printer, notes)
     reporting = asyncio.ensure_future(_report_missing(answers, notes)) if deadlines.end_s is None else None
+    was_lost = False
     try:
         while not answers.complete.is_set():
             limit_s = deadlines.end_s if sending.published else deadlines.publish_s
@@ -124,14 +125,14 @@ async def request(
             try:
                 async with asyncio.timeout_at(limit_s) as limit:
                     connection = await dialer.dial()
-                    was_published = sending.published
                     await _subscribe_and_publish(sending, connection, answers, outgoing.settings)
-                    if was_published:
+                    if was_lost:
                         notes.log("Connected again")
                     limit.reschedule(deadlines.end_s)
                     await _wait(connection, answers)
             except Lost as error:
                 notes.log(f"Connection lost: {error}")
+                was_lost = True
             except TimeoutError:
                 break
             finally:

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import shlex
 import sys
 import time
@@ -14,6 +15,7 @@ from nats.aio.msg import Msg
 from rmb_peer.remaphore.core import envelopes, subjects
 from rmb_peer.remaphore.core.envelopes import MessageDraft
 from rmb_peer.remaphore.intake import CLOCK_DESTINATION
+from tests.support.holding_proxy import HoldingProxy
 from tests.support.ports import CLOSED, CLOSED_2
 from tests.support.processes import environment, with_constants
 from tests.support.remaphore import Nodes, nats, open_gate
@@ -398,6 +400,20 @@ async def test_a_server_that_is_killed_and_comes_back(tmp_path: Path) -> None:
         ended = await requester.end()
         assert (ended.code, ended.out) == (0, f"{B},0,done\n".encode())
         await responder.kill()
+
+
+@pytest.mark.slow
+async def test_a_requester_that_lost_its_connection_while_it_published_says_that_it_is_back(tmp_path: Path) -> None:
+    async with nats(tmp_path) as server, HoldingProxy(int(server.url.rpartition(":")[2])) as proxy:
+        proxy.trap = re.compile(rb"PUB ")
+        nodes = Nodes(tmp_path, f"nats://127.0.0.1:{proxy.port}", [A, B])
+        requester = await nodes.start(A, "-r", "-t", "60s", "-D", B, "-v", "ask")
+        await asyncio.wait_for(proxy.holding.wait(), PATIENCE_S)
+        proxy.cut()
+        proxy.release()
+        await requester.says("Connection lost")
+        await requester.says("Connected again")
+        await requester.kill()
 
 
 @pytest.mark.slow
