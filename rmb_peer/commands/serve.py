@@ -10,7 +10,6 @@ import logging
 import re
 import shutil
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.shared.command_line import (
@@ -35,7 +34,7 @@ from rmb_peer.queues.leasing.lease_settings import (
     RETRIES_MAX,
 )
 from rmb_peer.runtime.configuration.quantities import read_duration, read_integer, read_size
-from rmb_peer.runtime.configuration.setting_values import switch
+from rmb_peer.runtime.configuration.setting_values import setting_name, switch
 from rmb_peer.runtime.configuration.settings import flag_type, list_type, path_type
 from rmb_peer.runtime.configuration.site_files import named_config, nearby_config, read_config_file
 from rmb_peer.runtime.processes.executable import obstacle
@@ -368,7 +367,7 @@ def main(argv: list[str]) -> int:
 
 def keeps_children(settings: Mapping[str, Any]) -> bool:
     """Return `keep-children` from the settings in a site's file. Raises `BadRequest` if it is invalid."""
-    value = settings.get("keep-children", settings.get("keep_children", ""))
+    value = next((value for name, value in settings.items() if setting_name(name) == "keep-children"), "")
     try:
         return value != "" and switch(value)
     except ValueError:
@@ -377,13 +376,18 @@ def keeps_children(settings: Mapping[str, Any]) -> bool:
 
 def _site_settings(arguments: argparse.Namespace) -> Mapping[str, Any]:
     """Read the site's file, even if a URL has selected the Redis. With a URL, `serve` needs no usable file."""
-    with suppress(BadRequest, ValueError):
+    try:
         file = arguments.site_file or named_config(arguments.config)
         if not (file or arguments.is_redis_guessed):
             file = nearby_config()
-        if file:
-            return read_config_file(file)
-    return {}
+        return read_config_file(file) if file else {}
+    except (BadRequest, ValueError) as error:
+        from rmb_peer.runtime.logs import event, get_logger
+
+        event(
+            get_logger("site"), logging.WARNING, "keep-children is off: the site's file is unusable", reason=str(error)
+        )
+        return {}
 
 
 def _check_program(name: str) -> bool:

@@ -269,6 +269,15 @@ async def test_the_sites_file_keeps_children_even_if_a_url_names_the_redis(tmp_p
 
 
 @pytest.mark.slow
+async def test_an_invalid_sites_file_is_reported_and_does_not_stop_serve(tmp_path, redis_url, redis) -> None:
+    (tmp_path / "gateway.toml").write_text("keep-children = true\n[")
+    process = await start_peer("serve", "x", "-r", redis_url, "--", "echo", "up", env={"RMB_CONFIG": str(tmp_path)})
+    async with background(process):
+        assert data(await ask(redis, request())) == b"up\n"
+        assert b"keep-children is off" in await process.stderr.readline()
+
+
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs F_SETSIG")
 async def test_children_end_when_serve_is_killed(tmp_path, redis_url, redis) -> None:
     (pid := tmp_path / "pid").touch()

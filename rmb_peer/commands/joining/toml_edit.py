@@ -6,6 +6,7 @@ from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.configuration.copied_text import parse_toml, toml_statements
+from rmb_peer.runtime.configuration.setting_values import setting_name
 
 Value = str | bool | list[str]
 
@@ -29,7 +30,7 @@ def with_settings(text: str, settings: Mapping[str, Value]) -> str:
             break
         start += statement.count("\n")
         key = next(iter(found), "")
-        name = key.strip().lower().replace("_", "-")
+        name = setting_name(key)
         edited.append(_changed(statement, key, missing.pop(name)) if name in missing else statement)
         if found or len(edited) == 1:
             last = len(edited)

@@ -16,7 +16,7 @@ from rmb_peer.gateway.configuration.settings import OF_OTHER_COMMANDS, SETTINGS,
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.live_sets import LiveSet
-from rmb_peer.runtime.configuration.setting_values import plain, several, switch
+from rmb_peer.runtime.configuration.setting_values import plain, setting_name, several, switch
 from rmb_peer.runtime.configuration.site_files import read_config_file, read_tunnel_tables
 from rmb_peer.runtime.configuration.tunnel_tables import FORWARD, PROXY, SERVE, Table
 from rmb_peer.runtime.network.address import address_text
@@ -59,7 +59,7 @@ def read_entries(path: Path) -> list[Entry]:
         BadRequest: the file is unreadable or invalid; the message names the line.
     """
     tables = read_tunnel_tables(path, (*SETTINGS, *OF_OTHER_COMMANDS, "bridge"))
-    settings = {name.replace("_", "-").removeprefix("--"): value for name, value in read_config_file(path).items()}
+    settings = {setting_name(name): value for name, value in read_config_file(path).items()}
     keeps_children = serve.keeps_children(settings)
     entries = [_entry(table, keeps_children=keeps_children) for table in tables]
     for first, second in combinations((entry for entry in entries if entry.table.kind != SERVE), 2):

@@ -213,6 +213,8 @@ class LiveRules:
     def _at_best(self, twin: int) -> Access:
         """Return the rules if the groups that are not loaded, and the names without an answer, all favour `twin`."""
         unknown = {name for name in (*self.refresher.unanswered(), *self._unasked) if self.id_of(name) is None}
+        if not unknown:
+            return self.access.lenient()
         at_best = self.access.resolved_by(
             lambda name: twin if name in unknown else self.id_of(name),
             holders_of=lambda name: self._holders_of(name) or ([_NO_TWIN] if name in unknown else []),

@@ -5,6 +5,8 @@ They take effect only as lines of a site's file: `join` writes them, and `doctor
 
 from collections.abc import Iterable
 
+from rmb_peer.runtime.configuration.setting_values import setting_name
+
 _LINES = {
     "keep-children": "true  # `serve` lets a script's child processes finish, instead of killing them",
     "least-format": "2  # accept only the format with forward secrecy; other RMB implementations need 1",
@@ -20,7 +22,7 @@ OWN_SITES_HINT = '# own-sites = "deny"  # with this line, sites of your network 
 
 def missing_lines(stated: Iterable[str], *, in_network: bool) -> list[str]:
     """Return a line of TOML for each safe value whose setting is not among the names in `stated`."""
-    skipped = {name.strip().lower().replace("_", "-") for name in stated}.union(() if in_network else _OF_NETWORKS)
+    skipped = set(map(setting_name, stated)).union(() if in_network else _OF_NETWORKS)
     if not skipped.isdisjoint(("most-format", "legacy-twins", "substrate")):  # the site may need format 1
         skipped.add("least-format")
     return [f"{name} = {rest}" for name, rest in _LINES.items() if name not in skipped]

@@ -43,6 +43,11 @@ def plain(text: str) -> str:
     return text
 
 
+def setting_name(written: str) -> str:
+    """Return a setting's name as the manual spells it: `Keep_Children` and `--keep-children` are `keep-children`."""
+    return written.strip().lower().replace("_", "-").removeprefix("--")
+
+
 def variable(name: str) -> str | None:
     """Return an environment variable without surrounding whitespace and quotes, or None if it is unset or empty."""
     return plain(os.environ.get(name, "")) or None

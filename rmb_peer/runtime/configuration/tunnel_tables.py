@@ -11,7 +11,7 @@ from typing import Any
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import check_command
 from rmb_peer.runtime.configuration.copied_text import parse_toml, toml_statements
-from rmb_peer.runtime.configuration.setting_values import plain, several
+from rmb_peer.runtime.configuration.setting_values import plain, setting_name, several
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 KINDS = SERVE, FORWARD, PROXY = "serve", "forward", "proxy"
@@ -55,32 +55,28 @@ def tables_of(text: str, file: str, settings: Collection[str] = ()) -> list[Tabl
         BadRequest: a table is invalid; the message names `file` and the line.
     """
     document = parse_toml(text)
-    known = [*KINDS, *map(_key, settings)]
+    known = [*KINDS, *map(setting_name, settings)]
     for name in document:
-        if settings and _key(name) not in known:
+        if settings and setting_name(name) not in known:
             from difflib import get_close_matches  # every command imports this module
 
-            close = get_close_matches(_key(name), known, n=1)
+            close = get_close_matches(setting_name(name), known, n=1)
             advice = f"did you mean {close[0]}?" if close else "correct or remove it"
             line = _places(text)[name][0][0]
             raise BadRequest(f"{file}, line {line}: unknown setting or table {name[:80]!r}: {advice}")
-    found = {name: value for name, value in document.items() if _key(name) in KINDS}
+    found = {name: value for name, value in document.items() if setting_name(name) in KINDS}
     places = _places(text) if found else {}
     tables = []
     for name, value in found.items():
         for index, values in enumerate(value if isinstance(value, list) else [value]):
             line, lines = places[name][min(index, len(places[name]) - 1)]  # inline tables share a statement
-            tables.append(_filled(Table(_key(name), file, line, {}, lines), values))
+            tables.append(_filled(Table(setting_name(name), file, line, {}, lines), values))
     tables.sort(key=lambda table: table.line)
     by_command: dict[str, Table] = {}
     for table in tables:
         if table.command and (first := by_command.setdefault(table.command, table)) is not table:
             raise table.error(f"command: the table in line {first.line} already serves {table.command}", "command")
     return tables
-
-
-def _key(name: str) -> str:
-    return name.strip().lower().replace("_", "-").removeprefix("--")
 
 
 def _places(text: str) -> dict[str, list[tuple[int, dict[str, int]]]]:
@@ -94,11 +90,11 @@ def _places(text: str) -> dict[str, list[tuple[int, dict[str, int]]]]:
                 if lines is None:
                     places.setdefault(name, [(line, {})])
                 else:
-                    lines[_key(name)] = line
+                    lines[setting_name(name)] = line
                 continue
             lines = {}
             if isinstance(value, dict) and value:  # such as [serve.pg]
-                places.setdefault(name, [(line, {})])[-1][1].update(dict.fromkeys(map(_key, value), line))
+                places.setdefault(name, [(line, {})])[-1][1].update(dict.fromkeys(map(setting_name, value), line))
             else:
                 places.setdefault(name, []).append((line, lines))
         line += statement.count("\n")
@@ -110,7 +106,7 @@ def _filled(table: Table, given: object) -> Table:
         raise table.error("must be a table: write this header on a line of its own, and its keys below it")
     values = {}
     for name, value in given.items():
-        if (key := _key(name)) in values:
+        if (key := setting_name(name)) in values:
             raise table.error(f"has the key {key[:80]!r} twice", key)
         values[key] = value
     table = replace(table, values=values)
