@@ -28,9 +28,9 @@ func (w *worker) start(running context.Context, entry string) *job {
 	if j.Received == 0 {
 		j.Received = j.Now
 	}
-	j.Deadline = time.Unix(j.Received+j.Exp+1, 0) // the gateway has rounded Now down
+	j.Deadline = time.Unix(j.Received+j.Exp+1, 0).Add(time.Duration(w.ahead.Load())) // the gateway has rounded Now down
 	end := j.Deadline
-	if end.Before(j.began) { // a retried dead letter, or this machine's clock is ahead
+	if end.Before(j.began) { // a retried dead letter
 		end = j.began.AddDate(1, 0, 0)
 	}
 	if limit := j.began.Add(w.Timeout); w.Timeout > 0 && limit.Before(end) {

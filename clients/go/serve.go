@@ -40,6 +40,7 @@ type worker struct {
 	idle     sync.Mutex   // held by the one free slot that waits in Redis
 	busy     atomic.Int32 // the slots that need renewals
 	jobs     sync.Map     // by lease list, the *job whose handler runs
+	ahead    atomic.Int64 // the time.Duration by which this machine's clock is ahead of the gateway's
 }
 
 // Serve runs a handler for each request of a command, until ctx ends. It then waits for the running handlers, without
@@ -70,6 +71,7 @@ func Serve(ctx context.Context, command string, handler Handler, options *ServeO
 	if err := w.register(ctx, leases); err != nil {
 		return err
 	}
+	w.compareClocks(ctx, leases)
 	err = w.runSlots(ctx, leases)
 	cleanUp(func(ctx context.Context) bool { // if this fails, the leases expire
 		return w.renewals.step(ctx, leases, "leave").Err() == nil

@@ -13,7 +13,12 @@ func (w *worker) keepWatching(ctx context.Context, leases []string) {
 		interval = w.Lease / 3
 	}
 	hasFailed := false
+	compared := time.Now()
 	for pause(ctx, interval) {
+		if time.Since(compared) > time.Minute {
+			w.compareClocks(ctx, leases)
+			compared = time.Now()
+		}
 		if w.busy.Load() == 0 {
 			continue
 		}
@@ -50,6 +55,20 @@ func (w *worker) watch(ctx context.Context, leases []string) error {
 		}
 	}
 	return err
+}
+
+// compareClocks measures how far the clocks differ, since deadlines are by the gateway's. A failure changes nothing.
+func (w *worker) compareClocks(ctx context.Context, leases []string) {
+	before := time.Now()
+	now, err := w.renewals.step(ctx, leases[:1], "clock").Int64()
+	if err != nil || now == 0 {
+		return
+	}
+	ahead := time.Since(time.UnixMilli(1000*now - 1500)) // the step rounds up by one to two seconds
+	if tolerance := 2*time.Second + time.Since(before); -tolerance < ahead && ahead < tolerance {
+		ahead = 0
+	}
+	w.ahead.Store(int64(ahead))
 }
 
 // renew sets the heartbeat, which all slots share.

@@ -1,6 +1,9 @@
 """The Go module, installed with the commands of its README."""
 
+import base64
+import json
 import re
+import time
 
 import aiohttp
 import pytest
@@ -9,6 +12,8 @@ from tests.clients.behaviours import BEHAVIOURS
 from tests.clients.languages import Language
 from tests.support.ports import server_port
 from tests.support.processes import ROOT
+from tests.support.services import valkey
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
 
@@ -27,6 +32,22 @@ LANGUAGE = Language(
 @pytest.mark.parametrize("behaviour", BEHAVIOURS)
 async def test_behaviour(bench, behaviour):
     await bench.check(behaviour)
+
+
+async def test_the_deadline_is_by_the_workers_clock(bench, tmp_path):
+    """This Redis has no gateway that would correct its clock, which is 1,000 s ahead."""
+    async with valkey(tmp_path, port=0) as (server, redis):
+        script = await bench.porto.redis.get("rmb:worker-script")
+        await redis.mset({"rmb:worker-script": script, "rmb:expiry-clock": 1000})
+        payload = base64.b64encode(b'{"do": "deadline"}').decode()
+        began_s = time.time()
+        fields = {"ver": 1, "ref": "r", "src": "7", "cmd": "work", "exp": 600, "dat": payload, "tag": None}
+        fields |= {"ret": "msgbus.system.reply", "shm": "application/json", "now": int(began_s) + 1000}
+        await redis.lpush("msgbus.work", json.dumps(fields, separators=(",", ":")))
+        await bench.replace_worker(server.url)
+        response = await until(lambda: redis.rpop("msgbus.system.reply"))
+        await bench.stop_worker()
+    assert began_s + 590 < json.loads(response)["json"] < began_s + 610
 
 
 @pytest.mark.parametrize("module", ["clients/go", "examples/go"])
