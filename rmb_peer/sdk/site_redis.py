@@ -8,7 +8,7 @@ from typing import Any, Self
 from urllib.parse import unquote, urlsplit
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.queues.database.redis_url import REDIS_VARIABLE, default_redis
+from rmb_peer.queues.database.redis_url import REDIS_DEFAULT, REDIS_VARIABLE
 from rmb_peer.runtime.configuration.setting_values import file_path, plain, variable
 from rmb_peer.runtime.configuration.site_files import named_config, nearby_config, read_config_file, with_service_data
 from rmb_peer.runtime.display.error_text import without_wire_prefix
@@ -102,8 +102,8 @@ def repeats_config_variable() -> bool:
     A site that is named explicitly then wins over both.
     """
     with suppress(ValueError, BadRequest):  # the variable decides, as it does without a site
-        if (given := variable(REDIS_VARIABLE)) and (site := named_config()) and (own := configured_redis(site)):
-            return normal_url(own) == given
+        if (given := variable(REDIS_VARIABLE)) and (site := named_config()):
+            return normal_url(_select(None, site, _replicas_of_environment())[0]) == given
     return False
 
 
@@ -120,7 +120,7 @@ def _select(given: str | None, config: str | Path | None, replicas: int | None) 
     except BadRequest as error:
         raise ValueError(without_wire_prefix(str(error))) from None
     own = _text(settings, "redis", path)
-    setting = given or own or default_redis()
+    setting = given or own or REDIS_DEFAULT
     stated = settings.get("redis-replicas", settings.get("redis_replicas", ""))
     if replicas is None and stated != "" and given in (None, own):
         replicas = read_replicas(stated)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from rmb_peer.cli import main
-from rmb_peer.commands import app, backup, call, cancel, dead, queues, run, status, where
+from rmb_peer.commands import app, backup, call, cancel, dead, queues, run, status, twin, where
 from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.queues import keys
 from rmb_peer.sdk import Client, NotTaken, Service
@@ -19,6 +19,7 @@ from tests.support.services import valkey
 from tests.support.waiting import until
 
 LOGIN = f"redis://app-shop:{'5e' * 24}@127.0.0.1:2"
+WITHOUT_REDIS = SETTINGS.replace('redis = "embedded:2"\n', "")
 
 
 @pytest.fixture(autouse=True)
@@ -127,6 +128,7 @@ ADMINISTRATIVE = [
     (queues, []),
     (backup, ["file"]),
     (app, ["list"]),
+    (twin, ["show", "7"]),
 ]
 
 
@@ -144,16 +146,23 @@ def test_a_command_that_a_login_may_run_uses_it(monkeypatch, command, words):
     assert command.build_parser().parse_args(words).redis == LOGIN
 
 
+@pytest.mark.parametrize("has_default_redis", ["neither", "this", "other"])
 @pytest.mark.parametrize(("command", "words"), [*ADMINISTRATIVE, (call, ["7", "echo"]), (None, [])])
-def test_a_named_site_wins_over_the_one_from_exec(site, started, monkeypatch, command, words):
+def test_a_named_site_wins_over_the_one_from_exec(site, started, monkeypatch, command, words, has_default_redis):
+    monkeypatch.setattr("rmb_peer.commands.shared.command_line.check_site_database", lambda *_: None)
     other = make_site(site.parent / "other")
+    setting, url = "embedded:2", f"unix://{other}/store/valkey.sock"
+    if has_default_redis == "this":
+        make_site(site, WITHOUT_REDIS)
+    elif has_default_redis == "other":
+        make_site(other, WITHOUT_REDIS)
+        setting = url = "redis://localhost:6379"
     for name, value in started("true")[1].items():
         monkeypatch.setenv(name, value)
     if command is None:
-        assert run.load_gateway({"config": other}, None)[0].redis == "embedded:2"
+        assert run.load_gateway({"config": other}, None)[0].redis == setting
     else:
-        selected = command.build_parser().parse_args([*words, "--config", str(other)]).redis
-        assert selected == f"unix://{other}/store/valkey.sock"
+        assert command.build_parser().parse_args([*words, "--config", str(other)]).redis == url
 
 
 @pytest.mark.parametrize("given", [LOGIN, "unix://{site}/store/valkey.sock"])
@@ -169,7 +178,7 @@ def test_the_gateway_and_the_bridge_ignore_an_applications_url(site, monkeypatch
     [
         (SETTINGS, "redis://app-gateway:own-password@127.0.0.1:1"),
         (SETTINGS, "unix:///run/another/valkey.sock"),
-        (SETTINGS.replace('redis = "embedded:2"\n', ""), LOGIN),
+        (WITHOUT_REDIS, LOGIN),
     ],
 )
 def test_any_other_variable_still_decides_for_the_gateway(site, monkeypatch, settings, given):
@@ -202,7 +211,7 @@ async def _show_queues(redis):
 @pytest.mark.slow
 async def test_the_default_redis_is_used_with_a_warning_until_a_gateway_has_used_it(site, below, monkeypatch, caplog):
     port = server_port()
-    monkeypatch.setattr("rmb_peer.queues.database.redis_url.REDIS_DEFAULT", f"redis://127.0.0.1:{port}")
+    monkeypatch.setattr("rmb_peer.sdk.site_redis.REDIS_DEFAULT", f"redis://127.0.0.1:{port}")
     await run_here(main, "queues")
     assert f"no site is selected, so redis://127.0.0.1:{port} is used. To use the site {site}" in caplog.text
     async with valkey(site.parent / "own", port=port) as (_, redis):

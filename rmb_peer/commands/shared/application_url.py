@@ -23,12 +23,14 @@ def drop_application_url(config: str | Path | None) -> None:
     the gateway would wait for that server instead of starting it. If `config` names a site, so is any URL from `exec`.
     """
     given = variable(REDIS_VARIABLE) or ""
+    if config and repeats_config_variable():
+        del os.environ[REDIS_VARIABLE]
+        return
     is_login = _LOGIN.match(given) is not None
-    is_unwanted = is_login or (config and repeats_config_variable())
-    if not is_unwanted and not given.startswith("unix://"):
+    if not is_login and not given.startswith("unix://"):
         return
     with suppress(ValueError, BadRequest):  # the command reports an unusable file
         site = named_config(config) or nearby_config()
         own = site and configured_redis(site)
-        if own and (is_unwanted or (isinstance(own, EmbeddedUrl) and own == given)):
+        if own and (is_login or (isinstance(own, EmbeddedUrl) and own == given)):
             del os.environ[REDIS_VARIABLE]

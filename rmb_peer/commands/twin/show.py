@@ -61,7 +61,7 @@ def add_show(show: argparse.ArgumentParser) -> None:
 def _select_redis(arguments: argparse.Namespace) -> None:
     """Select the Redis whose pinned keys are compared; none unless a flag, a variable or a site names one."""
     if arguments.redis or arguments.config or variable(REDIS_VARIABLE):
-        select_redis(PROG, arguments)
+        select_redis(PROG, arguments, is_administrative=True)
 
 
 def show(arguments: argparse.Namespace) -> int:
