@@ -102,9 +102,17 @@ function actions.release_receipts(last)
   redis.call("XDEL", RECEIPTS, last)
 end
 
+-- Adds to the size of a destination's copies. Those of an older release were never added.
+local function count_copy(name, size)
+  local twin = name:match("^%d+")
+  local field = twin and "spare:" .. twin
+  if field and redis.call("HINCRBY", TOTALS, field, size) <= 0 then redis.call("HDEL", TOTALS, field) end
+end
+
 function actions.drop_spare(name)
   if redis.call("ZREM", SPARES, name) == 0 then return end
   local size = redis.call("STRLEN", SPARE .. name) + SPARE_OVERHEAD_BYTES
+  count_copy(name, -size)
   redis.call("UNLINK", SPARE .. name)
   if redis.call("EXISTS", SPARES) == 0 then
     redis.call("HDEL", TOTALS, "spare")
@@ -137,6 +145,7 @@ local function add_spare(name, until_s, size, ...)
   redis.call(...)
   redis.call("ZADD", SPARES, until_s, name)
   redis.call("HINCRBY", TOTALS, "spare", size + SPARE_OVERHEAD_BYTES)
+  count_copy(name, size + SPARE_OVERHEAD_BYTES)
 end
 
 -- Stores the dequeued message. SET would add its payload to the append-only file again, and RENAME would keep the

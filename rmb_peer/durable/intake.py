@@ -183,7 +183,9 @@ class Intake:
                     error = BadRequest.code, f"{record.group} lists this site twice; it gets one message"
                     change.tell(record.reply_to, reply_entry(record, error=error))
             elif why := outcomes.setdefault(route, allowance.take(route, len(stored), stretch)):
-                _reject(change, record, QUEUE_FULL, f"not accepted for {site}: {why}; retry later")
+                # A dead letter would take the disk from other destinations. A program that awaits a receipt needs none.
+                may_bury = not (wants(record, "accepted") and allowance.exceeds_disk(route, len(stored), stretch))
+                _reject(change, record, QUEUE_FULL, f"not accepted for {site}: {why}; retry later", may_bury=may_bury)
             else:
                 # Concatenated protobuf messages are merged.
                 rest = Record(
@@ -257,8 +259,10 @@ def _sites(offer: Offer) -> list[int | str]:
     return list(offer.members or dict.fromkeys(offer.request.sites))
 
 
-def _reject(change: Change, record: Record, code: int, text: str) -> None:
+def _reject(change: Change, record: Record, code: int, text: str, *, may_bury: bool = True) -> None:
+    if record.message.one_way and not may_bury:
+        text += " (the disk has no room for a dead letter)"
     change.tell(record.reply_to, reply_entry(record, error=(code, text), is_rejected=True))
-    if record.message.one_way:
+    if record.message.one_way and may_bury:
         change.bury(DeadLetter("request", request_entry(record), text))
     change.note("not-sent", twin=record.destination, code=code, why=text)

@@ -41,7 +41,9 @@ INDEX = PREFIX + "index"
 
 TOTALS = PREFIX + "totals"
 """Hash. `bytes` is the size of all records, `order` the score of the newest message, and `spare` the size of the
-spare values. A step of the clock moves the deadlines of the messages with a score above `since`; `booted` is the Unix
+spare values; `spare:<twin>` is the part of that for one destination's messages.
+
+A step of the clock moves the deadlines of the messages with a score above `since`; `booted` is the Unix
 time of the boot with the id `boot`, by their clock. Without `since`, a relay has confirmed that clock.
 """
 

@@ -46,6 +46,7 @@ class LocalPrograms:
         redis_sync: RedisSync | None = None,
     ) -> None:
         """Create the parts. `on_buried` is called with the bytes of new dead letters; see also `Outcomes`."""
+        self._quota = quota
         self.queue = DurableQueue(store)
         self.accounts = Accounts(registry)
         writer = ChangeWriter(store, quota, journal, on_buried)
@@ -82,7 +83,7 @@ class LocalPrograms:
         if len(reports) < len(messages):
             account = (await self.accounts.of([source]))[source]
             await self.reports.evictions.refresh()
-        waits = any(message.wants_copy for message in messages) and await self.reports.keeps_too_much(source)
+        waits = any(message.wants_copy for message in messages) and await self._quota.has_many_failed(source)
         return [
             self.reports.push_of(source, message, sealed, account, waits=waits)
             if message.kind == Message.REQUEST

@@ -22,8 +22,18 @@ REJECTED_MAX = 10
 
 _USAGE = """
 local rows = {}
-for i, destination in ipairs(ARGV) do rows[i] = { durable_usage(destination) } end
+for i, destination in ipairs(ARGV) do
+  local own, all = unpack(redis.call("HMGET", DURABLE .. "totals", "spare:" .. destination, "spare"))
+  rows[i] = { durable_usage(destination) }
+  rows[i][6] = math.min(tonumber(own or 0), tonumber(all or 0)) -- an older release updates only the total
+end
 return rows
+"""
+
+_FAILED_BYTES = """
+local bytes = 0
+for _, queue in ipairs(ARGV) do bytes = bytes + (redis.call("HGET", DURABLE .. "state:" .. queue, "failed") or 0) end
+return bytes
 """
 
 
@@ -32,6 +42,7 @@ class Allowance:
 
     Attributes:
         disk_bytes: the most that the disk allows for one destination.
+        copy_bytes: by destination, the copies of its delivered messages. They count only against the disk.
         on_rejected: gets each destination whose own quota has rejected a message.
     """
 
@@ -45,6 +56,7 @@ class Allowance:
         lanes: dict[str, dict[str, Lane]] | None = None,
     ) -> None:
         self.disk_bytes = math.inf
+        self.copy_bytes: dict[str, int] = {}
         self.on_rejected: Callable[[str], None] = lambda _: None
         self._lanes = lanes or {}
         self._bytes_max = bytes_max
@@ -76,15 +88,21 @@ class Allowance:
         in_use[queue] = lane
         return queue, lane
 
+    def exceeds_disk(self, destination: str, size_bytes: int, stretch: float = 1.0) -> bool:
+        """Return whether a message would take a destination beyond its part of the disk. A first one never does."""
+        used_bytes = self._queued_bytes[destination] + self.copy_bytes.get(destination, 0)
+        return used_bytes > 0 and used_bytes + size_bytes + OVERHEAD_BYTES > self.disk_bytes * stretch
+
     def take(self, destination: str, size_bytes: int, stretch: float = 1.0) -> str | None:
         """Count a message, or return why it does not fit. The limits are multiplied by `stretch`."""
+        exceeds_disk = self.exceeds_disk(destination, size_bytes, stretch)
         size_bytes += OVERHEAD_BYTES
         destination = self._charged_to.get(destination, destination)
         queued_bytes = self._queued_bytes[destination]
         if self._bytes_max and queued_bytes + size_bytes > self._share_bytes * stretch:
             self.on_rejected(destination)
             return f"the durable queue for this destination is full ({self._share_bytes} bytes, --durable-share)"
-        if queued_bytes and queued_bytes + size_bytes > self.disk_bytes * stretch:
+        if exceeds_disk:
             self.on_rejected(destination)
             return f"the durable queue for this destination is full ({self.disk_bytes:.0f} bytes, its part of the disk)"
         if self._bytes_max and self._total_bytes + size_bytes > self._bytes_max * stretch:
@@ -115,7 +133,9 @@ class Quota:
         self._capacity = capacity or Capacity(call)
         self._bytes_max = bytes_max
         self._share_percent = share_percent
+        self._follows_disk = bytes_max is None and share_percent < 100 * PARTY_FRACTION
         self._usage = queue_script(_USAGE)
+        self._failed_bytes = queue_script(_FAILED_BYTES)
         self._rejected_s: Lru[str, float] = Lru(REJECTED_MAX)
 
     async def bytes_max(self) -> int:
@@ -142,6 +162,12 @@ class Quota:
         """Return the limit of the copies and outcomes that are kept after delivery (`keys.SPARE_PREFIX`)."""
         return (await self.bytes_max() or BYTES_DEFAULT) // 4
 
+    async def has_many_failed(self, twin: int) -> bool:
+        """Return whether the copies of the failed messages of a sender, or of its partner, exceed their limit."""
+        bytes_max = min(await self.spare_bytes_max(), self._capacity.sender_bytes if self._follows_disk else math.inf)
+        kept_bytes: int = await self._store.run(self._failed_bytes, tuple(map(report_queue, self._sharing(twin))))
+        return kept_bytes > bytes_max
+
     async def allowance(self, destinations: Iterable[str]) -> Allowance:
         """Measure the queues of one or more destinations. The result holds while nothing else is appended."""
         names = tuple(set(destinations))
@@ -152,7 +178,9 @@ class Quota:
             for name, row in zip(names, rows, strict=True)
         }
         total_bytes = rows[0][2] * OVERHEAD_BYTES + rows[0][3]
-        return Allowance(await self.bytes_max(), self._share_percent, total_bytes, queued, lanes=lanes)
+        allowance = Allowance(await self.bytes_max(), self._share_percent, total_bytes, queued, lanes=lanes)
+        allowance.copy_bytes = {name: row[5] for name, row in zip(names, rows, strict=True)}
+        return allowance
 
     async def request_allowance(self, destinations: Iterable[str]) -> Allowance:
         """Like `allowance`, for new requests. Unless the operator has chosen the limits, they also follow the disk.
@@ -161,7 +189,7 @@ class Quota:
         """
         allowance = await self.allowance(destinations)
         allowance.on_rejected = lambda name: self._rejected_s.put(name, time.monotonic())
-        if self._bytes_max is None and self._share_percent < 100 * PARTY_FRACTION:
+        if self._follows_disk:
             allowance.disk_bytes = self._capacity.destination_bytes
         return allowance
 

@@ -26,6 +26,7 @@ from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX
 from rmb_peer.queues.codec.plain_json import PAYLOAD_BYTES_MAX, with_large_json
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.keys import LIST_ENTRIES_MAX, PROBE
+from rmb_peer.queues.lists.held_senders import Filling
 from rmb_peer.queues.lists.service_lists import DURABLE_FRACTION, ServiceLists
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.logs import event, get_logger
@@ -227,7 +228,11 @@ class Receiver:
         deliveries = [
             Delivery(p.list_name, p.value, (), p.life_s, None, source if p.life_s else 0, p.stays) for p in pushes
         ]
-        waits = self.is_held(source) or any(push.waits for push in pushes)
+        kept_out = next((push.list_name for push in pushes if push.waits), None)
+        if kept_out is not None:
+            share = self._lists.share(source)
+            self._lists.held.turned_away(share, source, kept_out, Filling.FAILED_COPIES, time.monotonic())
+        waits = self.is_held(source) or kept_out is not None
         lives_s = [] if waits else await self._lists.admit_in_order(deliveries, self._store)
         arguments = _arguments(source, batch, rejections, pushes, lives_s, signers, self.is_cancelling(source))
         large = any(len(push.value) >= LARGE_BYTES for push in pushes)

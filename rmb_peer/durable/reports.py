@@ -167,11 +167,6 @@ class Reports:
         self._has_news.set()
         return Push(command_list(message.command), value, lives_s + LIST_SPARE_S, then=then, stays=True, waits=waits)
 
-    async def keeps_too_much(self, twin: int) -> bool:
-        """Return whether a twin must take its reports before it sends more, because their copies fill the quota."""
-        kept_bytes = int(await self._queue.state(report_queue(twin), "failed") or 0)
-        return kept_bytes > await self._quota.spare_bytes_max()
-
     async def take(self, replies: Sequence[Reply]) -> list[Reply]:
         """Replace the outbox entries of responses by reports. Return the responses that no durable request is owed."""
         names = [f"{reply.response.destination} {reply.response.uid}" for reply in replies]

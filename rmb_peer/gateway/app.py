@@ -431,7 +431,9 @@ class Gateway:
             may_bury=partial(DeadLetterQuota(config.dead_letters, trimmer=queues.dead_letters).take, twin_id),
         )
         rules.restrict(endpoint.gate)
-        ordered = OrderedLists(self._order_socket, config.order_groups, twin_id, address, queues)
+        ordered = OrderedLists(
+            self._order_socket, config.order_groups, twin_id, address, queues, capacity=queues.capacity
+        )
         features = [
             Feature(run=partial(rules.remember, queues.keep_closed_commands), starts_early=True),
             Feature(run=None if workers is None else workers.run),

@@ -15,6 +15,7 @@ from rmb_peer.queues.base import LocalQueues
 from rmb_peer.queues.codec.ordered_messages import DEFAULT_GROUP
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.store.address import StoreAddress
+from rmb_peer.store.capacity import Capacity
 
 LOOK_S = 1.0
 """Seconds between updates of the reported status: the px member's health and the lengths of the ordered lists."""
@@ -26,7 +27,14 @@ class OrderedLists:
     """A gateway's ordered lists: submits client messages to a px member, and delivers committed ones to Redis."""
 
     def __init__(
-        self, socket: Path | None, groups: Sequence[str], twin: int, address: StoreAddress, queues: LocalQueues
+        self,
+        socket: Path | None,
+        groups: Sequence[str],
+        twin: int,
+        address: StoreAddress,
+        queues: LocalQueues,
+        *,
+        capacity: Capacity | None = None,
     ) -> None:
         """Set up the submission and delivery of ordered messages, without connecting to Redis or px.
 
@@ -36,8 +44,9 @@ class OrderedLists:
             twin: this gateway's twin id.
             address: the address of the gateway's Redis.
             queues: the local queues, for dead letters.
+            capacity: the site's, which limits unread lists.
         """
-        self._store = OrderStore(address)
+        self._store = OrderStore(address, capacity=capacity)
         self._counts = Counter(dict.fromkeys(("ordered", "refused", "handed over", "gaps", "invalid"), 0))
         self._submitter = Submitter(self._store, queues, twin, self._counts, time.time)
         self._socket = socket

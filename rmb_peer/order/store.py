@@ -16,6 +16,7 @@ from rmb_peer.queues.lists.list_room import ListRoom
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.address import StoreAddress
+from rmb_peer.store.capacity import Capacity
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES, pack
 from rmb_peer.store.full import DESPITE_FULL, call_of
@@ -126,10 +127,10 @@ class OrderStore:
     One connection is for the blocking wait for new messages, so that this does not delay other commands.
     """
 
-    def __init__(self, address: StoreAddress) -> None:
+    def __init__(self, address: StoreAddress, *, capacity: Capacity | None = None) -> None:
         self._clients = (StoreClient(address), StoreClient(address, answer_s_max=WAIT_S + ANSWER_S_MAX))
         self._store, self._taker = map(RetryingStore, self._clients)
-        self._room = ListRoom(call_of(self._clients[0]))
+        self._room = ListRoom(call_of(self._clients[0]), capacity)
         self.accepts_value = self._store.accepts_value
         outbox = (keys.ORDER_OUTBOX, keys.ORDER_STAMP)
         self._take = Script(DESPITE_FULL + script_source("order_take.lua"), (keys.ORDERED, *outbox), (TAKE_COUNT,))

@@ -1,20 +1,28 @@
 """The receiver's copy of a failed one-way message, on a real Redis."""
 
+import asyncio
 import json
 import time
+from collections import Counter
 from typing import Any
 
 import pytest
 
-from rmb_peer.durable import keys
+from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import Outcome
 from rmb_peer.durable.failed_copies import lacking
 from rmb_peer.durable.fetching import waiting_reports
 from rmb_peer.durable.lanes import report_queue
+from rmb_peer.durable.receiver import Receiver, Rules
 from rmb_peer.durable.transfer import Shared, Timing
+from rmb_peer.gateway.monitoring.held_back import sender_problems
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
+from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.keys import EXPIRY_CLOCK, lease_list
 from rmb_peer.queues.leasing.lease_upkeep import _SOURCE as WORKER_SCRIPT
+from rmb_peer.queues.lists import held_senders
+from rmb_peer.queues.lists.quotas import WaitingLimits
+from rmb_peer.queues.lists.service_lists import ServiceLists
 from tests.durable.test_local_programs import DAY_S, Site
 from tests.durable.test_local_programs import site as site
 
@@ -63,6 +71,25 @@ async def test_a_sender_waits_while_its_failed_messages_fill_their_room(site: Si
     assert not (await site.local.pushes(8, another, True))[0].waits
     await take_report(site)
     assert not (await site.local.pushes(7, another, True))[0].waits
+
+
+async def test_that_room_follows_the_disk_and_is_shared_by_a_partners_sites(site: Site, monkeypatch) -> None:
+    async def held(twin):
+        message = Message(uid="next", number=1, command="x", expiration_s=60, one_way=True, wants_copy=True)
+        batch = Batch(version=wire.VERSION, series=1, messages=[message])
+        await receiver.receive(twin, batch.SerializeToString(), True)
+        return [one.cause for one in sender_problems(lists.held.lasting(time.monotonic()), ["x"], str)]
+
+    monkeypatch.setattr(held_senders, "HELD_S", 0)
+    site.start_on_small_disk(sharing=lambda twin: [7, 8] if twin < 9 else [twin])
+    lists = ServiceLists(site.client, WaitingLimits())
+    rules = Rules(lambda *_: True, lambda _: asyncio.sleep(0, []))
+    receiver = Receiver(RetryingStore(site.client), lists, site.local, rules, site.journal, Counter())
+    await expire(site, payload=bytes(150_000))
+    assert await held(9) == []
+    (cause,) = await held(8)
+    assert "site 8 for 'x' are held back: the copies of its failed messages" in cause
+    assert await site.redis.llen("msgbus.x") == 1
 
 
 @pytest.mark.parametrize("error", [None, {"code": 7, "message": "no stock"}])

@@ -47,6 +47,7 @@ from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.live_groups import MustWait
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.store.address import Command, StoreAddress
+from rmb_peer.store.capacity import Capacity, DiskRoom
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.heartbeats import FILE_STATE
 from rmb_peer.store.script import Script
@@ -89,12 +90,18 @@ class Site:
         self.redis, self.client, self.waits_for_room = redis, client, 0
         self.start({})
 
-    def start(self, names: dict[str, int], redis_sync: RedisSync | None = None) -> None:
+    def start(self, names: dict[str, int], redis_sync: RedisSync | None = None, bytes_max=BYTES_MAX, **options) -> None:
         store, registry = Twice(self.client), OfflineRegistry()
-        quota = Quota(store, lambda *words: self.client.call(words), BYTES_MAX, 50)
+        quota = Quota(store, lambda *words: self.client.call(words), bytes_max, 50, **options)
         self.journal = Journal()
         parts = Names(registry, names), registry, self.journal, lambda: 30_000, lambda _: None
         self.local = LocalPrograms(store, quota, *parts, until_room=self.until_room, redis_sync=redis_sync)
+
+    def start_on_small_disk(self, **options: Any) -> None:
+        """One destination may hold 64 KiB, and one sender 128 KiB."""
+        capacity = Capacity(lambda *words: self.client.call(words))
+        capacity.disk = lambda: DiskRoom(2**20, 1)
+        self.start({}, bytes_max=None, capacity=capacity, **options)
 
     async def until_room(self) -> None:
         self.waits_for_room += 1
@@ -220,6 +227,32 @@ async def test_quotas_reject_only_what_does_not_fit(site: Site) -> None:
     await site.conclude()
     await site.send(json="x" * 15_000, receipt="accepted")
     assert await site.told() == ["accepted"]
+
+
+@pytest.mark.parametrize(("fields", "letters"), [({"receipt": "accepted"}, 0), ({}, 1)])
+async def test_a_rejection_takes_no_disk_if_its_program_awaits_it(site: Site, fields: Any, letters: int) -> None:
+    site.start_on_small_disk()
+    for _ in range(3):
+        await site.send(json="x" * 25_000, one_way=True, **fields)
+    assert (len(await site.queued()), len(await site.letters())) == (2, letters)
+    assert (await site.told()).count(429) == 1
+
+
+async def test_copies_count_against_their_destinations_part_of_the_disk(site: Site) -> None:
+    async def send(twin):
+        uid = await site.send(dst=twin, json="x" * 25_000, one_way=True, receipt="accepted")
+        await site.conclude()
+        return uid
+
+    site.start_on_small_disk()
+    first, second, *_ = [await send(twin) for twin in (7, 7, 7, 8)]
+    assert await site.told() == ["accepted", "accepted", 429, "accepted"]
+    await site.report(first, kind=Message.FINISHED)
+    third = await send(7)
+    assert await site.told() == ["accepted"]
+    for uid in (second, third):
+        await site.report(uid, kind=Message.FINISHED)
+    assert not await site.redis.hexists(keys.TOTALS, "spare:7")
 
 
 async def test_the_default_quota_follows_the_memory_limit_of_redis(site: Site) -> None:

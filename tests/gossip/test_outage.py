@@ -1,10 +1,13 @@
 """Unconfirmed publications while their author is cut off, and afterwards."""
 
 import random
+import time
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
+from rmb_peer.gateway.receiving.dead_letter_quota import SHARE, DeadLetterQuota
 from rmb_peer.gossip import large_data, outbox
 from rmb_peer.gossip.core.config import Profile
 from rmb_peer.gossip.core.messages import Held
@@ -12,8 +15,10 @@ from rmb_peer.gossip.core.node import GossipNode
 from rmb_peer.gossip.core.publication import Publication, decode_batch
 from rmb_peer.gossip.membership import JoinedTopic
 from rmb_peer.gossip.pieces import REQUEST
+from rmb_peer.gossip.publisher import Publisher
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import OtherError
+from rmb_peer.queues.dead.dead_letters import DeadLetterLimits
 
 
 class Shop:
@@ -185,6 +190,25 @@ async def test_what_a_neighbor_needed_and_has_not_fetched_becomes_a_dead_letter(
     shop.wait(13)
     assert (shop.dead, shop.topic.counts["unconfirmed"]) == (dead, unconfirmed)
     assert shop.outbox.is_empty
+
+
+async def test_unfetched_publications_beyond_the_quota_of_dead_letters_are_counted(shop):
+    async def conclude(_errors, letters, _entries):
+        buried.extend(letters)
+
+    buried, counted = [], []
+    trimmer = SimpleNamespace(bytes_in_force=40_000 / SHARE, not_stored=counted.append)
+    may_bury = partial(DeadLetterQuota(DeadLetterLimits(), trimmer=trimmer).take, 7)
+    queues = SimpleNamespace(conclude=conclude)
+    publisher = Publisher(7, None, None, shop.large, queues, None, None, time.time, may_bury=may_bury)
+    publisher._outboxes[shop.topic] = shop.outbox
+    shop.outbox.take_unfetched, take_unfetched = list, shop.outbox.take_unfetched
+    shop.say(20_000, 20_000)
+    shop.confirm()
+    shop.wait(13)
+    shop.outbox.take_unfetched = take_unfetched
+    assert len(await publisher.bury_unfetched()) == 2
+    assert (len(buried), counted) == (1, ["twin-quota"])
 
 
 async def test_a_payload_that_was_passed_over_does_not_outlast_the_later_ones(shop):

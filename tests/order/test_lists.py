@@ -28,6 +28,7 @@ from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.sdk import Client, GatewayError, NoAnswer, NotTaken, OrderGap
 from rmb_peer.store.address import StoreAddress
+from rmb_peer.store.capacity import Capacity, DiskRoom
 from rmb_peer.store.client import StoreClient
 from tests.support.processes import run_here
 from tests.support.px_members import cluster_files, history_is_cut, member
@@ -243,6 +244,21 @@ async def test_the_field_json_does_not_fill_a_list(place: Place, monkeypatch, ba
             await place.redis.rpop(LIST, read)
     finally:
         await kept.close()
+
+
+async def test_an_unread_list_stops_when_the_disk_has_no_room_left(place: Place, monkeypatch) -> None:
+    monkeypatch.setattr("rmb_peer.queues.lists.list_room.SHORT_BYTES_MIN", 0)
+    monkeypatch.setattr("rmb_peer.queues.lists.list_room.SHORT_FRACTION", 0)
+    capacity = Capacity(None)
+    capacity.disk = lambda: DiskRoom(2**30, 0)
+    values = [(n, write_entry(OrderedEntry(None, "g", "7", n, b"x", None))) for n in (1, 2, 3)]
+    kept = store.OrderStore(StoreAddress.of(place.redis), capacity=capacity)
+    try:
+        (before,) = await kept.positions(["g"])
+        handed = await kept.hand_over("g", before, store.Position("c", 3), values)
+    finally:
+        await kept.close()
+    assert (handed.pushed, bool(handed.obstacle)) == (1, True)
 
 
 async def test_a_gateway_that_the_cluster_forgot_goes_on(place: Place, monkeypatch) -> None:

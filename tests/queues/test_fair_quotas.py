@@ -10,7 +10,7 @@ from rmb_peer.gateway.monitoring.held_back import sender_problems
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.messages import incoming_request
-from rmb_peer.queues.lists.held_senders import GAP_S, HELD_S, HeldSenders
+from rmb_peer.queues.lists.held_senders import GAP_S, HELD_S, Filling, HeldSenders
 from rmb_peer.queues.lists.quotas import Retries, SenderQuotas, WaitingLimits
 from rmb_peer.queues.lists.retry_census import RetryCensus
 from rmb_peer.queues.lists.service_lists import DURABLE_FRACTION, LONG_LIST_FRACTION
@@ -95,7 +95,7 @@ def test_only_a_sender_that_gets_nothing_in_is_reported():
         assert not reported(now_s)
         held.admitted(9, "msgbus.x")
         for twin in (7, 8, 9):
-            held.turned_away(twin, twin, "msgbus.x", twin == 7, now_s)
+            held.turned_away(twin, twin, "msgbus.x", Filling.RETRIES if twin == 7 else Filling.REQUESTS, now_s)
     assert reported(HELD_S) == ["porto", "8"]
     assert reported(HELD_S, ["x"]) == ["porto"]
     assert not reported(HELD_S + GAP_S)

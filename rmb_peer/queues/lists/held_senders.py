@@ -1,5 +1,6 @@
 """Remembers the senders that a quota keeps out. No I/O."""
 
+from enum import Enum, auto
 from typing import NamedTuple
 
 from rmb_peer.runtime.lru import Lru
@@ -13,12 +14,21 @@ GAP_S = 90.0
 HELD_MAX = 100
 
 
+class Filling(Enum):
+    """What fills the quota of a sender."""
+
+    REQUESTS = auto()
+    RETRIES = auto()
+    FAILED_COPIES = auto()
+
+
 class HeldSender(NamedTuple):
     """A twin whose messages for a service's list were turned away from `since_s` until `last_s`."""
 
     twin: int
+    is_of_partner: bool
     list_name: str
-    has_many_retries: bool
+    filling: Filling
     since_s: float
     last_s: float
 
@@ -29,11 +39,11 @@ class HeldSenders:
     def __init__(self) -> None:
         self._held: Lru[tuple[int, str], HeldSender] = Lru(HELD_MAX)
 
-    def turned_away(self, share: int, twin: int, name: str, has_many_retries: bool, now_s: float) -> None:
+    def turned_away(self, share: int, twin: int, name: str, filling: Filling, now_s: float) -> None:
         """Note that a message was rejected or deferred."""
         last = self._held.get((share, name))
         since_s = last.since_s if last and now_s - last.last_s < GAP_S else now_s
-        self._held.put((share, name), HeldSender(twin, name, has_many_retries, since_s, now_s))
+        self._held.put((share, name), HeldSender(twin, share != twin, name, filling, since_s, now_s))
 
     def admitted(self, share: int, name: str) -> None:
         """Note that a message was accepted."""

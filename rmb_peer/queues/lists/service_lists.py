@@ -19,7 +19,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, DeliveryResult
 from rmb_peer.queues.codec.plain_json import PAYLOAD_BYTES_MAX, size_without_large_json
 from rmb_peer.queues.database.retrying_store import RetryingStore
-from rmb_peer.queues.lists.held_senders import HeldSenders
+from rmb_peer.queues.lists.held_senders import Filling, HeldSenders
 from rmb_peer.queues.lists.quotas import BURST_S, RATE_S_MIN, Retries, SenderQuotas, WaitingLimits
 from rmb_peer.queues.records.marks import were_delivered
 from rmb_peer.runtime.lru import Lru
@@ -235,7 +235,8 @@ class ServiceLists:
             refusal = self._quotas.bytes_refusal(share, size_bytes, 1.0, name=name)
         if refusal is not None:
             if request.ending is None:  # not a surplus response
-                self.held.turned_away(share, request.sender, name, self._quotas.has_many_retries(share), now_s)
+                filling = Filling.RETRIES if self._quotas.has_many_retries(share) else Filling.REQUESTS
+                self.held.turned_away(share, request.sender, name, filling, now_s)
             return refusal
         self.held.admitted(share, name)
         until_s = math.inf if request.stays else now_s + request.ttl_s
