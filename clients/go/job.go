@@ -28,9 +28,13 @@ func (w *worker) start(running context.Context, entry string) *job {
 	if j.Received == 0 {
 		j.Received = j.Now
 	}
-	j.Deadline = time.Unix(j.Received+j.Exp+1, 0).Add(time.Duration(w.ahead.Load())) // the gateway has rounded Now down
+	// The gateway has rounded Now down.
+	j.Deadline = time.Unix(j.Received+j.Exp+1, 0).Add(time.Duration(w.ahead.Load()))
+	if j.Deadline.Before(j.began) { // a retried dead letter
+		j.Deadline = time.Unix(j.began.Unix()+j.Exp+1, 0)
+	}
 	end := j.Deadline
-	if end.Before(j.began) { // a retried dead letter
+	if j.Exp <= 0 { // a program has pushed it without a lifetime
 		end = j.began.AddDate(1, 0, 0)
 	}
 	if limit := j.began.Add(w.Timeout); w.Timeout > 0 && limit.Before(end) {

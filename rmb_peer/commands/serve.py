@@ -102,8 +102,7 @@ The program is started without a shell, once per request. It gets
   RMB_TAG          its tag, empty when it has none
   RMB_SCHEMA       content type of the payload, empty when it has none
   RMB_ATTEMPT      1 at first, and one more with each retry; a worker's death does not count
-  RMB_DEADLINE     the Unix time at which the caller gives up; it ends no program. Ignore it in a stream, or if it
-                   has passed at the start, as for a retried dead letter
+  RMB_DEADLINE     the Unix time at which the caller gives up; it ends no program. Ignore it in a stream
 and the environment of serve, without the mnemonic, the ticket, and URLs with a password in variables called RMB_….
 
 Exit code 0: its standard output is the response, declared as application/json when it is JSON (or empty),

@@ -82,7 +82,7 @@ class Request:
         schema: the payload's content type, if the caller set one.
         tag: the caller's tag.
         uid: the request id.
-        ends_at_s: the request's deadline, in Unix seconds.
+        ends_at_s: the end of the request's lifetime, in Unix seconds by the gateway's clock; see `deadline_s`.
         sealed: whether the payload was encrypted in transit; `None` if the gateway does not report it.
         traceparent: the caller's W3C trace context; pass it to calls made for this request.
         proof: the request as JSON for `rmb-peer keys verify`, if the caller signed it.
@@ -110,12 +110,23 @@ class Request:
     attempt: int = 1
     _interrupted: list[bool] = field(default_factory=list, init=False, repr=False, compare=False)
     _began_s: float = field(default_factory=time.time, init=False, repr=False, compare=False)
+    _deadline_s: float | None = field(default=None, init=False, repr=False, compare=False)
+
+    def _set_deadline(self, life_s: int, clock_ahead_s: float) -> None:
+        """Correct the gateway's time. A request that starts late, such as a retried dead letter, lives again."""
+        deadline_s = self.ends_at_s + ROUNDING_S + clock_ahead_s
+        is_late = deadline_s <= self._began_s
+        object.__setattr__(self, "_deadline_s", self._began_s + life_s + ROUNDING_S if is_late else deadline_s)
+
+    @property
+    def deadline_s(self) -> float:
+        """When the caller stops waiting, in Unix seconds by this machine's clock."""
+        return self.ends_at_s + ROUNDING_S if self._deadline_s is None else self._deadline_s
 
     @property
     def should_stop(self) -> bool:
         """Whether the request is `cancelled`, or its caller has given up while the handler ran (not a stream)."""
-        # A request that starts after its deadline is a retried dead letter, or this machine's clock is ahead.
-        return self.cancelled or (not self.stream and self._began_s < self.ends_at_s + ROUNDING_S <= time.time())
+        return self.cancelled or (not self.stream and self._began_s < self.deadline_s <= time.time())
 
     @property
     def cancelled(self) -> bool:

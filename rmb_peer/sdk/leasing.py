@@ -32,6 +32,7 @@ from rmb_peer.queues.scripts import script_source, with_constants
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.late_handlers import HandlerWatch
+from rmb_peer.sdk.pushing import clock_ahead_s
 from rmb_peer.sdk.reconnect import PAUSE_S_MAX, RedisRetryBackoff
 from rmb_peer.sdk.request_reader import OrderedReader, RequestReader
 from rmb_peer.store.address import Command, StoreAddress
@@ -335,6 +336,8 @@ class LeaseHeartbeat:
         self.worker = worker
         self.store = SharedClient(StoreAddress.of(redis).with_silence_limit(lease_s / 4))
         """The client for all commands that do not block. `part` closes it."""
+        self.clock_ahead_s = 0.0
+        """How far this machine's clock is ahead of the gateway's. The first heartbeat and busy ones measure it."""
         self._url = url
         self._lease_s = lease_s
         self._clock = clock
@@ -442,10 +445,13 @@ class LeaseHeartbeat:
             commands.append(("HSET", keys.DESCRIPTIONS, *chain(*descriptions.items())))
         commands += (("EXISTS", slot.lease.list_name) for slot, _ in busy)
         answers = await pipeline_despite_full(self.store, commands)
+        is_first = self._last_s is None
         self._last_s = began_s
         for (slot, in_hand), held in zip(busy, answers[len(answers) - len(busy) :], strict=True):
             if not held and slot.in_hand is in_hand and not slot.is_lost:  # the same entry before and after the query
                 await slot.regain()
+        if busy or is_first:
+            self.clock_ahead_s = await clock_ahead_s(await self.store.connect())
 
     async def _renew_idle(self, process: str) -> bool:
         """Try to renew the key without a disk write. After a restart of Redis, janitors give it the default life."""

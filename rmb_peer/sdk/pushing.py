@@ -19,6 +19,9 @@ from rmb_peer.store.url import public_url
 
 MAY_BE_SENT = "The request may have been sent"
 
+_CLOCK_LEAD_S = 1.5  # `GatewayClock` rounds up by one to two seconds
+_CLOCK_ERROR_S = 2.0
+
 
 class GatewayClock:
     """Reads the gateway's time from Redis at most once a second, because this machine's clock may be wrong."""
@@ -45,6 +48,14 @@ class GatewayClock:
             return math.ceil(int(seconds) + int(micros) / 1e6 + float(ahead_s)) + 1
         except (TypeError, ValueError):  # the key is missing, or this Redis user may not read it
             return 0
+
+
+async def clock_ahead_s(connection: StoreConnection) -> float:
+    """Return how far this machine's clock is ahead of the gateway's; 0 if that is unknown or too little to measure."""
+    before_s = time.time()
+    gateway_s = await GatewayClock().now_s(connection) - _CLOCK_LEAD_S
+    ahead_s = min(max(gateway_s, before_s), time.time()) - gateway_s  # a slow reply is no difference
+    return ahead_s if gateway_s > 0 and abs(ahead_s) > _CLOCK_ERROR_S else 0.0
 
 
 async def push(

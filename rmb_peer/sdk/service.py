@@ -106,6 +106,7 @@ class Service:
         self._slots: list[Slot] = []
         self._loop_threads: LoopThreads | None = None
         self._watches: dict[LeaseList, HandlerWatch] = {}
+        self._clock_ahead_s: Callable[[], float] = float
         self._spare_workers = 0
         self._stopping = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -304,6 +305,7 @@ class Service:
         streams = StreamConnections(self._url, heart.store.address, heart.store)
         self._slots = [slot for command in self._commands for slot in self._slots_of(command, heart, streams)]
         self._watches = {slot.lease: slot.watch for slot in self._slots}
+        self._clock_ahead_s = lambda: heart.clock_ahead_s
         retries = {c.name: self._retries if c.retries is None else c.retries for c in self._commands}
         janitor = Janitor(RedisAdapter(redis, heart.store), period_s=min(PERIOD_S, self._lease_s))
         try:
@@ -439,14 +441,16 @@ class Service:
     ) -> LeaseResult:
         part = None
         watch = self._watches.get(lease)
+        request = _request(entry)
+        request._set_deadline(entry.expiration_s, self._clock_ahead_s())
         if entry.stream:
             writer = PartWriter(streams, entry, lease.list_name, self._stopping, lambda: _NOW)
-            outcome = await writer.run(command.answer(_request(entry), writer, watch))
+            outcome = await writer.run(command.answer(request, writer, watch))
             if outcome is None:
                 return LeaseResult("", b"")
             part = writer.count
         else:
-            outcome = await command.answer(_request(entry), None, watch)
+            outcome = await command.answer(request, None, watch)
         if isinstance(outcome.retry, NotStarted) and are_pools_closed():
             event(_LOG, logging.WARNING, "stopping, because the main thread has ended: keep it running to serve")
             self._stopping.set()

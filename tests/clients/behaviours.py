@@ -37,7 +37,7 @@ BEHAVIOURS = (
     stopping.cancellation_signals_the_handler,
     stopping.deadline_signals_the_handler,
     stopping.signal_does_not_precede_the_callers_timeout,
-    stopping.request_that_starts_late_has_no_deadline,
+    stopping.request_that_starts_late_gets_its_lifetime_again,
     serving.worker_takes_one_job_per_free_handler,
     stopping.stopping_worker_holds_no_request_that_it_has_not_started,
     serving.stop_finishes_the_running_jobs,

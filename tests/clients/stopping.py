@@ -71,12 +71,13 @@ async def signal_does_not_precede_the_callers_timeout(bench):
     assert time.time() > ends_s + 0.9
 
 
-async def request_that_starts_late_has_no_deadline(bench):
+async def request_that_starts_late_gets_its_lifetime_again(bench):
     """Such as a dead letter that is retried at its receiver."""
-    await _deliver(bench, "revived", 600, 1)
-    await bench.ask("call", command="silent", json=1, timeout=2)  # longer than a worker needs to notice a deadline
-    assert "stopped revived" not in bench.worker.output
-    await _cancel(bench, "revived")
+    await bench.work("empty")
+    began_s = time.time()
+    await _deliver(bench, "revived", 600, 2)
+    await bench.worker.until("stopped revived")
+    assert time.time() > began_s + 2
 
 
 async def timeout_fails_the_call_and_a_hung_handler_is_reported_and_abandoned(bench):

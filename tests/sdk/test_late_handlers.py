@@ -106,7 +106,7 @@ async def test_no_worker_is_said_to_wait_for_an_abandoned_thread(redis_url, redi
 
     @service.command("x")
     def work(request):
-        object.__setattr__(request, "ends_at_s", time.time() - 1)
+        object.__setattr__(request, "_deadline_s", time.time())
         service.stop()
         released.wait(PATIENCE_S)
 
@@ -137,9 +137,8 @@ async def test_a_deadline_cancels_nothing_until_a_stops_grace_has_passed(redis_u
     @service.command("x")
     async def work(request):
         assert not request.should_stop
-        object.__setattr__(request, "ends_at_s", time.time())
-        assert not request.should_stop
-        object.__setattr__(request, "ends_at_s", time.time() - 1)
+        assert request.deadline_s == request.ends_at_s + 1
+        object.__setattr__(request, "_deadline_s", time.time())
         await until(lambda: service._slots[0].watch._signal_at_s < time.monotonic())
         if stops:
             service.stop()
@@ -151,11 +150,22 @@ async def test_a_deadline_cancels_nothing_until_a_stops_grace_has_passed(redis_u
     assert answer["err"]["code"] == 504 if stops else value(answer) == [True, False]
 
 
-def test_a_stream_and_a_request_that_starts_late_have_no_deadline():
+def test_a_stream_and_a_request_that_a_test_has_made_late_do_not_stop():
     assert not Request("7", "x", b"", None, None, "u", 1).should_stop
     stream = Request("7", "x", b"", None, None, "u", 1, stream=True)
     object.__setattr__(stream, "_began_s", 0)
     assert not stream.should_stop
+
+
+@pytest.mark.parametrize(("gateway_ahead_s", "shift_s"), [(None, 0), (1, 0), (-20, 20), (1000, -1000)])
+async def test_the_deadline_is_by_this_machines_clock(redis_url, redis, gateway_ahead_s, shift_s):
+    if gateway_ahead_s is not None:
+        await redis.set(keys.EXPIRY_CLOCK, gateway_ahead_s)
+    service = Service(redis_url)
+    service.add("x", lambda request: request.deadline_s - request.ends_at_s - 1)
+    async with serving(service):
+        answer = await ask(redis, now=int(time.time()) + 2000)
+    assert value(answer) == pytest.approx(shift_s, abs=5 if shift_s else 0)
 
 
 async def test_the_deadline_counts_from_the_arrival_if_the_senders_clock_is_ahead(redis_url, redis):

@@ -42,7 +42,7 @@ export interface Fields extends PayloadFields {
 export class Job {
   /** The first fields of a response. */
   address: { ref?: string; dst?: string; now?: 0 } = {};
-  /** When the signal is due. Never, if the request starts after its deadline, as a retried dead letter does. */
+  /** When the signal is due. */
   deadlineMs = Infinity;
   /** Why the signal has fired, and when by `performance.now()`. */
   signalled?: { reason: RmbError; at: number };
@@ -57,14 +57,14 @@ export class Job {
     const getSignal = () => this.#signal();
     this.address = { ref, dst: src, now: 0 };
     const deadlineMs = 1000 * ((fields.received ?? fields.now) + fields.exp + 1) + this.clockAheadMs; // the gateway rounds down
-    this.deadlineMs = Date.now() < deadlineMs ? deadlineMs : Infinity;
+    this.deadlineMs = Date.now() < deadlineMs ? deadlineMs : Date.now() + 1000 * (fields.exp + 1); // a retried dead letter
     return {
       caller: src_name ?? src,
       uid: ref,
       attempt,
       key,
       traceparent,
-      deadline: new Date(deadlineMs),
+      deadline: new Date(this.deadlineMs),
       bytes: () => Buffer.from(fields.dat, "base64"),
       get signal() {
         return getSignal();

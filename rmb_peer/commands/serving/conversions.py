@@ -3,6 +3,7 @@
 The request's metadata becomes environment variables. A failure of the program becomes an error code and message.
 """
 
+import math
 from collections.abc import Collection, Mapping
 
 from rmb_peer.commands.joining import INVITATION_VARIABLES
@@ -10,7 +11,6 @@ from rmb_peer.commands.serving.program import ProgramEnding, Result
 from rmb_peer.commands.shared.secret import SECRET_VARIABLE
 from rmb_peer.sdk.errors import FAILED, TOO_LARGE, TOOK_TOO_LONG
 from rmb_peer.sdk.handling import Request
-from rmb_peer.sdk.late_handlers import ROUNDING_S
 from rmb_peer.transport.tickets import TICKET_VARIABLE
 
 _SECRETS = {SECRET_VARIABLE.encode(), TICKET_VARIABLE.encode(), INVITATION_VARIABLES[0].encode()}
@@ -36,7 +36,7 @@ def environment_for(request: Request, base: Mapping[bytes, bytes], kept: Collect
         "RMB_TAG": request.tag or "",
         "RMB_SCHEMA": request.schema or "",
         "RMB_ATTEMPT": str(request.attempt),
-        "RMB_DEADLINE": str(request.ends_at_s + ROUNDING_S),
+        "RMB_DEADLINE": str(math.ceil(request.deadline_s)),
     }
     if request.traceparent is not None:
         fields["TRACEPARENT"] = request.traceparent

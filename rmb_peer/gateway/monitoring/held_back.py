@@ -47,7 +47,5 @@ def destination_problems(destinations: Iterable[str], name_of: NameOf) -> Iterat
     for destination in destinations:
         site = (destination.isdecimal() and name_of(int(destination))) or destination
         cause = f"New durable messages for site {site} are rejected: its queue is full"
-        remedy = (
-            "start that site and its workers, `rmb-peer cancel` its messages, or see --durable-bytes-max and `df`"
-        )
+        remedy = "start that site and its workers, `rmb-peer cancel` its messages, or see --durable-bytes-max and `df`"
         yield Problem("destination_held_back", Severity.WARNING, cause, remedy, site)

@@ -18,8 +18,6 @@ final class Watch
     private bool $mayInterrupt = false;
     private ?float $signalledAt = null;
     private readonly float $deadline;
-    /** Never, if the request starts after its deadline, as a retried dead letter does. */
-    private readonly float $signalDueAt;
     private Deadline $nextStep;
 
     /**
@@ -34,8 +32,10 @@ final class Watch
         private readonly Closure $isGraceOver,
     ) {
         $receivedBy = ($fields['received'] ?? $fields['now'] ?? time()) + 1; // the gateway rounds down
-        $this->deadline = $receivedBy + ($fields['exp'] ?? 300) + $clockAhead;
-        $this->signalDueAt = microtime(true) < $this->deadline ? $this->deadline : INF;
+        $life = $fields['exp'] ?? 300;
+        $deadline = $receivedBy + $life + $clockAhead;
+        $isLate = $deadline <= microtime(true); // a retried dead letter
+        $this->deadline = $isLate ? microtime(true) + $life + 1 : $deadline;
         $this->nextStep = new Deadline(min(1, $lease->seconds / 3));
     }
 
@@ -77,7 +77,7 @@ final class Watch
     private function poll(): void
     {
         $now = microtime(true);
-        $this->signalledAt ??= $now >= $this->signalDueAt ? $now : null;
+        $this->signalledAt ??= $now >= $this->deadline ? $now : null;
         if (!$this->nextStep->hasPassed()) {
             return;
         }

@@ -26,8 +26,11 @@ final class Job {
     long seconds = message.optLong("exp");
     double endS = message.optDouble("received", message.optDouble("now", 0)) + seconds;
     long endMs = (long) (1000 * (endS + 1)) - aheadMs; // the gateway has rounded `now` down
+    if (endMs <= System.currentTimeMillis()) { // a retried dead letter
+      endMs = System.currentTimeMillis() + 1000 * (seconds + 1);
+    }
     deadline = seconds > 0 ? Instant.ofEpochMilli(endMs) : null;
-    if (deadline != null && deadline.isAfter(Instant.now())) { // not for a retried dead letter
+    if (deadline != null) {
       unlessReturned(Duration.between(Instant.now(), deadline), this::fire);
     }
   }
