@@ -20,12 +20,16 @@ REJECTED_S = 60.0
 REJECTED_MAX = 10
 """For how long a destination counts as held back after a rejection, and how many are remembered."""
 
+_QUEUE_CAUSE = "the durable queue for this destination is full"
+_COPIES_CAUSE = "the copies of delivered messages have no more room until this destination's workers respond to them"
+
 _USAGE = """
 local rows = {}
 for i, destination in ipairs(ARGV) do
   local own, all = unpack(redis.call("HMGET", DURABLE .. "totals", "spare:" .. destination, "spare"))
   rows[i] = { durable_usage(destination) }
   rows[i][6] = math.min(tonumber(own or 0), tonumber(all or 0)) -- an older release updates only the total
+  rows[i][7] = tonumber(all or 0)
 end
 return rows
 """
@@ -101,10 +105,11 @@ class Allowance:
         queued_bytes = self._queued_bytes[destination]
         if self._bytes_max and queued_bytes + size_bytes > self._share_bytes * stretch:
             self.on_rejected(destination)
-            return f"the durable queue for this destination is full ({self._share_bytes} bytes, --durable-share)"
+            return f"{_QUEUE_CAUSE} ({self._share_bytes} bytes, --durable-share)"
         if exceeds_disk:
             self.on_rejected(destination)
-            return f"the durable queue for this destination is full ({self.disk_bytes:.0f} bytes, its part of the disk)"
+            cause = _COPIES_CAUSE if self.copy_bytes.get(destination, 0) > queued_bytes else _QUEUE_CAUSE
+            return f"{cause} ({self.disk_bytes:.0f} bytes, its part of the disk)"
         if self._bytes_max and self._total_bytes + size_bytes > self._bytes_max * stretch:
             return f"the durable queues are full ({self._bytes_max} bytes, --durable-bytes-max)"
         self._queued_bytes[destination] += size_bytes
@@ -179,7 +184,9 @@ class Quota:
         }
         total_bytes = rows[0][2] * OVERHEAD_BYTES + rows[0][3]
         allowance = Allowance(await self.bytes_max(), self._share_percent, total_bytes, queued, lanes=lanes)
-        allowance.copy_bytes = {name: row[5] for name, row in zip(names, rows, strict=True)}
+        growth_bytes = await self.spare_bytes_max() + await self.bytes_max() - rows[0][6]
+        if not self._capacity.has_disk_for(growth_bytes):  # else their own limit stops them in time
+            allowance.copy_bytes = {name: row[5] for name, row in zip(names, rows, strict=True)}
         return allowance
 
     async def request_allowance(self, destinations: Iterable[str]) -> Allowance:

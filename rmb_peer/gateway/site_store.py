@@ -35,7 +35,7 @@ from rmb_peer.queues.database.instance_guard import (
     gateway_client_name,
 )
 from rmb_peer.queues.database.instance_key import InstanceKey
-from rmb_peer.queues.keys import FORMAT, LOCAL_REQUESTS, OWN_RECORD, STATUS, UID_KEY
+from rmb_peer.queues.keys import FORMAT, LATER, LOCAL_REQUESTS, OWN_RECORD, STATUS, UID_KEY
 from rmb_peer.queues.leasing.lease_events import LeaseEvent, listen
 from rmb_peer.queues.leasing.lease_upkeep import GatewayJanitor, await_workers, let_workers_finish
 from rmb_peer.queues.leasing.stranded import StrandedRequests
@@ -64,8 +64,12 @@ FIRST_SEARCH_S_MAX = 3.0
 
 _FLUSH_S_MAX = 1.0
 _POLL_S = 0.1
-OUTGOING_QUERIES = (f"HMGET {TOTALS} bytes spare", f"MEMORY USAGE {LOCAL_REQUESTS}")
-"""Measure the payloads that may be written to disk again before they leave the site."""
+OUTGOING_QUERIES = (
+    f"HMGET {TOTALS} bytes spare",
+    f"MEMORY USAGE {LOCAL_REQUESTS}",
+    f"MEMORY USAGE {LATER} SAMPLES 1000",
+)
+"""Measure the payloads that may be written to disk again before they leave the site, or at their next retry."""
 
 _LOG = get_logger("gateway")
 

@@ -39,6 +39,9 @@ PARTY_BYTES_MIN = 128 * 1024
 OUTGOING_COST = 2
 """Bytes of disk that each byte of a message for another site needs, because its delivery writes it again."""
 
+RETRY_FRACTION = 1 / 3
+"""The part of the disk's space for one sender's retries. Each attempt writes them again, so a compaction must fit."""
+
 
 class DiskRoom(NamedTuple):
     """The disk of an embedded Redis.
@@ -67,6 +70,7 @@ class Capacity:
         self._call = call
         self._machine_bytes = memory_bytes()
         self._reread_at_s = -math.inf
+        self._retry_bytes = math.inf
 
     async def refresh(self) -> None:
         """Read Redis's memory limit, unless that was done lately. After an error, the last value stays."""
@@ -101,11 +105,23 @@ class Capacity:
         return min(self.received_bytes * PARTY_FRACTION, self._party_disk_bytes())
 
     @property
+    def retry_bytes(self) -> float:
+        """The retries of one sender from which its failing commands get no more requests. It may be infinite."""
+        if (disk := self.disk()) is not None:  # else the last one holds, also while the disk is briefly full
+            self._retry_bytes = RETRY_FRACTION * disk.space_bytes
+        return self._retry_bytes
+
+    @property
     def destination_bytes(self) -> float:
         """The most that the disk allows to wait for one destination. It may be infinite."""
         disk = self.disk()
         burst_bytes = math.inf if disk is None else BURST_FRACTION * disk.space_bytes
         return min(self._party_disk_bytes(), burst_bytes) / OUTGOING_COST
+
+    def has_disk_for(self, outgoing_bytes: int) -> bool:
+        """Return whether so much more for other sites fits on the disk."""
+        disk = self.disk()
+        return disk is None or OUTGOING_COST * outgoing_bytes < disk.left_bytes
 
     def left_bytes(self, memory_left_bytes: int) -> int:
         """Return the lesser of this free memory and the room that is left on the disk."""

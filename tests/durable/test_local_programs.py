@@ -255,6 +255,19 @@ async def test_copies_count_against_their_destinations_part_of_the_disk(site: Si
     assert not await site.redis.hexists(keys.TOTALS, "spare:7")
 
 
+async def test_copies_whose_own_limit_fits_on_the_disk_reject_nothing(site: Site, monkeypatch) -> None:
+    """Workers that never respond worked like that in 0.7.0."""
+    monkeypatch.setattr(Capacity, "durable_bytes", 160_000)
+    capacity = Capacity(lambda *words: site.client.call(words))
+    site.start({}, bytes_max=None, capacity=capacity)
+    for _ in range(12):
+        copy_bytes = int(await site.redis.hget(keys.TOTALS, "spare") or 0)
+        capacity.disk = lambda used_bytes=2 * copy_bytes: DiskRoom(420_000, 420_000 - used_bytes)
+        await site.send(json="x" * 25_000, one_way=True, receipt="accepted")
+        await site.conclude()
+    assert await site.told() == ["accepted"] * 12
+
+
 async def test_the_default_quota_follows_the_memory_limit_of_redis(site: Site) -> None:
     await site.redis.config_set("maxmemory", 2**28)
     try:

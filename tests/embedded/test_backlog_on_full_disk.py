@@ -5,17 +5,24 @@ import itertools
 import os
 import shutil
 import sys
+import time
 from pathlib import Path
 
 import pytest
 from redis.exceptions import OutOfMemoryError
 
+from rmb_peer.cli import main
 from rmb_peer.durable.keys import TOTALS
 from rmb_peer.embedded.disk_space import DiskState
 from rmb_peer.gateway.site_store import OUTGOING_QUERIES
 from rmb_peer.inspection.store_reader import StoreReader
+from rmb_peer.protocol.address import Address
+from rmb_peer.queues.codec.messages import incoming_request
+from rmb_peer.queues.keys import LATER
 from rmb_peer.store.full import read_memory, run_despite_full
+from rmb_peer.store.info import info_of
 from rmb_peer.store.library import open_synchronous_redis
+from tests.support.processes import run_here
 from tests.support.services import valkey
 from tests.support.small_disk import run_on_small_disk
 from tests.support.waiting import until
@@ -43,6 +50,22 @@ async def checked(server, client) -> DiskState:
     await client.client_unpause()
     assert (await client.info("persistence"))["aof_last_write_status"] == "ok"
     return server.disk_state()
+
+
+@pytest.mark.slow
+async def test_retries_get_room_to_be_written_again_and_their_cancellation_needs_none(tmp_path):
+    async with valkey(tmp_path, port=0) as (server, client):
+        entry = incoming_request(
+            uid="u", source=Address(7), command="x", expiration_s=600, payload=os.urandom(2**20), tags=None,
+            schema=None, timestamp_s=int(time.time()),
+        )  # fmt: skip
+        await client.zadd(LATER, {b"01:1:x" + entry: 2**32})
+        server.disk.outgoing_queries = OUTGOING_QUERIES
+        before = await server.disk._measure(info_of(await server.disk._ask(b"INFO")))
+        assert before.outgoing_bytes > 2**20
+        await run_here(main, "cancel", "--retries", "--site", "7", "--redis", server.url)
+        assert not await client.exists(LATER)
+        assert (await client.info("persistence"))["aof_current_size"] < before.file_bytes + 2**16
 
 
 async def fill_and_drain(folder: Path, role: str, size: int) -> None:

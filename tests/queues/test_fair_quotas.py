@@ -14,7 +14,7 @@ from rmb_peer.queues.lists.held_senders import GAP_S, HELD_S, Filling, HeldSende
 from rmb_peer.queues.lists.quotas import Retries, SenderQuotas, WaitingLimits
 from rmb_peer.queues.lists.retry_census import RetryCensus
 from rmb_peer.queues.lists.service_lists import DURABLE_FRACTION, LONG_LIST_FRACTION
-from rmb_peer.store.capacity import Capacity
+from rmb_peer.store.capacity import Capacity, DiskRoom
 from tests.queues.test_service_lists import DELIVERED, SHARE_USED, request, setup
 
 MIB = 2**20
@@ -60,6 +60,19 @@ def test_a_failing_command_leaves_room_for_durable_messages_to_another(senders, 
             retries.setdefault((twin, "order"), Retries()).add(1, 50_000)
             quotas.charge_retries(retries)
     assert quotas.refusal("stock", 1, 60_000, DURABLE_FRACTION) is None
+
+
+def test_a_failing_command_stops_while_a_compaction_of_its_retries_still_fits_on_the_disk():
+    capacity = Capacity(None)
+    capacity.disk = lambda: DiskRoom(96 * MIB, 20 * MIB)
+    quotas = SenderQuotas(WaitingLimits())
+    quotas.retry_bytes_max = lambda: capacity.retry_bytes
+    quotas.charge_retries({(7, "a"): Retries(1, 31 * MIB)})
+    assert quotas.refusal("a", 7, MIB) is None
+    quotas.charge_retries({(7, "a"): Retries(1, 12 * MIB, list_bytes=19 * MIB)})
+    quotas.add("a", 7, MIB, 60, 0)
+    capacity.disk = lambda: None
+    assert [quotas.refusal(*to, MIB) for to in (("a", 7), ("b", 7), ("a", 8))] == [SHARE_USED, None, None]
 
 
 def test_small_retries_are_limited_by_number_and_leave_room_for_other_commands():

@@ -11,9 +11,10 @@ from rmb_peer.queues.lists.cancel_search import twin_of
 from rmb_peer.store.full import DESPITE_FULL
 
 _CANCEL = f"""{DESPITE_FULL}
-if not redis.call('ZSCORE', KEYS[1], ARGV[1]) then return 0 end
+local rank = redis.call('ZRANK', KEYS[1], ARGV[1])
+if not rank then return 0 end
 redis.call('LPUSH', KEYS[2], ARGV[2]) -- first, so that an error removes nothing
-return redis.call('ZREM', KEYS[1], ARGV[1])
+return redis.call('ZREMRANGEBYRANK', KEYS[1], rank, rank) -- ZREM would write the payload to the disk again
 """
 
 

@@ -46,6 +46,6 @@ def destination_problems(destinations: Iterable[str], name_of: NameOf) -> Iterat
     """Yield the destinations, given by twin id or name, for which new durable messages are rejected."""
     for destination in destinations:
         site = (destination.isdecimal() and name_of(int(destination))) or destination
-        cause = f"New durable messages for site {site} are rejected: its queue is full"
-        remedy = "start that site and its workers, `rmb-peer cancel` its messages, or see --durable-bytes-max and `df`"
+        cause = f"New durable messages for site {site} are rejected: unsent or unfinished ones fill its quota"
+        remedy = "start that site, let its workers respond, `rmb-peer cancel` its messages, or see --durable-bytes-max"
         yield Problem("destination_held_back", Severity.WARNING, cause, remedy, site)

@@ -96,10 +96,14 @@ class WaitingLimits:
 
 @dataclass(slots=True)
 class Retries:
-    """The number and size of some requests that wait for a retry."""
+    """The number and size of some requests that wait for a retry.
+
+    `list_bytes` is the memory of their service's list, which has those that are due, plus what has arrived since.
+    """
 
     count: float = 0
     size_bytes: float = 0
+    list_bytes: int = 0
 
     def add(self, count: float, size_bytes: float) -> None:
         """Count further requests."""
@@ -171,9 +175,11 @@ class SenderQuotas:
         """A further limit, on the memory that the requests really use. It is not divided among the senders."""
         self.sender_bytes_max: Callable[[], float] = lambda: math.inf
         """Returns a further limit, on the memory that one sender's requests really use."""
+        self.retry_bytes_max: Callable[[], float] = lambda: math.inf
+        """Returns the size of a sender's retries from which its failing commands get no more requests."""
         self._entries_of_twin = Counter[int]()
         self._retries: dict[int, Retries] = {}
-        self._failing: dict[tuple[int, str], float] = {}
+        self._failing: dict[tuple[int, str], Retries] = {}
         self._retried_bytes = 0.0
         self._unchecked_bytes = 0
 
@@ -193,7 +199,7 @@ class SenderQuotas:
 
         What a sender has beyond its quota, for example from an earlier release, does not count against the others.
         """
-        self._failing = {key: one.size_bytes for key, one in found.items()}
+        self._failing = dict(found)
         self._retries = {}
         for (twin, _), one in found.items():
             self._retries.setdefault(twin, Retries()).add(one.count, one.size_bytes + one.count * RETRY_BYTES)
@@ -226,8 +232,11 @@ class SenderQuotas:
     def bytes_refusal(self, twin: int, size_bytes: int, fraction: float, *, name: str = "") -> DeliveryResult | None:
         """Like `refusal`, without the limit on a list's entries. One message is always allowed, however large."""
         retries = self._retries.get(twin) or Retries()
-        weight = 1 if (twin, name) in self._failing else OTHER_COMMANDS_WEIGHT
+        failing = self._failing.get((twin, name))
+        weight = 1 if failing else OTHER_COMMANDS_WEIGHT
         if retries.count * weight >= LATER_ENTRIES_MAX * fraction:
+            return DeliveryResult.SHARE_USED
+        if failing and retries.size_bytes + failing.list_bytes > self.retry_bytes_max():
             return DeliveryResult.SHARE_USED
         if not self._bytes_max:
             return None
@@ -282,7 +291,7 @@ class SenderQuotas:
         found = self._lists.get(name)
         listed_bytes = 0 if found is None else found.bytes_of_twin.get(twin, 0)
         quota_bytes = min(self._twin_bytes_max, self.sender_bytes_max())
-        is_failing = self._failing.get((twin, name), 0) > quota_bytes * SHORT_SHARE
+        is_failing = self._failing.get((twin, name), Retries()).size_bytes > quota_bytes * SHORT_SHARE
         return is_failing or listed_bytes > self._twin_bytes_max * SHORT_SHARE
 
     def add(self, name: str, twin: int, size_bytes: int, until_s: float, now_s: float, marks: bool = True) -> float:
@@ -297,6 +306,8 @@ class SenderQuotas:
 
     def add_all(self, name: str, twin: int, sizes: Sequence[int], until_s: float, now_s: float, marks: bool) -> float:
         """Like `add`, for messages that differ only in size."""
+        if failing := self._failing.get((twin, name)):
+            failing.list_bytes += sum(sizes)
         count = len(sizes)
         self._now_s = now_s
         self._added += count

@@ -72,7 +72,15 @@ class RetryCensus:
                 name = keys.command_list(command.decode(errors="replace"))
                 found[self._lists.share(int(twin)), name].add(1, size_bytes)
             await pause_after(began_s)
+        list_bytes = {name: await self._memory_of(name) for name in {name for _, name in found}}
+        for (_, name), retries in found.items():
+            retries.list_bytes = list_bytes[name]
         self._lists.charge_retries(found)
+
+    async def _memory_of(self, name: str) -> int:
+        with suppress(exceptions.ResponseError):  # some hosts forbid it
+            return int(await self._store.call(("MEMORY", "USAGE", name)) or 0)
+        return 0
 
     async def _catch_up(self) -> None:
         self._has_looked.clear()

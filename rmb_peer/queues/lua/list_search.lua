@@ -28,7 +28,8 @@ while entries_left > 0 and bytes_left > 0 do
     entry = redis.call("ZREVRANGE", LATER, at, at)[1]
     local _, last, command_bytes = (entry or ""):find("^%d+:(%d+):")
     local is_wanted = last and (not ARGV[5] or entry:sub(last + 1, last + command_bytes) == ARGV[5])
-    removed = is_wanted and selects(entry, last + command_bytes + 1, LATER) and redis.call("ZREM", LATER, entry)
+    removed = is_wanted and selects(entry, last + command_bytes + 1, LATER)
+    if removed then redis.call("ZREMRANGEBYRANK", LATER, -1 - at, -1 - at) end -- ZREM would write the payload again
   end
   if not entry then return found end
   if not removed then at = at + 1 end

@@ -41,7 +41,9 @@ else
   entry = string.sub(identity, tonumber(ARGV[11]))
   local is_known, waits = pcall(must_wait, entry)
   if is_known and waits then return nil end
-  if redis.call("ZREM", KEYS[1], identity) == 0 then return 0 end
+  local rank = redis.call("ZRANK", KEYS[1], identity)
+  if not rank then return 0 end
+  redis.call("ZREMRANGEBYRANK", KEYS[1], rank, rank) -- ZREM would write the payload to the disk again
 end
 
 if action == "bury" then
