@@ -3,6 +3,7 @@
 import logging
 import re
 import shutil
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -30,6 +31,9 @@ LAST_BYTES_MAX = 4 * 1024 * 1024
 SPACE_CHECKS = 10
 """The quotas follow the largest space of this many checks, because Valkey frees a compacted file only gradually."""
 
+BURST_S = 60.0
+"""Seconds for which the largest result of `burst_queries` counts, because due retries are elsewhere for a while."""
+
 _PAUSE = b"CLIENT PAUSE 1000 WRITE"  # never ended early, which would also end a backup's pause
 _NUMBER = re.compile(rb"(?m)^:?(\d+)\r?$")
 _LOG = get_logger("embedded")
@@ -40,6 +44,7 @@ class DiskKeeper:
 
     Attributes:
         outgoing_queries: commands whose replies add up to `DiskSpace.outgoing_bytes`.
+        burst_queries: the same for a further part of them, which may all be written again at any moment.
         state: the result of the last check.
         room: what the last check has left for the quotas; `None` while the disk is full.
         is_tight: whether the disk needs frequent checks.
@@ -55,7 +60,10 @@ class DiskKeeper:
         self._limit_bytes: int | None = None
         self._file_bytes = self._last_bytes = 0
         self._compacted: DiskSpace | None = None
+        self._burst_bytes = 0
+        self._burst_until_s = 0.0
         self.outgoing_queries: tuple[str, ...] = ()
+        self.burst_queries: tuple[str, ...] = ()
         self.state = DiskState.HEALTHY
         self.room: DiskRoom | None = None
         self._spaces_bytes = deque[int](maxlen=SPACE_CHECKS)
@@ -99,17 +107,24 @@ class DiskKeeper:
         room_bytes = self._reserve.room_bytes()
         unwritten_bytes = int(fields["aof_buffer_length"])
         file_bytes = int(fields["aof_current_size"]) + unwritten_bytes
-        sizes = [await self._ask(query.encode()) or b"" for query in self.outgoing_queries]
+        burst_bytes = await self._sum(self.burst_queries)
+        if burst_bytes >= self._burst_bytes or time.monotonic() > self._burst_until_s:
+            self._burst_bytes = burst_bytes
+            self._burst_until_s = time.monotonic() + BURST_S
         return DiskSpace(
             disk_bytes=shutil.disk_usage(self._folder).total,
             room_bytes=room_bytes - unwritten_bytes,
             file_bytes=file_bytes,
             appended_bytes=file_bytes - int(fields["aof_base_size"]),
             data_bytes=int(fields["used_memory"]) - int(fields["mem_aof_buffer"]) - int(fields["used_memory_startup"]),
-            outgoing_bytes=sum(int(number) for reply in sizes for number in _NUMBER.findall(reply)),
+            outgoing_bytes=self._burst_bytes + await self._sum(self.outgoing_queries),
             keys=int(fields.get("db0", "0").removeprefix("keys=").partition(",")[0]),
             was_full=is_alarm(int(fields["maxmemory"])),
         )
+
+    async def _sum(self, queries: tuple[str, ...]) -> int:
+        replies = [await self._ask(query.encode()) or b"" for query in queries]
+        return sum(int(number) for reply in replies for number in _NUMBER.findall(reply))
 
     async def _switch_alarm(self, maxmemory: int) -> None:
         if is_alarm(maxmemory):
@@ -128,7 +143,8 @@ class DiskKeeper:
 
     async def _protect_compaction(self, space: DiskSpace) -> None:
         self.is_busy = True
-        if (start := self._compacted) and space.file_bytes - start.file_bytes > start.slack_bytes // 3:
+        start = self._compacted
+        if start and space.file_bytes - start.file_bytes + self._burst_bytes > start.slack_bytes // 3:
             await self._ask(_PAUSE)
 
     def _note_room(self, space: DiskSpace) -> None:

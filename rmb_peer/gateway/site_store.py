@@ -64,12 +64,11 @@ FIRST_SEARCH_S_MAX = 3.0
 
 _FLUSH_S_MAX = 1.0
 _POLL_S = 0.1
-OUTGOING_QUERIES = (
-    f"HMGET {TOTALS} bytes spare",
-    f"MEMORY USAGE {LOCAL_REQUESTS}",
-    f"MEMORY USAGE {LATER} SAMPLES 1000",
-)
-"""Measure the payloads that may be written to disk again before they leave the site, or at their next retry."""
+OUTGOING_QUERIES = (f"HMGET {TOTALS} bytes spare", f"MEMORY USAGE {LOCAL_REQUESTS}")
+"""Measure the payloads that may be written to disk again before they leave the site."""
+
+RETRY_QUERIES = (f"MEMORY USAGE {LATER} SAMPLES 1000",)
+"""Measure the waiting retries. All that are due are written again at once."""
 
 _LOG = get_logger("gateway")
 
@@ -361,6 +360,7 @@ async def _server(
     except (EmbeddedServerFailed, OSError) as error:
         raise OtherError(str(error)) from None
     embedded.disk.outgoing_queries = OUTGOING_QUERIES
+    embedded.disk.burst_queries = RETRY_QUERIES
     keeper = asyncio.create_task(embedded.keep_running())
     try:
         yield (

@@ -39,8 +39,8 @@ PARTY_BYTES_MIN = 128 * 1024
 OUTGOING_COST = 2
 """Bytes of disk that each byte of a message for another site needs, because its delivery writes it again."""
 
-RETRY_FRACTION = 1 / 3
-"""The part of the disk's space for one sender's retries. Each attempt writes them again, so a compaction must fit."""
+RETRY_FRACTION = 1 / 6
+"""The part of the disk's space for one sender's retries. An attempt writes each twice; a compaction must still fit."""
 
 
 class DiskRoom(NamedTuple):

@@ -7,14 +7,16 @@ import shutil
 import sys
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from redis.exceptions import OutOfMemoryError
 
 from rmb_peer.cli import main
 from rmb_peer.durable.keys import TOTALS
+from rmb_peer.embedded.disk_keeper import DiskKeeper
 from rmb_peer.embedded.disk_space import DiskState
-from rmb_peer.gateway.site_store import OUTGOING_QUERIES
+from rmb_peer.gateway.site_store import OUTGOING_QUERIES, RETRY_QUERIES
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues.codec.messages import incoming_request
@@ -60,12 +62,28 @@ async def test_retries_get_room_to_be_written_again_and_their_cancellation_needs
             schema=None, timestamp_s=int(time.time()),
         )  # fmt: skip
         await client.zadd(LATER, {b"01:1:x" + entry: 2**32})
-        server.disk.outgoing_queries = OUTGOING_QUERIES
+        server.disk.burst_queries = RETRY_QUERIES
         before = await server.disk._measure(info_of(await server.disk._ask(b"INFO")))
         assert before.outgoing_bytes > 2**20
         await run_here(main, "cancel", "--retries", "--site", "7", "--redis", server.url)
         assert not await client.exists(LATER)
         assert (await client.info("persistence"))["aof_current_size"] < before.file_bytes + 2**16
+
+
+@pytest.mark.parametrize(("retry_bytes", "pauses"), [(0, False), (2**20, True)])
+async def test_writes_stay_paused_during_a_compaction_that_due_retries_would_break(tmp_path, retry_bytes, pauses):
+    async def ask(command):
+        asked.append(command)
+        return b":%d\r\n" % retry_bytes
+
+    asked = []
+    fields = {"aof_buffer_length": 0, "aof_current_size": 2**24, "aof_base_size": 0, "maxmemory": 2**30}
+    fields |= {"used_memory": 2**23, "mem_aof_buffer": 0, "used_memory_startup": 0}
+    keeper = DiskKeeper(tmp_path, SimpleNamespace(room_bytes=lambda: 2**23 + 2**21), ask)
+    keeper.burst_queries = RETRY_QUERIES
+    keeper._compacted = await keeper._measure(fields)
+    await keeper._protect_compaction(await keeper._measure(fields))
+    assert any(b"PAUSE" in command for command in asked) == pauses
 
 
 async def fill_and_drain(folder: Path, role: str, size: int) -> None:

@@ -67,9 +67,9 @@ def test_a_failing_command_stops_while_a_compaction_of_its_retries_still_fits_on
     capacity.disk = lambda: DiskRoom(96 * MIB, 20 * MIB)
     quotas = SenderQuotas(WaitingLimits())
     quotas.retry_bytes_max = lambda: capacity.retry_bytes
-    quotas.charge_retries({(7, "a"): Retries(1, 31 * MIB)})
+    quotas.charge_retries({(7, "a"): Retries(1, 15 * MIB)})
     assert quotas.refusal("a", 7, MIB) is None
-    quotas.charge_retries({(7, "a"): Retries(1, 12 * MIB, list_bytes=19 * MIB)})
+    quotas.charge_retries({(7, "a"): Retries(1, 6 * MIB, list_bytes=9 * MIB)})
     quotas.add("a", 7, MIB, 60, 0)
     capacity.disk = lambda: None
     assert [quotas.refusal(*to, MIB) for to in (("a", 7), ("b", 7), ("a", 8))] == [SHARE_USED, None, None]

@@ -47,5 +47,7 @@ def destination_problems(destinations: Iterable[str], name_of: NameOf) -> Iterat
     for destination in destinations:
         site = (destination.isdecimal() and name_of(int(destination))) or destination
         cause = f"New durable messages for site {site} are rejected: unsent or unfinished ones fill its quota"
-        remedy = "start that site, let its workers respond, `rmb-peer cancel` its messages, or see --durable-bytes-max"
+        remedy = (
+            "start that site, let its workers respond, `rmb-peer cancel` unsent messages, or see --durable-bytes-max"
+        )
         yield Problem("destination_held_back", Severity.WARNING, cause, remedy, site)
