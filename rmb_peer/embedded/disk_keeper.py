@@ -120,6 +120,7 @@ class DiskKeeper:
             outgoing_bytes=self._burst_bytes + await self._sum(self.outgoing_queries),
             keys=int(fields.get("db0", "0").removeprefix("keys=").partition(",")[0]),
             was_full=is_alarm(int(fields["maxmemory"])),
+            burst_bytes=self._burst_bytes,
         )
 
     async def _sum(self, queries: tuple[str, ...]) -> int:

@@ -56,6 +56,7 @@ class DiskSpace:
         outgoing_bytes: the payloads that may be written again, for example as dead letters.
         keys: the number of keys.
         was_full: whether new messages are being rejected.
+        burst_bytes: the part of `outgoing_bytes` that may be written at once, before the next measurement.
     """
 
     disk_bytes: int
@@ -66,6 +67,7 @@ class DiskSpace:
     outgoing_bytes: int
     keys: int
     was_full: bool
+    burst_bytes: int = 0
 
     @property
     def is_full(self) -> bool:
@@ -125,7 +127,8 @@ class DiskSpace:
     def _drain_bytes(self) -> int:
         """The room for the writes that drain the data, or for compactions meanwhile if that is less."""
         writes_bytes = 2 * self.outgoing_bytes + self.keys * KEY_WRITES_BYTES + self.data_bytes // 16
-        return min(writes_bytes, self.data_bytes + min(self.data_bytes // 2, self.keys * KEY_GROWTH_BYTES))
+        compaction_bytes = self.data_bytes + min(self.data_bytes // 2, self.keys * KEY_GROWTH_BYTES)
+        return min(writes_bytes, compaction_bytes) + self.burst_bytes
 
     @property
     def _room_bytes_min(self) -> int:

@@ -40,7 +40,7 @@ OUTGOING_COST = 2
 """Bytes of disk that each byte of a message for another site needs, because its delivery writes it again."""
 
 RETRY_FRACTION = 1 / 6
-"""The part of the disk's space for one sender's retries. An attempt writes each twice; a compaction must still fit."""
+"""The part of the disk's space for retries. An attempt writes each twice; a compaction must still fit."""
 
 
 class DiskRoom(NamedTuple):
@@ -106,7 +106,7 @@ class Capacity:
 
     @property
     def retry_bytes(self) -> float:
-        """The retries of one sender from which its failing commands get no more requests. It may be infinite."""
+        """The size of the retries from which failing commands get no more requests. It may be infinite."""
         if (disk := self.disk()) is not None:  # else the last one holds, also while the disk is briefly full
             self._retry_bytes = RETRY_FRACTION * disk.space_bytes
         return self._retry_bytes

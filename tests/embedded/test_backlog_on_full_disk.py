@@ -15,7 +15,7 @@ from redis.exceptions import OutOfMemoryError
 from rmb_peer.cli import main
 from rmb_peer.durable.keys import TOTALS
 from rmb_peer.embedded.disk_keeper import DiskKeeper
-from rmb_peer.embedded.disk_space import DiskState
+from rmb_peer.embedded.disk_space import DiskSpace, DiskState
 from rmb_peer.gateway.site_store import OUTGOING_QUERIES, RETRY_QUERIES
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.address import Address
@@ -64,10 +64,18 @@ async def test_retries_get_room_to_be_written_again_and_their_cancellation_needs
         await client.zadd(LATER, {b"01:1:x" + entry: 2**32})
         server.disk.burst_queries = RETRY_QUERIES
         before = await server.disk._measure(info_of(await server.disk._ask(b"INFO")))
-        assert before.outgoing_bytes > 2**20
+        assert before.outgoing_bytes == before.burst_bytes > 2**20
         await run_here(main, "cancel", "--retries", "--site", "7", "--redis", server.url)
         assert not await client.exists(LATER)
         assert (await client.info("persistence"))["aof_current_size"] < before.file_bytes + 2**16
+
+
+def test_the_reserve_holds_a_compaction_after_all_retries_were_written_at_once():
+    data_bytes = 20 * 2**20
+    sizes = dict.fromkeys(("file_bytes", "data_bytes", "outgoing_bytes", "burst_bytes"), data_bytes)
+    space = DiskSpace(disk_bytes=96 * 2**20, room_bytes=76 * 2**20, appended_bytes=0, keys=9, was_full=False, **sizes)
+    assert not space.is_full
+    assert space.reserve_bytes > 2 * data_bytes
 
 
 @pytest.mark.parametrize(("retry_bytes", "pauses"), [(0, False), (2**20, True)])

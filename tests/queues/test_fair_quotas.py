@@ -75,6 +75,13 @@ def test_a_failing_command_stops_while_a_compaction_of_its_retries_still_fits_on
     assert [quotas.refusal(*to, MIB) for to in (("a", 7), ("b", 7), ("a", 8))] == [SHARE_USED, None, None]
 
 
+def test_the_retries_of_several_senders_share_that_room_except_with_one_that_has_few():
+    quotas = SenderQuotas(WaitingLimits())
+    quotas.retry_bytes_max = lambda: 16 * MIB
+    quotas.charge_retries({(7, "a"): Retries(1, 9 * MIB), (8, "a"): Retries(1, 9 * MIB), (9, "a"): Retries(1, 1000)})
+    assert [quotas.refusal("a", twin, 1000) for twin in (7, 8, 9, 10)] == [SHARE_USED, SHARE_USED, None, None]
+
+
 def test_small_retries_are_limited_by_number_and_leave_room_for_other_commands():
     quotas = SenderQuotas(WaitingLimits(bytes_max=0))
     quotas.charge_retries({(7, "a"): Retries(keys.LATER_ENTRIES_MAX, 0)})

@@ -176,7 +176,7 @@ class SenderQuotas:
         self.sender_bytes_max: Callable[[], float] = lambda: math.inf
         """Returns a further limit, on the memory that one sender's requests really use."""
         self.retry_bytes_max: Callable[[], float] = lambda: math.inf
-        """Returns the size of a sender's retries from which its failing commands get no more requests."""
+        """Returns the size of the retries from which failing commands get no more requests."""
         self._entries_of_twin = Counter[int]()
         self._retries: dict[int, Retries] = {}
         self._failing: dict[tuple[int, str], Retries] = {}
@@ -208,7 +208,7 @@ class SenderQuotas:
 
     def should_count_retries(self) -> bool:
         """Return true once for each quarter of a sender's quota that was added: it may all be retries by now."""
-        if not 0 < self._twin_bytes_max <= 4 * self._unchecked_bytes:
+        if not 0 < min(self._twin_bytes_max, self.retry_bytes_max()) <= 4 * self._unchecked_bytes:
             return False
         self._unchecked_bytes = 0
         return True
@@ -236,7 +236,7 @@ class SenderQuotas:
         weight = 1 if failing else OTHER_COMMANDS_WEIGHT
         if retries.count * weight >= LATER_ENTRIES_MAX * fraction:
             return DeliveryResult.SHARE_USED
-        if failing and retries.size_bytes + failing.list_bytes > self.retry_bytes_max():
+        if failing and self._retries_crowd_disk(retries.size_bytes, failing.list_bytes):
             return DeliveryResult.SHARE_USED
         if not self._bytes_max:
             return None
@@ -255,6 +255,12 @@ class SenderQuotas:
         if own_bytes and listed_bytes + retries.size_bytes * weight + size_bytes > self._twin_bytes_max * fraction:
             return DeliveryResult.SHARE_USED
         return DeliveryResult.NO_ROOM if all_bytes and all_bytes + size_bytes > self._bytes_max * fraction else None
+
+    def _retries_crowd_disk(self, own_bytes: float, list_bytes: int) -> bool:
+        """Return whether a sender's retries have reached their limit. Those of others count if it has more than few."""
+        bytes_max = self.retry_bytes_max()
+        retry_bytes = max(own_bytes, self._retried_bytes) if own_bytes > bytes_max * SHORT_SHARE else own_bytes
+        return retry_bytes + list_bytes > bytes_max
 
     def drains_within(self, name: str, seconds: float, now_s: float) -> bool:
         """Return whether a service is popping the list `name` fast enough to empty it within `seconds`."""

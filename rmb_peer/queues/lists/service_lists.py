@@ -239,7 +239,8 @@ class ServiceLists:
                 filling = Filling.RETRIES if self._quotas.has_many_retries(share) else Filling.REQUESTS
                 self.held.turned_away(share, request.sender, name, filling, now_s)
             return refusal
-        self.held.admitted(share, name)
+        if not self._quotas.has_many_retries(share):  # else one may slip in while they are due
+            self.held.admitted(share, name)
         until_s = math.inf if request.stays else now_s + request.ttl_s
         return _whole_seconds(self._quotas.add(name, share, size_bytes, until_s, now_s, marks=not durable))
 
