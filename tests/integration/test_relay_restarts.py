@@ -49,6 +49,9 @@ async def test_every_request_is_answered_once(tmp_path: Path, times: int, period
         a, b = net.sites
         for place in net.sites:
             place.serve("test.echo")
+        for place, other in ((a, b), (b, a)):  # a site's first lookup needs the registry, which stops with the relay
+            await place.redis.lpush("msgbus.system.local", request_json(other.twin, exp=300))
+            assert payload((await place.pop_all(1))[0]) == b"hello"
         ended = asyncio.Event()
         _, *asked = await asyncio.gather(
             restart(net, times, period_s, ended), ask(a, b.twin, ended), ask(b, a.twin, ended)
