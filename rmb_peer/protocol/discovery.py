@@ -133,6 +133,8 @@ def one_line(text: str) -> str:
 def check_description(text: str) -> str:
     """Validate and return a command's description, with ordinary spaces in place of special ones.
 
+    Invisible joiners are removed, as in a joined emoji, because readers would show them as `?`.
+
     Raises:
         ValueError: it is too long, or is not one line of printable characters.
     """
@@ -140,6 +142,7 @@ def check_description(text: str) -> str:
     if len(text) > DESCRIPTION_CHARS_MAX:
         raise ValueError(rule)
     text = "".join(" " if unicodedata.category(character) == "Zs" else character for character in text)
+    text = text.replace("\u200d", "").replace("\u200c", "")
     for position, character in enumerate(text, 1):
         if not character.isprintable():
             raise ValueError(f"{rule}: remove U+{ord(character):04X} at position {position}")

@@ -42,3 +42,7 @@ def test_an_empty_query_asks_for_the_first_page() -> None:
 def test_a_description_is_one_short_line(text: str) -> None:
     with pytest.raises(ValueError, match="one line"):
         check_description(text)
+
+
+def test_a_description_may_have_joined_emoji() -> None:
+    assert check_description("cooks \U0001f469\u200d\U0001f373") == "cooks \U0001f469\U0001f373"

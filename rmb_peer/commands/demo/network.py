@@ -21,7 +21,7 @@ from rmb_peer.protocol.signatures import KeyType
 from rmb_peer.runtime.files.git_ignore import make_ignored_directory
 from rmb_peer.runtime.processes.interpreter import PYTHON
 
-READY_S_MAX = 30.0
+READY_S_MAX = 120.0
 """Timeout for a process to become ready. Measured: about a second; more on a loaded machine."""
 
 COMMAND = "echo"
