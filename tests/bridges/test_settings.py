@@ -69,7 +69,11 @@ def test_every_key_of_rhio(tmp_path, encoding, line_end):
         S3Login("http://minio:9000", "eu", "a", "secret"),
         poll_s=60,
         publish=(BucketPublication("bucket-out", None),),
-        subscribe=(BucketSubscription("bucket-out", "bucket-in", bytes.fromhex(KEY), readers=None, deletes=False),),
+        subscribe=(
+            BucketSubscription(
+                "bucket-out", "bucket-in", bytes.fromhex(KEY), readers=None, deletes=False, relay_bytes=2**62
+            ),
+        ),
     )
     assert [note.split()[0] for note in notes] == ["`nodes`", "everybody"]
 
@@ -289,6 +293,30 @@ def test_any_settings(values):
     """They can be used, or the reason is one that the command shows."""
     with suppress(BadSetting):
         toml_settings.read(values)
+
+
+@pytest.mark.parametrize(
+    ("top", "bridge", "waits"),
+    [
+        ({}, {}, False),
+        ({"metered": True}, {}, True),
+        ({}, {"direct-listen": ":4711"}, True),
+        ({}, {"iroh-relay": "https://iroh.example.org"}, True),
+        ({}, {"relay-bytes": "64MiB"}, True),
+    ],
+)
+def test_when_a_large_object_waits_for_a_direct_link(top, bridge, waits):
+    read = toml_settings.read(top | {"bridge": bridge | {"subscribe": {"buckets": [{"twin": 1, "bucket": "one"}]}}})
+    limit = read.buckets.subscribe[0].relay_bytes
+    assert limit == 64 << 20 if waits else limit > 1 << 50
+
+
+@pytest.mark.parametrize(("more", "waits"), [({}, False), ({"direct_listen": ":4711"}, True)])
+def test_when_a_large_object_waits_with_a_file_of_rhio(more, waits):
+    wanted = {"s3_buckets": [{"remote_bucket": "one", "local_bucket": "two", "public_key": KEY}]}
+    values = {"relay": "wss://relay.example.org", "s3": {"region": "here"}, "subscribe": wanted}
+    read, _ = rhio_settings.read(values | more, {})
+    assert (read.buckets.subscribe[0].relay_bytes == 64 << 20) == waits
 
 
 def test_relay_bytes_for_all_buckets():

@@ -99,7 +99,7 @@ bridge:
   settings: ""                 # the table [bridge], as text; kept in a secret, since it may hold logins
   relay: ""
   args: []                     # more flags of rmb-peer bridge, such as ["--iroh-relay", "https://iroh.example.org"]
-  directPort: 0                # UDP port for direct links, such as 4711; objects above 64 MiB need one
+  directPort: 0                # UDP port for direct links, such as 4711; objects above 64 MiB then wait for one
   hostNetwork: false           # use the node's addresses, so that other bridges can reach directPort; exposes /metrics too
   env: []
   envFrom: []

@@ -33,6 +33,7 @@ from rmb_peer.runtime.configuration.quantities import read_size, read_whole_dura
 POLL_S = 10
 RHIO_POLL_MS = 60_000
 RELAY_BYTES = 64 * 1024 * 1024
+_ANY_SIZE = 2**62
 """Default size of the largest S3 object that is transferred through relays; larger objects wait for a direct connection
 between the bridges.
 """
@@ -267,12 +268,13 @@ def byte_count(text: str) -> int:
 def of_toml(
     bridge: Fields, publish: Fields, subscribe: Fields, readers: Callable[[Fields], Readers],
     twins: Callable[[Fields, str], tuple[int, ...]], author: Callable[[str], bytes],
-    max_delete: DeleteLimit | None = None,
+    max_delete: DeleteLimit | None = None, *, spares_relays: bool = True,
 ) -> BucketSettings | None:  # fmt: skip
     """Read the bucket settings from a gateway's TOML tables; return `None` if no bucket is configured.
 
     The callbacks `readers`, `twins` and `author` parse an entry's permitted readers, a list of twin ids, and a
-    publisher's key. `max_delete` is for the subscriptions that set none.
+    publisher's key. `max_delete` is for the subscriptions that set none. Without `spares_relays`, `relay-bytes` has no
+    default.
 
     Raises:
         BadSetting: a setting is invalid; the message names it.
@@ -301,7 +303,7 @@ def of_toml(
         )
         entry.refuse_unknown()
     wanted = []
-    relay_bytes = _size(bridge, "relay-bytes", RELAY_BYTES)
+    relay_bytes = _size(bridge, "relay-bytes", RELAY_BYTES if spares_relays else _ANY_SIZE)
     for entry in subscribe.tables("buckets"):
         if "twin" not in entry and "author" not in entry:
             raise entry.wrong("", 'name the author by `twin = N`, by `author = "KEY"`, or by both')
@@ -342,11 +344,14 @@ def of_toml(
     return _checked(settings, s3)
 
 
-def of_rhio(top: Fields, publish: Fields, subscribe: Fields, author: Callable[[str], bytes]) -> BucketSettings | None:
+def of_rhio(
+    top: Fields, publish: Fields, subscribe: Fields, author: Callable[[str], bytes], *, spares_relays: bool = True
+) -> BucketSettings | None:
     """Read the bucket settings from a configuration file of rhio, another bridge implementation.
 
     `top` is the whole file, `publish` and `subscribe` are its sections, and `author` parses a publisher's key. Return
-    `None` if no bucket is configured. As in rhio, buckets are ignored if there is no `s3` section.
+    `None` if no bucket is configured. As in rhio, buckets are ignored if there is no `s3` section. `spares_relays` is as
+    in `of_toml`.
 
     Raises:
         BadSetting: a setting is invalid; the message names its key and line.
@@ -354,7 +359,7 @@ def of_rhio(top: Fields, publish: Fields, subscribe: Fields, author: Callable[[s
     buckets = publish.texts("s3_buckets")
     wanted = list(subscribe.tables("s3_buckets"))
     s3 = top.table("s3")
-    relay_bytes = _size(top, "relay_bytes", RELAY_BYTES)
+    relay_bytes = _size(top, "relay_bytes", RELAY_BYTES if spares_relays else _ANY_SIZE)
     if "s3" not in top:
         return None
     credentials = s3.table("credentials")

@@ -202,7 +202,7 @@ def read(values: Mapping[str, Any], lines: Mapping[str, int]) -> tuple[BridgeSet
         notes.append("`nodes` are not used: authors are found through the relay's registry")
     if direct is not None and not (relays or direct.nodes or direct.iroh_relays):
         notes.append("there are no `nodes`: this bridge reaches only peers that connect to it")
-    buckets = bucket_settings.of_rhio(top, publish, subscribe, check_author)
+    buckets = bucket_settings.of_rhio(top, publish, subscribe, check_author, spares_relays=direct is not None)
     if "s3" not in top and (publish.several("s3_buckets") or subscribe.several("s3_buckets")):
         notes.append("no buckets are bridged: the `s3` section is missing")
     for ignored in ("protocol", "discovery", "private_key_path", "log_level"):

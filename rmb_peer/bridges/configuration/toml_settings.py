@@ -67,6 +67,8 @@ def read(values: Mapping[str, Any]) -> BridgeSettings:
     subscribe = bridge.table("subscribe")
     most_format = top.number("most-format", 2, least=1, most=2)
     max_delete = top.checked("max-delete", bucket_settings.DeleteLimit.parse) if "max-delete" in top else None
+    metered = top.switch("metered", False)
+    direct = _direct(bridge)
     settings = BridgeSettings(
         network=bridge.text("network", NETWORK),
         nats=read_login(nats, nats, servers="server", user="user", file="credentials-file"),
@@ -79,7 +81,7 @@ def read(values: Mapping[str, Any]) -> BridgeSettings:
         relay_ticket_file=top.path("relay-ticket-file"),
         relay_pin=top.texts("relay-pin"),
         ca_file=top.path("ca-file"),
-        metered=top.switch("metered", False),
+        metered=metered,
         follow_names=top.switch("follow-names", False),
         pin_partner_names=top.switch("pin-partner-names", False),
         configured_relays_only=top.switch("configured-relays-only", False),
@@ -88,9 +90,18 @@ def read(values: Mapping[str, Any]) -> BridgeSettings:
         most_format=most_format,
         http=bridge.text("http", None),
         standby=bridge.switch("standby", False),
-        direct=_direct(bridge),
+        direct=direct,
         compression=bridge.one_of("compression", ("auto", "off"), "auto") == "auto",
-        buckets=bucket_settings.of_toml(bridge, publish, subscribe, _readers, _twins, check_author, max_delete),
+        buckets=bucket_settings.of_toml(
+            bridge,
+            publish,
+            subscribe,
+            _readers,
+            _twins,
+            check_author,
+            max_delete,
+            spares_relays=metered or direct is not None,
+        ),
     )
     for table in (bridge, nats, publish, subscribe):
         table.refuse_unknown()

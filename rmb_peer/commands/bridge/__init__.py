@@ -117,7 +117,8 @@ def build_parser(command: str | None = None) -> argparse.ArgumentParser:
     parser.add_argument(
         "--relay-bytes",
         metavar="SIZE",
-        help="objects above this size wait for a direct link, unless their subscription overrides it (default: 64MiB)",
+        help="objects above this size wait for a direct link, unless their subscription overrides it "
+        "(default: 64MiB with direct links or --metered, else no limit)",
     )
     parser.add_argument(
         "--compression", choices=("auto", "off"), help="compress messages and objects if the link gains (default: auto)"
