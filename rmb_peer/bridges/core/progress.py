@@ -20,7 +20,7 @@ from rmb_peer.bridges.core.coverage import Coverage, Mark
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.records import Record
 from rmb_peer.bridges.core.requests import NUMBER_MAX
-from rmb_peer.bridges.core.start import ALL, Start
+from rmb_peer.bridges.core.start import ALL, NEW, Start
 
 RANGES_MAX = 10_000
 """Maximum number of sequence ranges in a subscription's list of messages copied out of order.
@@ -143,6 +143,7 @@ class Progress:
         generation: how often source sequences were reused; part of the message ids by which the target deduplicates.
         start: a requested start sequence or time that the author has yet to resolve to a position.
         floor_ns: messages with a timestamp up to this one precede the requested start.
+        began_after: the sequence before the last requested start, which is known even if its timestamp is not.
         keeps_floor: `start` is that of a rewind backwards, which can only lower `floor_ns`.
         lost: name of a target stream that has lost messages, until the operator runs `bridge rewind` or `bridge skip`.
         follows_rhio: the target has copies by rhio, and this subscription has not caught up yet.
@@ -202,6 +203,7 @@ class Progress:
     narrowest: Mark | None = None
     kept_ns: int = 0
     stopped_at: dict[str, int] = field(default_factory=dict)
+    began_after: int = 0
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
@@ -223,6 +225,7 @@ class Progress:
             "generation": self.generation,
             "start": self.start,
             "floor_ns": self.floor_ns,
+            "began_after": self.began_after,
             "keeps_floor": self.keeps_floor,
             "repeats": self.repeats,
             "gap": self.gap,
@@ -272,6 +275,7 @@ class Progress:
             Start(*saved.get("start", ())),
             saved.get("floor_ns", 0),
             saved.get("lost", ""),
+            began_after=saved.get("began_after", 0),
             keeps_floor=saved.get("keeps_floor", False),
             is_restored=saved.get("restored", False),
             repeats=saved.get("repeats", ""),
@@ -322,6 +326,12 @@ class Progress:
             position = Position(self.ahead_incarnation_ns)
         end = self.ahead.end_of_run(position.sequence)
         return position if end == position.sequence else Position(position.incarnation_ns, end, self.ahead_ns)
+
+    def starts_after(self, record: Record) -> bool:
+        """Return whether this message precedes the requested start, so that the position passes it without a copy."""
+        start = ALL if self.start == NEW else self.start  # only the author knows where `new` is
+        is_early = record.sequence < start.sequence or record.timestamp_ns < start.time_ns
+        return is_early or record.sequence <= self.began_after or record.timestamp_ns <= self.floor_ns
 
     def has(self, record: Record) -> bool:
         """Return whether this message is among those after `position` that were already copied or skipped.
@@ -469,6 +479,7 @@ class Progress:
         self.replaced = []
         self.bookmarks = {}
         self.start = start
+        self.began_after = 0
         self.generation += is_repeat
         if is_repeat:
             self.follows_rhio = False

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.configuration.subscription import Subscription, parse_start
-from rmb_peer.bridges.core.positions import Position
+from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.requests import MESSAGES
 from rmb_peer.bridges.core.subjects import overlap
 from rmb_peer.bridges.core.succession import Scope
@@ -243,19 +243,19 @@ class Streams:
                 compression=self._settings.compression,
                 metered=self._settings.metered,
             )
-            running.follower.others_reached = partial(self._reached, author)
+            running.follower.progress_of = partial(self._progress_of, author)
             running.follower.accepts_key = partial(self._authors.is_still_valid, peers[0])
             self._serve()
             await running.follower.run()
 
         await keep_running(lambda: self._authors.follow(wanted.author, wanted.twin, waits, run), waits)
 
-    def _reached(self, author: bytes, subject: str, stream: str) -> int:
-        """Return up to which sequence the subscription to `author`'s `subject` has copied `stream`."""
-        for follower in self._server.followers:
-            if (follower.subscription.author, follower.subscription.subject) == (author, subject):
-                return follower.streams.get(stream, Position()).sequence
-        return 0
+    def _progress_of(self, author: bytes, subject: str, stream: str) -> Progress:
+        """Return the progress in `stream` of the subscription to `author`'s `subject`; empty if it does not run yet."""
+        for one in self._server.followers:
+            if (one.subscription.author, one.subscription.subject) == (author, subject) and stream in one.copies:
+                return one.copies[stream].progress
+        return Progress()
 
     def status(self, now_s: float) -> dict[str, list[dict[str, Any]]]:
         """Return each publication and subscription with its position, lag and last error."""

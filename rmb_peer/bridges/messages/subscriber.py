@@ -22,6 +22,7 @@ from rmb_peer.bridges.absence import Absence, error_text, summary_of
 from rmb_peer.bridges.configuration.subscription import Subscription
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step
+from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.reply_checks import action_for, checked_step
 from rmb_peer.bridges.core.requests import FILTERS_MAX, MESSAGES, WAIT_S_MAX, MessagesRequest, Reply, share_digest
 from rmb_peer.bridges.core.start import ALL, NEW
@@ -34,7 +35,7 @@ from rmb_peer.bridges.messages.mirror_reader import MirrorReader, error_of_all
 from rmb_peer.bridges.messages.receive_window import UNKNOWN_BYTES, ReceiveWindow
 from rmb_peer.bridges.messages.renames import Renames
 from rmb_peer.bridges.messages.request_pipeline import RequestPipeline
-from rmb_peer.bridges.messages.shared_jobs import Reached, own_jobs
+from rmb_peer.bridges.messages.shared_jobs import ProgressOf, own_jobs
 from rmb_peer.bridges.messages.signing_work import in_thread_unless_small
 from rmb_peer.bridges.messages.sources import REMOVED
 from rmb_peer.bridges.messages.stream_copy import StreamCopy
@@ -160,7 +161,7 @@ class Follower:
         only_mirrored: the subjects that mirrors offer, but that are not copied: the publisher serves others directly.
         targets: the local streams that capture its subjects.
         waiting: why a queue cannot take the next job, by source stream.
-        others_reached: returns how far the other subscriptions to this author are.
+        progress_of: returns the progress of another subscription to this author.
         accepts_key: returns whether an earlier key of the author is still valid for what mirrors have stored.
     """
 
@@ -201,7 +202,7 @@ class Follower:
         self.only_mirrored: list[str] = []
         self.targets: list[str] = []
         self.waiting: dict[str, str] = {}
-        self.others_reached: Reached = lambda subject, stream: 0
+        self.progress_of: ProgressOf = lambda subject, stream: Progress()
         self.key_checks: dict[str, KeyChecks] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._renames = Renames(subscription, positions, lambda name: name in self._tasks, self._ask_author)
@@ -504,7 +505,7 @@ class Follower:
         if made.records and not (copy.progress.written or copy.progress.repeats):
             await self._renames.report_repeats(copy, made.records[0].timestamp_ns)
         try:
-            records = await own_jobs(made.records, self.subscription, self._target, self.others_reached)
+            records = await own_jobs(made.records, self.subscription, self._target, self.progress_of)
             await _store(copy, replace(made, records=records), signatures, from_author=from_author)
         except MustWait as wait:
             copy.blocked = None

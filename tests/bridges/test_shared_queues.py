@@ -1,0 +1,42 @@
+"""Two subscriptions that map a job to different subjects of one work queue store it once, wherever each begins."""
+
+import pytest
+
+from tests.bridges.test_target_limits import HOT
+from tests.bridges.test_target_limits import sites as sites
+from tests.support.nats import make_stream
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize(("start", "is_dated"), [("new", True), ("new", False), ("4", False), ("9", True)])
+async def test_a_job_from_before_the_start_of_an_added_subscription_is_stored(sites, start, is_dated):
+    source = sites.there.connection
+    await sites.offer(["s.hot"])
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue")
+    async with sites.following(HOT):
+        await until(sites.work, equals=[0])
+    await source.request("s.hot", b"1")
+    await source.request("s.cold", b"-1")
+    if not is_dated:  # the publisher cannot say when the message before the start was written
+        await source.api("STREAM.MSG.DELETE.S", {"seq": 3})
+    async with sites.following({"start": start}, HOT):
+        await until(sites.work, equals=[0, 1])
+        await until(lambda: not any(sites.each("last_error")))
+    await source.request("s.hot", b"2")
+    async with sites.following({"start": start}, HOT):
+        await until(lambda: sites.each("positions")[1], equals={"S": 4})
+        assert await sites.work() == [0, 1, 2]
+
+
+async def test_a_subscription_that_is_far_behind_still_gets_the_jobs_before_the_others_start(sites):
+    await sites.offer(["s.hot", "s.cold"])
+    await sites.there.connection.api("STREAM.MSG.DELETE.S", {"seq": 2})
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue")
+    async with sites.following({"start": "new"}, HOT | {"start": "9"}):
+        await until(lambda: sites.each("positions")[0], equals={"S": 2})
+    await sites.there.connection.request("s.hot", b"2")
+    async with sites.following({"start": "new"}, HOT):
+        await until(lambda: sites.each("positions"), equals=[{"S": 3}] * 2)
+        assert sorted(await sites.work()) == [0, 2]
