@@ -72,7 +72,7 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
         if count := entry.get("kept"):
             cause = f"{entry['local_bucket']} keeps {count} objects that the source lacks, as after a restore"
             command = f"rmb-peer bridge confirm --bucket {entry['local_bucket']}"
-            remedy = f"upload those that you need at the source; `{command}` deletes the others"
+            remedy = f"to keep them, copy them back to the source; `{command}` deletes what may be their last copy"
             yield Problem("objects_kept", Severity.WARNING, cause, remedy)
         if subjects := entry.get("only_mirrored"):
             cause = f"mirrors offer {short(' '.join(subjects))}, but only the publisher's share is copied"

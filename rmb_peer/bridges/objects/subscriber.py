@@ -215,7 +215,8 @@ class BucketFollower:
         if self._lost_count:
             errors.append(f"{self._lost_count} objects were lost from the local bucket and are being fetched again")
         if held:
-            errors.append(f"{held} deletions exceed max-delete = {self.deletions.limit}: run `rmb-peer bridge confirm`")
+            remedy = "to keep the objects, copy them back to the source; to delete them, run `rmb-peer bridge confirm`"
+            errors.append(f"{held} deletions exceed max-delete = {self.deletions.limit}: {remedy}")
         if replaced:
             errors.append(f"{replaced} objects were replaced in the local bucket: run `rmb-peer bridge check --repair`")
         if self.failures.feed == STARTING:

@@ -19,7 +19,7 @@ from rmb_peer.bridges.s3.conditions import CONDITION
 from rmb_peer.bridges.s3.connection import Connection
 from rmb_peer.bridges.s3.headers import Headers as Headers
 from rmb_peer.bridges.s3.headers import WriteOptions, headers_of, tags_header
-from rmb_peer.bridges.s3.listing import confirm_absence, list_page
+from rmb_peer.bridges.s3.listing import confirm_absence, created_ms, list_page
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.write_guard import WriteGuard
 from rmb_peer.runtime.former_names import keep_former_names
@@ -283,6 +283,10 @@ class S3Store:
                 where["ContinuationToken"] = token
             else:
                 raise StoreError(f"the listing of {bucket} is cut off: the S3 server must support ListObjectsV2")
+
+    async def created_ms(self, bucket: str) -> int:
+        """Return a bucket's creation date in Unix milliseconds, or 0 if the server does not name it."""
+        return await self._call(partial(created_ms, bucket), bucket)
 
     async def confirm_absence(self, bucket: str, key: str) -> None:
         """Raise `StoreError` unless a listing shows that the bucket exists and lacks the object `key`."""
