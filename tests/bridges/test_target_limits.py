@@ -1,4 +1,4 @@
-"""A bridge pushes no job out of a queue, gives it each job once, and reports a log or bucket that is too small."""
+"""A bridge waits at a full queue or reports what it displaces, gives it each job once, and reports a small target."""
 
 import asyncio
 import re
@@ -15,6 +15,7 @@ from rmb_peer.bridges.messages import subscriber, target_sizes
 from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.messages.sources import LOOPS
 from rmb_peer.bridges.messages.streams import Streams
+from rmb_peer.bridges.nats import queue_room
 from rmb_peer.bridges.nats.stamps import message_at
 from rmb_peer.bridges.nats.target import MustWait, NotStored, Target
 from rmb_peer.bridges.problems import state_problems
@@ -33,9 +34,8 @@ LIMITS = (
     {"max_bytes": 3000},
     {"max_bytes": 3000, "storage": "memory"},
     {"max_bytes": 3000, "subject_transform": {"src": "plant.*", "dest": "x" * 300 + ".{{wildcard(1)}}"}},
-    {"max_msgs_per_subject": 2},
-    {"max_msgs_per_subject": 2, "discard": "new"},
-    {"max_msgs_per_subject": 2, "subject_transform": {"src": "plant.*", "dest": "all"}},
+    {"max_msgs": 5, "max_msgs_per_subject": 5},
+    {"max_msgs": 5, "max_msgs_per_subject": 5, "subject_transform": {"src": "plant.*", "dest": "a.{{wildcard(1)}}"}},
 )
 HOT = {"subject": "s.hot", "target-subject": "s.urgent"}
 
@@ -47,6 +47,11 @@ def settings_with(*entries):
 
 async def state_of(connection, stream="T"):
     return (await connection.api(f"STREAM.INFO.{stream}"))["state"]
+
+
+async def add_consumer(connection, name):
+    config = {"durable_name": name, "ack_policy": "explicit"}
+    await connection.api(f"CONSUMER.CREATE.T.{name}", {"stream_name": "T", "config": config})
 
 
 class Sites:
@@ -107,17 +112,49 @@ async def sites(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("retention", ["workqueue", "interest"])
-async def test_concurrent_writers_push_no_job_out_at_any_limit(nats, retention):
-    worker = {"stream_name": "T", "config": {"durable_name": "w", "ack_policy": "explicit"}}
+async def test_concurrent_writers_push_no_job_out_at_a_total_limit(nats, retention):
     jobs = [signed(number, f"plant.{number % 2}") for number in range(1, 31)]
     for limit in LIMITS:
         await make_stream(nats, "T", "plant.*", retention=retention, **limit)
-        await nats.api("CONSUMER.CREATE.T.w", worker)
+        await add_consumer(nats, "w")
         errors = await asyncio.gather(*(store(Target(nats), jobs[at::3]) for at in range(3)), return_exceptions=True)
         assert all(isinstance(error, MustWait) and str(error).endswith(next(iter(limit))) for error in errors), limit
         state = await state_of(nats)
         assert state["messages"] == state["last_seq"] >= 2, limit
         await nats.api("STREAM.DELETE.T")
+
+
+@pytest.mark.parametrize("retention", ["workqueue", "interest"])
+@pytest.mark.parametrize("config", [{}, {"discard": "new"}, {"max_msgs": 2}])
+async def test_a_limit_per_subject_replaces_and_holds_no_other_subject_back(nats, retention, config):
+    await make_stream(nats, "T", "plant.*", retention=retention, max_msgs_per_subject=1, **config)
+    await add_consumer(nats, "w")
+    target = Target(nats)
+    await store(target, [signed(number, f"plant.{key}") for number, key in enumerate("aaabb", 1)])
+    assert [(await message_at(nats, "T", f"plant.{key}")).sequence for key in "ab"] == [3, 5]
+    assert (target.counts, target.overflowing) == ({"may have replaced a job": 3}, [])
+
+
+async def test_a_queue_that_shrinks_or_takes_the_jobs_of_others_is_not_stuck(nats, monkeypatch):
+    clock = SimpleNamespace(now_s=0, monotonic=lambda: clock.now_s)
+    monkeypatch.setattr(queue_room, "time", clock)
+    await make_stream(nats, "T", "plant.*", retention="workqueue", max_bytes=6000)
+    await store(Target(nats), [signed(number) for number in (1, 2, 3)])
+    target = Target(nats)
+
+    async def stuck_later():
+        clock.now_s += 0.6 * queue_room.STUCK_S
+        with pytest.raises(MustWait):
+            await store(target, [signed(9, payload=bytes(5000))])
+        return target.stuck
+
+    assert [await stuck_later() for _ in range(3)] == [[], [], ["T"]]
+    await nats.api("STREAM.MSG.DELETE.T", {"seq": 1})
+    assert [await stuck_later() for _ in range(2)] == [[], []]
+    await store(Target(nats), [signed(4)])
+    assert [await stuck_later() for _ in range(2)] == [[], []]
+    await nats.request("plant.a", b"a local producer's job is no progress")
+    assert await stuck_later() == ["T"]
 
 
 async def test_a_job_that_can_never_fit_is_an_error(nats):

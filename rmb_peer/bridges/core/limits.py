@@ -3,7 +3,7 @@
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Self
+from typing import Any, Literal, Self
 
 from rmb_peer.bridges.core.stores import is_kv_stream
 
@@ -15,6 +15,8 @@ _OVERHEAD_BYTES = 1100
 
 UNITS = {"max_msgs": "messages", "max_bytes": "bytes", "max_msgs_per_subject": "messages per subject"}
 """What each limit of a stream counts, in the words of NATS's errors."""
+
+Overflow = Literal["rejected", "waits", "pushes out", "replaces"]
 
 
 @dataclass(frozen=True)
@@ -86,13 +88,28 @@ def evicting_limits(config: Mapping[str, Any]) -> dict[str, int]:
 
 
 def counted_limits(config: Mapping[str, Any]) -> dict[str, int]:
-    """Return the limits that no write to a queue may exceed: those that evict, and all of a replicated queue.
+    """Return the limits against which writes to a queue are counted: those that evict, and all of a replicated queue.
 
     A cluster of NATS 2.10 keeps the id of a rejected message, and ignores each retry during the `duplicate_window`.
     """
     if config.get("num_replicas", 1) > 1 and not is_kv_stream(config["name"]):
         config = {**config, "discard": "old", "discard_new_per_subject": False}
     return evicting_limits(config)
+
+
+def overflow_at(limit: str, info: Mapping[str, Any]) -> Overflow:
+    """Return what becomes of a job beyond one of a queue's `counted_limits`, by its `STREAM.INFO`.
+
+    It waits only if that holds back no reader that keeps up. A wait for one subject would stop the others, and a wait
+    for one consumer of an interest stream would stop the other consumers.
+    """
+    if limit not in evicting_limits(info["config"]):
+        return "rejected"
+    if limit == "max_msgs_per_subject":
+        return "replaces"
+    return (
+        "waits" if info["config"]["retention"] == "workqueue" or info["state"]["consumer_count"] < 2 else "pushes out"
+    )
 
 
 def stored_bytes(config: Mapping[str, Any], subject: str, size_bytes: int) -> int:

@@ -1,32 +1,52 @@
 """The free room of a target queue in which a write beyond a limit would drop a job, or delay its own retry."""
 
 import asyncio
+import time
+from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
 from typing import Any
-from weakref import WeakValueDictionary
+from weakref import WeakKeyDictionary
 
-from rmb_peer.bridges.core.limits import counted_limits, stored_bytes
+from rmb_peer.bridges.core.limits import Overflow, counted_limits, overflow_at, stored_bytes
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.stream import subject_counts
 
-_WRITING: WeakValueDictionary[tuple[int, str], asyncio.Lock] = WeakValueDictionary()
+STUCK_S = 3600.0
+"""Seconds without a finished job after which a wait at a full queue fails the status. One job may take that long."""
+
+
+@dataclass
+class _Queue:
+    """What the subscriptions that write to one queue share.
+
+    Attributes:
+        standstill: how many jobs it held when one had to wait, and since when; `None` once a job has fitted.
+    """
+
+    writing: asyncio.Lock = field(default_factory=asyncio.Lock)
+    standstill: tuple[int, float] | None = None
+
+
+_QUEUES: WeakKeyDictionary[NatsConnection, defaultdict[str, _Queue]] = WeakKeyDictionary()
 
 
 class QueueRoom:
     """What a queue held at a `STREAM.INFO` response, plus the jobs that were added since."""
 
-    def __init__(self, connection: NatsConnection, info: Mapping[str, Any]) -> None:
+    def __init__(self, connection: NatsConnection, info: Mapping[str, Any], queue: _Queue) -> None:
         self._connection = connection
+        self._info = info
+        self._queue = queue
         self._config = info["config"]
         self._limits = counted_limits(self._config)
         self._used = {"max_msgs": info["state"]["messages"], "max_bytes": info["state"]["bytes"]}
         self._on_subject: dict[str, int] = {}
 
-    async def add(self, subject: str, size_bytes: int) -> str | None:
-        """Count one more job, and return the name of a limit that it exceeds."""
-        self._used["max_msgs"] += 1
-        self._used["max_bytes"] += stored_bytes(self._config, subject, size_bytes)
+    async def add(self, subject: str, size_bytes: int) -> tuple[str, Overflow | None]:
+        """Count one more job. Return the name of a limit that it exceeds, and what becomes of it; or `("", None)`."""
+        replaces = False
         if "max_msgs_per_subject" in self._limits:
             filter_ = ">" if self._config.get("subject_transform") else subject  # it may get any subject
             if filter_ not in self._on_subject:
@@ -34,11 +54,27 @@ class QueueRoom:
                 self._on_subject[filter_] = max(counts.values(), default=0)
             self._on_subject[filter_] += 1
             self._used["max_msgs_per_subject"] = self._on_subject[filter_]
-        return next((name for name, limit in self._limits.items() if self._used[name] > limit), None)
+            is_certain = filter_ == subject and self._config["discard"] == "old"
+            replaces = is_certain and self._on_subject[filter_] > self._limits["max_msgs_per_subject"]
+        self._used["max_msgs"] += not replaces
+        self._used["max_bytes"] += stored_bytes(self._config, subject, size_bytes)
+        exceeded = next((name for name, limit in self._limits.items() if self._used[name] > limit), "")
+        overflow = overflow_at(exceeded, self._info) if exceeded else None
+        if overflow != "waits":
+            self._queue.standstill = None
+        return exceeded, overflow
+
+    def note_wait(self) -> bool:
+        """Note that a job waits. Return whether the queue has neither shrunk nor taken a job for `STUCK_S`."""
+        held = self._info["state"]["messages"]
+        before, since_s = self._queue.standstill or (held, time.monotonic())
+        self._queue.standstill = held, time.monotonic() if held < before else since_s
+        return time.monotonic() - self._queue.standstill[1] > STUCK_S
 
 
 @asynccontextmanager
 async def reserved_room(connection: NatsConnection, queue: str) -> AsyncIterator[QueueRoom]:
     """Measure a queue, and keep this bridge's other subscriptions from writing to it until the block ends."""
-    async with _WRITING.setdefault((id(connection), queue), asyncio.Lock()):
-        yield QueueRoom(connection, await connection.api(f"STREAM.INFO.{queue}"))
+    shared = _QUEUES.setdefault(connection, defaultdict(_Queue))[queue]
+    async with shared.writing:
+        yield QueueRoom(connection, await connection.api(f"STREAM.INFO.{queue}"), shared)

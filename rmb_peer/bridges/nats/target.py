@@ -13,6 +13,8 @@ each rejected message twice, and a program that copies the stored header gets it
 
 import asyncio
 import logging
+import time
+from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
@@ -22,7 +24,7 @@ from typing import Any, NamedTuple
 import orjson
 
 from rmb_peer.bridges.core.headers import BLOCK_BYTES_MAX, Headers
-from rmb_peer.bridges.core.limits import UNITS, Limits, counted_limits, evicting_limits, stored_bytes
+from rmb_peer.bridges.core.limits import UNITS, Limits, Overflow, counted_limits, stored_bytes
 from rmb_peer.bridges.core.positions import WINDOW
 from rmb_peer.bridges.core.records import Record, block_at_target, short_block
 from rmb_peer.bridges.core.stores import control_headers, ignored_header, is_kv_stream, is_object_info, keeps_subjects
@@ -62,6 +64,8 @@ If the NATS user may not subscribe to it, the cache is refreshed only when it ex
 _OVERSIZED = (10054, 10097)
 """JetStream's error codes for a message and for headers that are too large."""
 
+PUSHED_OUT_S = 3600.0
+"""Seconds for which the status names a queue after the bridge has pushed a message out of it."""
 
 _LOG = get_logger("bridge")
 
@@ -140,6 +144,7 @@ class _Message:
     block: bytes
     stream: str
     may_fail: bool
+    overflow: Overflow | None = None
 
 
 @dataclass
@@ -174,7 +179,11 @@ class _Batch:
 
 
 class Target(TargetReader):
-    """Writer of replicated messages to the local JetStream. Several calls of `store` may run concurrently."""
+    """Writer of replicated messages to the local JetStream. Several calls of `store` may run concurrently.
+
+    Attributes:
+        counts: the stored messages that may have displaced an older one in a queue, by the kind of limit.
+    """
 
     def __init__(self, connection: NatsConnection, *, short_headers: bool = False) -> None:
         self.connection = connection
@@ -188,6 +197,19 @@ class Target(TargetReader):
         self._routes_read_s = 0.0
         self._proven: set[str] = set()
         self._ignored: set[tuple[str, bytes]] = set()
+        self._pushed_s: dict[str, float] = {}
+        self.counts: Counter[str] = Counter()
+        self._is_stuck: dict[str, bool] = {}
+
+    @property
+    def stuck(self) -> list[str]:
+        """The queues that had stopped moving when the latest job waited at them."""
+        return [name for name, is_stuck in self._is_stuck.items() if is_stuck]
+
+    @property
+    def overflowing(self) -> list[str]:
+        """The queues that were recently written beyond a total limit."""
+        return [name for name, at_s in self._pushed_s.items() if time.monotonic() - at_s < PUSHED_OUT_S]
 
     async def store(
         self,
@@ -239,6 +261,7 @@ class Target(TargetReader):
                 confirmed = []
                 while isinstance(result := batch.results.get(done), StreamPosition):
                     confirmed.append((batch.messages[done].record, result))
+                    self._count_overflow(batch.messages[done])
                     done += 1
                 if confirmed:
                     yield confirmed
@@ -264,7 +287,7 @@ class Target(TargetReader):
             await reservations.aclose()
 
     async def _fit_into_queues(self, batch: _Batch, reservations: AsyncExitStack) -> NotStored | None:
-        """End `batch` before the first message that would exceed the `counted_limits` of a queue, and return why."""
+        """End `batch` before the first message that a queue would reject, or that must wait, and return why."""
         configs = {stream.name: stream.config for stream in batch.streams.values()}
         rooms = {
             name: await reservations.enter_async_context(reserved_room(self.connection, name))
@@ -274,16 +297,32 @@ class Target(TargetReader):
         for index, message in enumerate(batch.messages if rooms else ()):
             name = message.stream
             size_bytes = len(message.block) + len(message.record.payload)
-            if name in rooms and (limit := await rooms[name].add(message.subject, size_bytes)):
-                del batch.messages[index:]
-                needed = stored_bytes(configs[name], message.subject, size_bytes)
-                # This message would not fit even into the empty queue, so waiting cannot help.
-                if 0 < configs[name]["max_bytes"] < needed:
-                    return _rejected(message, f"it needs {needed} bytes: raise the max_bytes of stream {name}")
-                if limit not in evicting_limits(configs[name]):
-                    return _rejected(message, f"maximum {UNITS[limit]} exceeded in stream {name}")
-                return MustWait(f"the queue {name} has reached its {limit}", message.record)
+            limit, message.overflow = (
+                await rooms[name].add(message.subject, size_bytes) if name in rooms else ("", None)
+            )
+            self._is_stuck[name] = message.overflow == "waits" and rooms[name].note_wait()
+            needed = stored_bytes(configs[name], message.subject, size_bytes) if limit else 0
+            # This message would not fit even into the empty queue, so neither waiting nor pushing out can help.
+            if 0 < configs[name]["max_bytes"] < needed:
+                failure = _rejected(message, f"it needs {needed} bytes: raise the max_bytes of stream {name}")
+            elif message.overflow == "rejected":
+                failure = _rejected(message, f"maximum {UNITS[limit]} exceeded in stream {name}")
+            elif message.overflow == "waits":
+                failure = MustWait(f"the queue {name} has reached its {limit}", message.record)
+            else:
+                continue
+            del batch.messages[index:]
+            return failure
         return None
+
+    def _count_overflow(self, stored: _Message) -> None:
+        if stored.overflow == "replaces":
+            self.counts["may have replaced a job"] += 1
+        elif stored.overflow == "pushes out":
+            self.counts["may have pushed out older messages"] += 1
+            if stored.stream not in self.overflowing:
+                event(_LOG, logging.WARNING, "a full interest stream drops its oldest messages", stream=stored.stream)
+            self._pushed_s[stored.stream] = time.monotonic()
 
     async def work_queue_of(self, subject: str) -> str | None:
         """Return the name of the work queue that captures `subject`, if any. Call `expire_routes` first."""
