@@ -1,5 +1,6 @@
 """A comparison of KV buckets deletes only the publisher's own keys, on its leader's word, and not after a restore."""
 
+import asyncio
 from dataclasses import replace
 
 import pytest
@@ -10,10 +11,11 @@ from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.identity.earlier_keys import add_earlier_key
 from rmb_peer.bridges.kv import key_server
 from rmb_peer.bridges.messages.message_server import Publication
-from rmb_peer.bridges.messages.stream_commands import rewind
+from rmb_peer.bridges.messages.stream_commands import confirm, rewind
 from rmb_peer.bridges.nats import scan
 from rmb_peer.bridges.nats.cursor import Cursor
 from rmb_peer.bridges.state.positions import FilePositions
+from rmb_peer.protocol.errors import BadRequest
 from tests.bridges.test_discontinuities import KEYS, buckets, compact, copy_through, put, values
 from tests.bridges.test_replication import back_up, pair, restore, short_pauses
 from tests.support.waiting import until
@@ -60,6 +62,34 @@ async def test_after_an_unconfirmed_list_the_leader_is_asked_about_the_key(bucke
     follower = await copy_through(source, target, 3, KEYS, "KV_b")
     assert ("b" in await values(target)) == is_older
     assert ("are kept" in follower.key_checks["KV_b"].warning) == is_older
+    async with target.following(source, KEYS) as follower:
+        await until(lambda: not follower.last_error)
+        assert await confirm(follower, "KV_b") == (0, is_older)
+
+
+async def test_confirming_deletes_only_reported_keys_that_the_source_still_lacks(buckets, monkeypatch):
+    source, target = buckets
+    await put(source, d=1, e=1)
+    await copy_through(source, target, 5, KEYS, "KV_b")
+    for key in "abc":
+        await compact(source, key)
+    await put(source, d=2, e=2)  # no older message shows that the others were deleted
+    await copy_through(source, target, 10, KEYS, "KV_b")
+    async with target.following(source, KEYS) as follower:
+        await until(lambda: not follower.last_error)
+        checks = follower.key_checks["KV_b"]
+        assert checks.kept == 3
+        monkeypatch.setattr(checks, "compare_if_due", lambda progress: asyncio.sleep(0))
+        source.reachable = False
+        with pytest.raises(BadRequest, match="cannot compare KV_b with its source"):
+            await confirm(follower, "KV_b")
+        await put(source, b=3)
+        await put(target, c=7)
+        await source.connection.api("STREAM.PURGE.KV_b", {"filter": "$KV.b.d"})
+        source.reachable = True
+        assert await confirm(follower, "KV_b") == (1, 1)
+        await until(lambda: values(target), equals={"b": 3, "c": 7, "d": 2, "e": 2})
+        assert "$KV.b.d" in checks.warning
 
 
 @pytest.mark.parametrize("is_recorded", [False, True])

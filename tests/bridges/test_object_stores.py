@@ -13,7 +13,7 @@ from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.errors import OriginAway
 from rmb_peer.bridges.kv import key_checks, key_server
 from rmb_peer.bridges.messages.message_server import Publication
-from rmb_peer.bridges.messages.stream_commands import rewind
+from rmb_peer.bridges.messages.stream_commands import confirm, rewind
 from rmb_peer.bridges.nats.stream import stream_facts
 from tests.bridges.test_discontinuities import copy_through
 from tests.bridges.test_replication import back_up, pair, restore, short_pauses
@@ -185,6 +185,10 @@ async def test_an_object_that_a_restore_took_from_the_source_is_kept_and_reporte
     follower = await catch_up(source, target)
     assert await contents(target) == before
     assert "are kept" in follower.key_checks["OBJ_b"].warning
+    async with target.following(source, SUBJECTS) as follower:
+        await until(lambda: not follower.last_error)
+        assert await confirm(follower, "OBJ_b") == (1, 0)
+    assert await contents(target) == await contents(source)
 
 
 async def test_a_version_that_a_restore_undid_stays_until_the_source_gets_a_new_one(stores):

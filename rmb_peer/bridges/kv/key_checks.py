@@ -3,7 +3,7 @@
 import logging
 import time
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -91,6 +91,11 @@ class KeyChecks:
         changed = _about(self._differing, "were changed or removed here, or cannot be stored")
         return "; ".join(filter(None, (self._not_compared or changed, kept)))
 
+    @property
+    def kept(self) -> int:
+        """The number of keys that are reported as kept."""
+        return len(self._orphans)
+
     def cannot_compare(self, reason: str) -> None:
         """Warn with `reason` until the publisher has listed all its keys."""
         self.error = ""
@@ -145,6 +150,18 @@ class KeyChecks:
                 await self._compare(progress, needs_room=True)
             self._is_due = True
 
+    async def delete_kept(self, progress: Progress) -> int:
+        """Delete the unchanged keys that are reported as kept, if the source still lacks them. Copying must pause.
+
+        Return how many keys were deleted or repaired.
+        """
+        before = self.counts["keys repaired"]
+        self._position = progress.position
+        self._is_due = True
+        with suppress(_Unsupported):
+            await self._compare(progress, confirmed=self._orphans)
+        return self.counts["keys repaired"] - before
+
     async def compare_if_due(self, progress: Progress) -> None:
         """Compare, if the copy may have missed a change. If this raises, a later call tries again."""
         if progress.coverage.reread_through:
@@ -182,7 +199,9 @@ class KeyChecks:
             if named == _NAMED_MAX:
                 return
 
-    async def _compare(self, progress: Progress, *, needs_room: bool = False) -> None:
+    async def _compare(
+        self, progress: Progress, *, needs_room: bool = False, confirmed: Mapping[str, int] | None = None
+    ) -> None:
         subscription = self.subscription
         page, _ = await self._ask_keys((subscription.subject,), self._position.sequence, False)
         has_unseen = page.last > max(self._position.sequence, self._compared_through)
@@ -200,6 +219,7 @@ class KeyChecks:
         repair = (
             ObjectRepair(*arguments, needs_room=needs_room, last_named=named) if of_objects else KeyRepair(*arguments)
         )
+        repair.confirmed = confirmed or {}
         try:
             if bucket is not None:
                 await repair.run()

@@ -1,6 +1,6 @@
 """One comparison of a KV bucket's copy with its source, and the repair of what the bridge wrote (spec bridge 5.4)."""
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
 from rmb_peer.bridges.configuration.subscription import Subscription
@@ -35,6 +35,7 @@ class KeyRepair:
         differing: keys that were changed or removed at the target, or whose value it cannot store.
         orphans: the local sequence of each value that is kept although the source lacks it, by key.
         unsettled: chunk ids with several names, as in the middle of a rename.
+        confirmed: the earlier `orphans` that the operator wants deleted.
     """
 
     subscription: Subscription
@@ -49,6 +50,7 @@ class KeyRepair:
     differing: list[str] = field(default_factory=list)
     orphans: dict[str, int] = field(default_factory=dict)
     unsettled: set[str] = field(default_factory=set)
+    confirmed: Mapping[str, int] = field(default_factory=dict, init=False)
 
     async def run(self) -> None:
         """Compare and repair. Nothing is changed unless the source has listed all its keys."""
@@ -65,8 +67,7 @@ class KeyRepair:
         max_age = (await connection.api(f"STREAM.INFO.{self.bucket}"))["config"].get("max_age")
         for key, difference in differences(source, copy, position.sequence, self.progress.floor_ns).items():
             if difference == "newer" or (
-                difference == "absent"
-                and ((copy[key].time_ns or 0) < created_ns or not await self._was_removed(key, copy[key], end, gap))
+                difference == "absent" and not await self._may_delete(key, copy[key], end, gap, created_ns)
             ):
                 # A value arrives late, and so expires later than at the source.
                 expires = difference == "absent" and (max_age or copy[key].has_ttl)
@@ -87,10 +88,19 @@ class KeyRepair:
     async def _read_copy(self) -> dict[str, Held]:
         return await latest_in(self.target.connection, self.bucket, self.subscription.target_filter, self._held)
 
+    async def _may_delete(self, key: str, held: Held, end: KeyPage, gap: int, created_ns: int) -> bool:
+        """Return whether a key that the list lacks may go: on the operator's word, or on evidence of a deletion."""
+        if self.confirmed.get(key) == held.sequence:
+            return await self._is_absent_at_leader(held, end)
+        return (held.time_ns or 0) >= created_ns and await self._was_removed(key, held, end, gap)
+
     async def _was_removed(self, key: str, held: Held, end: KeyPage, gap: int) -> bool:
         """Return whether the source's leader lacks a key, and neither a restore nor a limit explains that."""
         if (held.time_ns or 0) <= self.progress.kept_ns or not was_deleted(held, end.first, gap):
             return False
+        return await self._is_absent_at_leader(held, end)
+
+    async def _is_absent_at_leader(self, held: Held, end: KeyPage) -> bool:
         if end.is_confirmed:
             return True
         page = await self._page((held.subject,), 0)

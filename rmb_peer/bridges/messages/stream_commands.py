@@ -1,10 +1,11 @@
-"""The operator commands `bridge rewind` and `bridge skip`. Both raise `BadRequest` on failure."""
+"""The operator commands `bridge rewind`, `skip` and, for keys, `confirm`. All raise `BadRequest` on failure."""
 
 from rmb_peer.bridges.core.start import Start
 from rmb_peer.bridges.messages.subscriber import Follower
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import StreamGone
-from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.bridges.nats.target import NotStored
+from rmb_peer.protocol.errors import BadRequest, RmbError
 
 
 async def rewind(follower: Follower, stream: str, start: Start) -> None:
@@ -15,6 +16,20 @@ async def rewind(follower: Follower, stream: str, start: Start) -> None:
             await copy.rewind(start)
         except (NatsUnavailable, StreamGone, JetStreamRefused) as error:
             raise BadRequest(f"cannot rewind while the target is unavailable: {error}") from None
+
+
+async def confirm(follower: Follower, stream: str) -> tuple[int, int]:
+    """Delete the kept keys that the source still lacks. Return how many keys were repaired, and how many stay kept."""
+    async with follower.paused(stream) as copy:
+        if (checks := follower.key_checks.get(stream)) is None or not checks.kept:
+            return 0, 0
+        try:
+            await copy.load()
+            if copy.progress.coverage.reread_through:
+                raise BadRequest("the stream is being read again; wait until it has caught up")
+            return await checks.delete_kept(copy.progress), checks.kept
+        except (RmbError, TimeoutError, NotStored, NatsUnavailable, StreamGone, JetStreamRefused) as error:
+            raise BadRequest(f"cannot compare {stream} with its source: {str(error) or 'no response'}") from None
 
 
 async def skip(follower: Follower, stream: str, sequence: int | None) -> int | None:
