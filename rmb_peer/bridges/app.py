@@ -319,10 +319,10 @@ class Bridge:
         assert self._streams is not None
         if request["command"] == "status":
             return {"status": json.dumps(self.status())}
-        if request["command"] in ("rewind", "skip"):
+        if request["command"] in ("rewind", "skip", "confirm-keys"):
             return await self._streams.execute(request)
         if self._buckets is None:
-            raise BadRequest("this bridge has no bucket subscription")
+            raise BadRequest("this bridge has no bucket subscription; to confirm KV keys, add --stream")
         return await self._buckets.execute(request)
 
     async def _ask(self, peer: int, command: str, payload: bytes, timeout_s: float) -> bytes:

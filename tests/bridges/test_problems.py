@@ -49,7 +49,10 @@ def publication_failing(bridge, patch):
 def subscribed_with(bridge, patch, **fields):
     entry = bridge._streams._status_of(
         SimpleNamespace(
-            follower=None, last_error="", entry=SimpleNamespace(wanted=SubscriptionSettings("a", "A", bytes(32)))
+            follower=None,
+            target=None,
+            last_error="",
+            entry=SimpleNamespace(wanted=SubscriptionSettings("a", "A", bytes(32))),
         ),
         0,
     )

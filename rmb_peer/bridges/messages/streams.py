@@ -17,7 +17,7 @@ from rmb_peer.bridges.identity.authors import Authors
 from rmb_peer.bridges.messages.message_server import MessageServer, Publication
 from rmb_peer.bridges.messages.publications import PublicationChecks
 from rmb_peer.bridges.messages.receive_window import ReceiveWindow
-from rmb_peer.bridges.messages.stream_commands import rewind, skip
+from rmb_peer.bridges.messages.stream_commands import confirm, rewind, skip
 from rmb_peer.bridges.messages.subscriber import Ask, Follower
 from rmb_peer.bridges.messages.target_sizes import TargetSizes
 from rmb_peer.bridges.nats.connection import NatsConnection
@@ -72,6 +72,7 @@ class _RunningSubscription:
     entry: _Entry
     task: "asyncio.Task[None] | None" = None
     follower: Follower | None = None
+    target: Target | None = None
     last_error: str = "not asked yet"
 
 
@@ -160,12 +161,16 @@ class Streams:
         """Execute an operator's command on a NATS subscription, and return the result to print.
 
         `rewind` moves the subscription to another position in the stream; `skip` moves it past a message that blocks
-        it.
+        it; `confirm-keys` deletes the keys that are kept although the source lacks them.
         """
         command = request["command"]
-        if command not in ("rewind", "skip"):
+        if command not in ("rewind", "skip", "confirm-keys"):
             raise BadRequest(f"unknown command {command!r}")
         follower, stream = self._selected(request)
+        if command == "confirm-keys":
+            count, kept = await confirm(follower, stream)
+            text = f"stream {stream}: deleted or repaired {count} keys; {kept} are still kept"
+            return {"message": text, "stream": stream, "confirmed": count, "kept": kept}
         if command == "skip":
             sequence = await skip(follower, stream, request.get("sequence"))
             what = "the messages that the target has lost" if sequence is None else f"message {sequence}"
@@ -197,6 +202,8 @@ class Streams:
         ]
         if request["command"] == "skip":
             found = [one for one in found if one[1].copies[one[2]].needs_operator] or found
+        if request["command"] == "confirm-keys":
+            found = [one for one in found if (checks := one[1].key_checks.get(one[2])) and checks.kept] or found
         if not found:
             raise BadRequest("no subscription reads such a stream: compare the flags with `bridge status`")
         if len(found) > 1:
@@ -232,11 +239,12 @@ class Streams:
                 wanted.options,
                 overlapping,
             )
+            running.target = Target(self._nats, short_headers=wanted.options.short_headers)
             running.follower = Follower(
                 self._settings.network,
                 subscription,
                 self._ask,
-                Target(self._nats, short_headers=wanted.options.short_headers),
+                running.target,
                 self._copied,
                 time.time,
                 self._windows,
@@ -286,6 +294,7 @@ class Streams:
 
     def _status_of(self, running: _RunningSubscription, now_s: float) -> dict[str, Any]:
         follower = running.follower
+        target = running.target
         wanted = running.entry.wanted
         copies = () if follower is None else follower.copies.values()
         key_checks = () if follower is None else follower.key_checks.values()
@@ -302,12 +311,14 @@ class Streams:
             "behind_s": round(now_s - follower.last_written_s, 1) if follower and pending and last_s else 0.0,
             "last_message_s_ago": round(now_s - last_s, 1) if last_s else None,
             "last_error": running.last_error if follower is None else follower.last_error,
-            "counts": {} if follower is None else dict(follower.counts),
+            "counts": {**follower.counts, **target.counts} if follower and target else {},
             "skipped": {"total": 0, "latest": []} if follower is None else follower.skipped(),
             "blocked": [] if follower is None else follower.blocked(),
             "repeats": [copy.progress.repeats for copy in copies if copy.progress.repeats],
             "key_warnings": [check.warning for check in key_checks if check.warning],
             "waiting": [] if follower is None else sorted(set(follower.waiting.values())),
+            "stuck_queues": target.stuck if follower and follower.waiting and target else [],
+            "overflowing_queues": target.overflowing if target else [],
             "size_warnings": [text for name in targets if (text := self._sizes.warnings.get(name))],
             "only_mirrored": [] if follower is None else follower.only_mirrored[:3],
         }

@@ -59,8 +59,8 @@ _COMMANDS = {
         ("", "--bucket reports --repair", "--json | jq '.[].differences'"),
     ),
     "confirm": (
-        "release the deletions held by `max-delete` or after a restore, with or without a running bridge",
-        ("", "--bucket reports"),
+        "delete the S3 objects that are held or kept; with --stream, --subject or --source, the kept KV keys",
+        ("", "--bucket reports", "--stream KV_prices"),
     ),
     "rewind": (
         "make a NATS subscription of the running bridge continue from another position",
@@ -180,7 +180,7 @@ def _execute(arguments: argparse.Namespace, file: "BridgeFile") -> int:
 
         return show_status(settings, arguments.json, local_names=file.local_names(), name=file.own_name())
     setup_logging(arguments.debug, arguments.log_format)
-    if arguments.what in control.FLAGS:
+    if control.is_for_stream(arguments):
         if names_a_site(arguments.source):
             arguments.source = str(asyncio.run(named.id_of(arguments.source)))
         return control.send(settings.data, arguments)

@@ -1,7 +1,7 @@
 """`rmb-peer bridge rewind` and `skip`: change where a subscription continues in its source NATS stream.
 
 `rewind` moves it to another point in the stream. `skip` moves it past a message that blocks it. Both commands are sent
-to the running bridge, which executes them.
+to the running bridge, which executes them. So is a `confirm` for the keys of a KV bucket or object store.
 """
 
 import argparse
@@ -18,10 +18,18 @@ FLAGS = {
 }
 """The names of the flags that `bridge rewind` and `bridge skip` send to the running bridge, by subcommand."""
 
+_SELECTORS = ("subject", "stream", "source")
+
+
+def is_for_stream(arguments: argparse.Namespace) -> bool:
+    """Return whether `send` executes this command. A `confirm` that selects no stream is for the S3 buckets."""
+    selects = not arguments.bucket and any(getattr(arguments, name) for name in _SELECTORS)
+    return arguments.what in FLAGS or (arguments.what == "confirm" and selects)
+
 
 def add_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags with which bridge commands select a subscription, a position in its stream, or a bucket."""
-    add = parser.add_argument_group("rewind and skip").add_argument
+    add = parser.add_argument_group("rewind, skip, and confirm for KV keys").add_argument
     add("--subject", metavar="FILTER", help="the subscription's subject filter; needed if there are several")
     add("--source", metavar="TWIN|KEY", help="the publisher's site name, id or key; needed if several have that filter")
     add("--stream", metavar="NAME", help="the publisher's stream; needed if the subscription reads several")
@@ -32,7 +40,7 @@ def add_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def send(data: Path, arguments: argparse.Namespace) -> int:
-    """Send `bridge rewind` or `bridge skip` to the bridge that runs with the data directory `data`.
+    """Send a command for a NATS stream to the bridge that runs with the data directory `data`.
 
     Print the bridge's response and return the exit code.
 
@@ -41,7 +49,10 @@ def send(data: Path, arguments: argparse.Namespace) -> int:
     """
     from rmb_peer.bridges.control import send_command
 
-    request = {"command": arguments.what} | {name: getattr(arguments, name) for name in FLAGS[arguments.what]}
-    response = asyncio.run(send_command(data, request))
+    flags = {name: getattr(arguments, name) for name in FLAGS.get(arguments.what, _SELECTORS)}
+    if arguments.what == "confirm":  # a comparison takes as long as its bucket needs
+        response = asyncio.run(send_command(data, {"command": "confirm-keys"} | flags, timeout_s=None))
+    else:
+        response = asyncio.run(send_command(data, {"command": arguments.what} | flags))
     print(json.dumps(response) if arguments.json else printable(response["message"]))
     return EXIT_OK
