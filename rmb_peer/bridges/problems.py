@@ -1,5 +1,6 @@
 """The problems that follow from the fields of a bridge's status."""
 
+import shlex
 from collections.abc import Iterator
 from typing import Any
 
@@ -56,6 +57,14 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
     for cause in _distinct(status, "waiting"):
         remedy = "start or add workers, or raise the queue's limit"
         yield Problem("jobs_waiting", Severity.WARNING, f"jobs wait at their source: {cause}", remedy)
+    for name in _distinct(status, "stuck_queues"):
+        cause = f"the queue {name} is full, and has had no room for the bridge's jobs for an hour"
+        remedy = "start its workers, remove the jobs that they have given up, or raise its limit"
+        yield Problem("queue_stuck", Severity.ERROR, cause, remedy)
+    for name in _distinct(status, "overflowing_queues"):
+        cause = f"the interest stream {name} was full within the last hour, so a slow consumer may have lost messages"
+        remedy = "start or remove that consumer, or raise the limit; `discard: new` makes all consumers wait instead"
+        yield Problem("queue_overflowing", Severity.WARNING, cause, remedy)
     for cause in _distinct(status, "size_warnings"):
         remedy = 'raise the limit with `nats stream edit`, and leave room to grow; `headers = "short"` needs less'
         yield Problem("target_too_small", Severity.WARNING, cause, remedy)
@@ -79,10 +88,11 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             remedy = "ask the publisher to share all of it with this site, or none; or narrow the subscription"
             yield Problem("share_partial", Severity.WARNING, cause, remedy)
         for cause in entry.get("key_warnings", ()):
+            flags = shlex.join(("--source", entry["source"].removeprefix("twin "), "--subject", entry["subject"]))
             remedy = (
-                "put the right value at the source (`nats kv put`, `nats object put`), or delete here what it lacks "
-                "(`nats kv del`, `nats object del`); `bridge rewind --to all` copies a KV bucket's values again; "
-                "upgrade an older publisher"
+                "to keep a value, put it at the source (`nats kv put`, `nats object put`); "
+                f"`rmb-peer bridge confirm {flags}` then deletes the kept keys that the source still lacks; "
+                "`bridge rewind --to all` copies a KV bucket's values again; upgrade an older publisher"
             )
             yield Problem("keys_unequal", Severity.WARNING, cause, remedy)
 

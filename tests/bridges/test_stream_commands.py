@@ -1,5 +1,8 @@
 """The optional settings of stream entries, and the operator commands of a running bridge."""
 
+import asyncio
+import shlex
+
 import pytest
 
 from rmb_peer.bridges.configuration import toml_settings
@@ -11,6 +14,8 @@ from rmb_peer.bridges.core.start import NEW, Start
 from rmb_peer.bridges.core.subjects import mapped
 from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.problems import state_problems
+from rmb_peer.commands.bridge import build_parser, control
 from rmb_peer.protocol.errors import BadRequest
 from tests.support.bridge_programs import running, two_clusters
 from tests.support.nats import make_stream
@@ -85,3 +90,40 @@ async def test_skip_rewind_and_a_durable_publication(tmp_path, monkeypatch):
                     await send_command(b.folder, {"command": "rewind", "to": "all"})
                 await send_command(b.folder, {"command": "rewind", "to": "all", "subject": "plant.>", "source": "1"})
                 await b.until_stored("PLANT", 2)
+
+
+@pytest.mark.parametrize("words", ["confirm", "confirm --bucket a", "confirm --bucket a --source 1"])
+def test_confirm_deletes_no_keys_unless_it_selects_a_stream(words):
+    assert not control.is_for_stream(build_parser().parse_args([*words.split(), "--config", __file__]))
+
+
+@pytest.mark.slow
+async def test_the_command_that_a_warning_offers_deletes_the_kept_keys(tmp_path, capsys):
+    async with two_clusters(tmp_path) as (relay, a, b):
+        common = {"relays": (relay.url,), "register": True}
+        publish = (Publication("$KV.b.>", "KV_b", None),)
+        subscribe = (SubscriptionSettings("$KV.b.>", "KV_b", twin=1),)
+        offers = BridgeSettings(nats=NatsLogin((a.nats.url,)), data=a.folder, publish=publish, **common)
+        wants = BridgeSettings(nats=NatsLogin((b.nats.url,)), data=b.folder, subscribe=subscribe, **common)
+        for side in (a, b):
+            await make_stream(side.connection, "KV_b", "$KV.b.>", max_msgs_per_subject=1)
+        await a.connection.request("$KV.b.gone", b"1")
+        async with running(offers, 1) as author:
+            await until(lambda: author.twin)
+            async with running(wants, 2):
+                await b.until_stored("KV_b", 1)
+            await a.connection.api("STREAM.PURGE.KV_b")
+            async with running(wants, 2) as shop:
+
+                def remedies():
+                    return [one.remedy for one in state_problems(shop.status()) if one.code == "keys_unequal"]
+
+                await until(remedies)
+                keeping, _, rest = remedies()[0].partition("`rmb-peer bridge ")
+                assert keeping.startswith("to keep a value")
+                arguments = build_parser().parse_args([*shlex.split(rest.partition("`")[0]), "--config", __file__])
+                assert control.is_for_stream(arguments)
+                await asyncio.to_thread(control.send, b.folder, arguments)
+                assert "deleted or repaired 1 keys; 0 are still kept" in capsys.readouterr().out
+                assert [one.payload for one in await b.stored("KV_b")] == [b""]
+                assert not remedies()

@@ -16,6 +16,7 @@ from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.messages.sources import LOOPS
 from rmb_peer.bridges.messages.streams import Streams
 from rmb_peer.bridges.nats import queue_room
+from rmb_peer.bridges.nats import target as target_module
 from rmb_peer.bridges.nats.stamps import message_at
 from rmb_peer.bridges.nats.target import MustWait, NotStored, Target
 from rmb_peer.bridges.problems import state_problems
@@ -133,6 +134,35 @@ async def test_a_limit_per_subject_replaces_and_holds_no_other_subject_back(nats
     await store(target, [signed(number, f"plant.{key}") for number, key in enumerate("aaabb", 1)])
     assert [(await message_at(nats, "T", f"plant.{key}")).sequence for key in "ab"] == [3, 5]
     assert (target.counts, target.overflowing) == ({"may have replaced a job": 3}, [])
+
+
+async def test_an_interest_stream_is_awaited_only_while_it_has_one_consumer(sites, monkeypatch):
+    connection = sites.here.connection
+    await sites.offer(["s.a"] * 8)
+    await make_stream(connection, "T", "s.>", retention="interest", max_msgs=5)
+    await add_consumer(connection, "printer")
+    async with sites.following({}):
+        await until(lambda: list(sites.problems()), equals=["jobs_waiting"])
+        await add_consumer(connection, "till")
+        await until(lambda: list(sites.problems()), equals=["queue_overflowing"])
+        await until(lambda: sites.each("counts"), equals=[{"stored": 8, "may have pushed out older messages": 3}])
+        monkeypatch.setattr(target_module, "PUSHED_OUT_S", 0)
+        assert not sites.problems()
+        await connection.api("CONSUMER.DELETE.T.till")
+        await sites.there.connection.request("s.a", b"8")
+        await until(lambda: list(sites.problems()), equals=["jobs_waiting"])
+        assert (await state_of(connection))["last_seq"] == 8
+
+
+async def test_a_queue_that_no_worker_empties_fails_the_status_until_it_moves(sites, monkeypatch):
+    await sites.offer(["s.a"] * 4)
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", max_msgs=2)
+    async with sites.following({}):
+        await until(lambda: list(sites.problems()), equals=["jobs_waiting"])
+        monkeypatch.setattr(queue_room, "STUCK_S", 0)
+        await until(lambda: list(sites.problems()), equals=["jobs_waiting", "queue_stuck"])
+        await until(sites.work, equals=[0, 1, 2, 3])
+        await until(sites.problems, equals={})
 
 
 async def test_a_queue_that_shrinks_or_takes_the_jobs_of_others_is_not_stuck(nats, monkeypatch):
