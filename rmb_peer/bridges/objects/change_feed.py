@@ -78,7 +78,7 @@ class ChangeFeed:
         self._news = news
         self._deletions = None if deletions is None or deletions.limit is None else deletions
         self.listing: Listing | None = None
-        self._responded_s = self._reconsidered_s = time.monotonic()
+        self.responded_s = self._reconsidered_s = time.monotonic()
         self._fresh_since_s = time.monotonic() if needs_fresh else None
         self._needs_review = True
         self.has_caught_up = self.has_all_so_far = self.has_reached_end = False
@@ -92,7 +92,7 @@ class ChangeFeed:
         """Seconds since the publishing bridge last scanned all keys of its S3 bucket for changes; `None` if unknown."""
         if self.listing is None or self.listing.age_s is None:
             return None
-        return self.listing.age_s + time.monotonic() - self._responded_s
+        return self.listing.age_s + time.monotonic() - self.responded_s
 
     async def ask_author(self, *, wait: bool) -> None:
         """Ask the publishing bridge for its bucket's next object uploads and deletions, and record them in the
@@ -158,12 +158,12 @@ class ChangeFeed:
         self._needs_review = False
 
     async def _record_listing(self, listing: Listing | None) -> None:
-        before, self.listing, self._responded_s = self.listing, listing, time.monotonic()
+        before, self.listing, self.responded_s = self.listing, listing, time.monotonic()
         if listing is None or listing.is_fresh:
             self._fresh_since_s = None
         has_fewer = before is not None and listing is not None and listing.archived < before.archived
-        if has_fewer or self._responded_s - self._reconsidered_s > ARCHIVED_EVERY_S:
-            self._reconsidered_s = self._responded_s
+        if has_fewer or self.responded_s - self._reconsidered_s > ARCHIVED_EVERY_S:
+            self._reconsidered_s = self.responded_s
             await asyncio.to_thread(self._notes.reconsider, ARCHIVED)
 
     async def ask_holders(self) -> None:

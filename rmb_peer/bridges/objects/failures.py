@@ -6,9 +6,9 @@ from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable
 from typing import NamedTuple
 
-from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.core.parts import SMALL_BYTES, part_bytes
 from rmb_peer.bridges.core.rejections import Rejections
+from rmb_peer.bridges.core.standstills import Standstills
 from rmb_peer.bridges.objects.ownership import KeyInUse
 from rmb_peer.bridges.objects.subscriber_db import PendingObject
 from rmb_peer.bridges.restarts import short
@@ -60,7 +60,7 @@ class Failures:
 
     Attributes:
         stuck: the objects that could not be fetched or deleted, by database row id.
-        rejected: the ids of those among them whose download the local bucket has rejected, as when it is full.
+        standstills: the failing downloads by database row id, and the failing lanes by their sizes.
         restarts: how many downloads in a row a newer version has cut short, by database row id.
         feed: why the bucket's changes cannot be read from its publisher.
         sidecar: why the last failed write of a sidecar (the file with an object's hash or hash tree) failed.
@@ -70,23 +70,25 @@ class Failures:
         self._bucket = bucket
         self._counts = counts
         self.stuck: dict[int, Failure] = {}
-        self.rejected: set[int] = set()
+        self.standstills = Standstills()
         self.restarts: Counter[int] = Counter()
         self.feed = STARTING
         self.sidecar = ""
         self._retries: dict[int, _Retry] = {}
-        self._rejections: defaultdict[int, Rejections] = defaultdict(Rejections)
+        self._rejections: defaultdict[range, Rejections] = defaultdict(Rejections)
         self._progress: Hashable = None
         self._moved_s = time.monotonic()
 
-    def failed(self, why: str, *objects: PendingObject, is_rejected: bool = False) -> None:
+    def failed(self, why: str, *objects: PendingObject) -> None:
         """Record that these objects could not be fetched or deleted."""
         why = short(why)
         is_new = len(self.stuck) < STUCK_MAX and all(one.reason != why for one in self.stuck.values())
         for one in objects:
             if one.id in self.stuck or len(self.stuck) < STUCK_MAX:
                 self.stuck[one.id] = Failure(one.key, why, time.monotonic())
-        self.rejected.update(one.id for one in objects if is_rejected and one.root != GONE and one.id in self.stuck)
+            if one.size:
+                self.standstills.failed(one.id, time.monotonic())
+                self.standstills.failed(_lane_of(one.size), time.monotonic())
         self._count(why, is_new=is_new)
 
     def postpone(self, one: PendingObject, error: Exception) -> None:
@@ -109,6 +111,16 @@ class Failures:
         """End the pause of the lanes whose `objects` the local bucket has accepted."""
         for lane in {_lane_of(one.size) for one in objects if one.size}:
             self._rejections.pop(lane, None)
+            self.standstills.end(lane)
+
+    def awaited(self, responded_s: float) -> tuple[list[range], list[int]]:
+        """Return the lanes whose downloads deletions wait for, and the rows among them that they do not wait for.
+
+        A paused lane tries only a few of its objects, so it is judged as a whole.
+        """
+        proven = self.standstills.proven(responded_s)
+        lanes = [lane for lane in lane_sizes() if lane not in proven or not self._rejections[lane].is_paused]
+        return lanes, [row for row in proven if isinstance(row, int)]
 
     def is_paused(self, size: int) -> bool:
         """Return whether the lane for objects of `size` bytes may fetch only probes."""
@@ -165,7 +177,7 @@ class Failures:
         """Remove the objects with these database row ids from the failed objects."""
         for row in rows:
             self.stuck.pop(row, None)
-            self.rejected.discard(row)
+            self.standstills.end(row)
             self.restarts.pop(row, None)
             self._retries.pop(row, None)
 
@@ -186,6 +198,11 @@ class Failures:
             event(_LOG, logging.WARNING, "cannot replicate objects", bucket=self._bucket, reason=why)
 
 
-def _lane_of(size: int) -> int:
-    """Return the index of the lane for `size` bytes. A bucket that rejects large objects may accept small ones."""
-    return (size > SMALL_BYTES) + (size > part_bytes(0))
+def lane_sizes() -> tuple[range, range, range]:
+    """Return the sizes of the small, the medium and the large downloads."""
+    return range(1, SMALL_BYTES + 1), range(SMALL_BYTES + 1, part_bytes(0) + 1), range(part_bytes(0) + 1, 2**62)
+
+
+def _lane_of(size: int) -> range:
+    """Return the lane for `size` bytes. A bucket that rejects large objects may accept small ones."""
+    return lane_sizes()[(size > SMALL_BYTES) + (size > part_bytes(0))]

@@ -25,7 +25,7 @@ from rmb_peer.bridges.core.changes import GONE, Change
 from rmb_peer.bridges.core.fetch_window import FetchWindow
 from rmb_peer.bridges.core.object_requests import ARCHIVED, Piece
 from rmb_peer.bridges.core.object_safety import unsafe_headers, unsafe_key
-from rmb_peer.bridges.core.parts import GROUP_BYTES, PUT_BYTES_MAX, SMALL_BYTES, part_bytes
+from rmb_peer.bridges.core.parts import GROUP_BYTES, PUT_BYTES_MAX
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.objects.audit import REPLACED, Audit, Comparison
@@ -33,7 +33,7 @@ from rmb_peer.bridges.objects.change_feed import ChangeFeed
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.engine import small_engine
-from rmb_peer.bridges.objects.failures import STARTING, Failure, Failures
+from rmb_peer.bridges.objects.failures import STARTING, Failure, Failures, lane_sizes
 from rmb_peer.bridges.objects.lane import RETRY_S_FIRST, Lane
 from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.multipart_fetch import LargeFetch, Superseded
@@ -159,13 +159,13 @@ class BucketFollower:
         self.comparison.on_occupied = None if wanted.overwrite else self._fill_freed_keys
         self._is_current = False  # whether the database has caught up with what happened before this start
         self._has_asked = asyncio.Event()
-        medium = SMALL_BYTES + 1
-        large = part_bytes(0) + 1
+        small, medium, large = lane_sizes()
+        notes.index_sizes(small[0], small[-1])
         lane = partial(Lane, notes, busy=self._busy, is_due=self.failures.is_due, is_paused=self.failures.is_paused)
         self._lanes = (
-            lane(range(medium), self._small, batch=BATCH, under_way=BATCHES_UNDER_WAY),
-            lane(range(medium, large), self._large, batch=1, under_way=MEDIUM_UNDER_WAY),
-            lane(range(large, 2**62), self._large, batch=1, under_way=1),
+            lane(range(small.stop), self._small, batch=BATCH, under_way=BATCHES_UNDER_WAY),
+            lane(medium, self._large, batch=1, under_way=MEDIUM_UNDER_WAY),
+            lane(large, self._large, batch=1, under_way=1),
         )
 
     @property
@@ -207,7 +207,7 @@ class BucketFollower:
         if self.failures.sidecar and not self.notes.without_sidecar(0, 1):
             self.failures.sidecar = ""
         stuck = next((one.summary for one in self.stuck), "") or self._stall()
-        if stuck and not self.failures.rejected and any(one.root == GONE for one in self.notes.wanted(0, 1, 0, 0)):
+        if stuck and any(one.root == GONE for one in self.notes.wanted(0, 1, 0, 0)):
             stuck += "; deletions wait for the downloads"
         mirrors = [f"the mirror {twin} fails too: {why}" for twin, why in self.feed.mirror_errors.items()]
         of_feed = self.failures.feed or ("" if listing is None else listing.trouble)
@@ -393,12 +393,28 @@ class BucketFollower:
         try:
             yield
         except (NotFetched, StoreError, OSError) as error:
-            self.failures.failed(str(error), *objects, is_rejected=isinstance(error, StoreError) and error.is_rejection)
+            self.failures.failed(str(error), *objects)
         except Superseded:
             self.failures.superseded(*objects)
             self._wake()
         except Exception as error:  # noqa: BLE001 - shown in the status, and retried
             self.failures.failed(unexpected(error), *objects)
+        self._review_standstills()
+
+    def _review_standstills(self) -> None:
+        """Keep deletions waiting for failed downloads that have advanced, or that an outage explains."""
+        for one, fetch in self._fetches.items():
+            self.failures.standstills.reached(one.id, fetch.done_bytes, time.monotonic())
+        if self.audit.error or self.failures.feed or (self.feed.listing and self.feed.listing.error):
+            self.failures.standstills.excuse()
+
+    async def _waiting_deletions(self, batch: Sequence[PendingObject]) -> set[int]:
+        """Return the row ids of the deletions in `batch` that wait. A download at a standstill may need their room."""
+        if all(one.root != GONE for one in batch):
+            return set()
+        self._review_standstills()
+        awaited = self.failures.awaited(self.feed.responded_s)
+        return await asyncio.to_thread(self.notes.waiting_deletions, batch, *awaited)
 
     def _claim(self, one: PendingObject, claims: ExitStack) -> bool:
         """Mark the content hash of the object `one` as being downloaded by the caller, until `claims` is closed.
@@ -420,9 +436,7 @@ class BucketFollower:
         await self.audit.may_store.wait()
         with self._reported(*batch), ExitStack() as claims:
             to_ask = []
-            # A rejected object may need the space or the name that a deletion frees.
-            rejected = await asyncio.to_thread(self.notes.still_wanted, list(self.failures.rejected))
-            waiting = () if rejected else await asyncio.to_thread(self.notes.waiting_deletions, batch)
+            waiting = await self._waiting_deletions(batch)
             for one in batch:
                 if one.id in waiting:
                     continue
@@ -480,7 +494,7 @@ class BucketFollower:
             if outboard and self.subscription.wants_sidecars(one.size):
                 await self._store.put(self.subscription.local, outboard_key(key), outboard)
         except StoreError as error:
-            self.failures.failed(str(error), one, is_rejected=error.is_rejection)
+            self.failures.failed(str(error), one)
             self.failures.postpone(one, error)
             return None
         self.rate.add(time.monotonic(), len(content))
@@ -632,7 +646,8 @@ class BucketFollower:
         if (etag := await self._etag_to_delete(one)) is not None:
             await self._delete(one, etag)
             event(_LOG, logging.INFO, "object deleted", bucket=policy.local, key=printable(key), source=policy.source)
-            await self.sidecars.remove(key)
+            if one.may_have_sidecars:
+                await self.sidecars.remove(key)
             self.counts["removed"] += 1
         else:
             # The copy stays, but no longer belongs to this subscription.
@@ -641,6 +656,7 @@ class BucketFollower:
                 await self._ownership.give_up(one.key)
             self.counts["deletions not applied"] += 1
         await asyncio.to_thread(self.notes.removed, one)
+        self.failures.forget([one.id])  # SQLite may give the id to another object
 
     def _fetch_of(self, one: PendingObject) -> LargeFetch:
         target = self.subscription.local, self.subscription.prefix + one.key
@@ -649,7 +665,7 @@ class BucketFollower:
     async def _large(self, batch: Sequence[PendingObject]) -> None:
         (one,) = batch
         await self.audit.may_store.wait()
-        with self._reported(one), ExitStack() as claims:
+        with ExitStack() as claims, self._reported(one):
             fetch = self._fetches[one] = self._fetch_of(one)
             claims.callback(self._fetches.pop, one)
             is_ours = self._claim(one, claims)

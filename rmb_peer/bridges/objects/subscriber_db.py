@@ -35,7 +35,8 @@ The copy is deleted once the `max-delete` limit allows it, or an operator confir
 
 SCAN_ROWS = 1000
 
-_DOWNLOAD_SIZES = 1, 2**62
+_NEVER = "'never'"
+"""Value of `needs_sidecar` while no version of a copy has had a sidecar. It is false in SQL, also for 0.7.0."""
 
 OUTDATED = "; the local bucket keeps an older version"
 """The end of the reason for skipping an object that has outgrown `largest`."""
@@ -87,7 +88,10 @@ CREATE TRIGGER changed AFTER UPDATE OF state, size, root ON objects BEGIN
 """
 MIGRATIONS = (_VERSION_1, _VERSION_2)
 
-_WANTED_ROWS = "SELECT id, key, number, size, root, headers, signature, held_root, held_etag, upload FROM objects"
+_WANTED_ROWS = (
+    "SELECT id, key, number, size, root, headers, signature, held_root, held_etag, upload,"  # noqa: S608
+    f" needs_sidecar != {_NEVER} FROM objects"
+)
 
 _UNCONFIRMED = 0
 """Marks an object upload or deletion that was reported by a mirror (another subscriber), but not yet by the publisher.
@@ -109,6 +113,7 @@ class PendingObject:
         signature: the author's signature of the change.
         held_root, held_etag: the version stored locally under that key; `None` if there is none.
         upload: a hash of what an unfinished multipart upload writes, and its id, if any.
+        may_have_sidecars: false if each stored version had a mark instead.
     """
 
     id: int
@@ -121,6 +126,7 @@ class PendingObject:
     held_root: bytes | None
     held_etag: str | None
     upload: str | None
+    may_have_sidecars: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,7 +219,6 @@ class SubscribedBucket:
                 )
         self.tombstones = Tombstones(database, self.id)
         self._awaited: dict[tuple[int, int], int] = {}  # the last change that a deletion waits for, by row and number
-        self.index_sizes(*_DOWNLOAD_SIZES)
 
     @property
     def is_comparing(self) -> bool:
@@ -367,12 +372,22 @@ class SubscribedBucket:
             first, last = rows.execute(query, {"id": self.id}).fetchone()
         return first or 0, last or 0
 
-    def waiting_deletions(self, batch: Sequence[PendingObject]) -> set[int]:
+    def waiting_deletions(
+        self, batch: Sequence[PendingObject], lanes: Sequence[range], passed: Sequence[int] = ()
+    ) -> set[int]:
         """Return the row ids of the deletions in `batch` that wait for a download, which may replace their copy.
 
         Each waits only for the changes that were known at its first turn, so constant uploads cannot hold it.
+        Only downloads with the indexed sizes `lanes` count, except those in the rows `passed`.
         """
-        first, _ = self.queue_ends(*_DOWNLOAD_SIZES)
+        heads = (
+            self._select(
+                f"{_is_wanted(sizes[0], sizes[-1])} AND id NOT IN ({','.join(map(str, passed))})"
+                " ORDER BY number LIMIT 1", index=self._size_indexes[sizes[0], sizes[-1]],
+            )
+            for sizes in lanes
+        )  # fmt: skip
+        first = min((one.number for head in heads for one in head), default=0)
         return {
             one.id
             for one in batch
@@ -403,12 +418,10 @@ class SubscribedBucket:
             return [
                 PendingObject(
                     id_, key, number, size, root, tuple((name, value) for name, value in json.loads(headers)),
-                    signature, held_root, held_etag, upload,
+                    signature, held_root, held_etag, upload, bool(sidecars),
                 )
-                for id_, key, number, size, root, headers, signature, held_root, held_etag, upload in rows.execute(
-                    f"{_WANTED_ROWS} {index} WHERE subscription = ? AND {condition}",
-                    (self.id, *values),
-                )
+                for id_, key, number, size, root, headers, signature, held_root, held_etag, upload, sidecars
+                in rows.execute(f"{_WANTED_ROWS} {index} WHERE subscription = ? AND {condition}", (self.id, *values))
             ]  # fmt: skip
 
     def may_be_hidden(self, key: str) -> bool:
@@ -437,8 +450,8 @@ class SubscribedBucket:
         """
         with self._database.change() as rows:
             rows.executemany(
-                "UPDATE objects SET held_root = ?, held_etag = ?, held_size = ?, upload = NULL, needs_sidecar = ?,"
-                " reason = '',"
+                "UPDATE objects SET held_root = ?, held_etag = ?, held_size = ?, upload = NULL, reason = '',"  # noqa: S608
+                f" needs_sidecar = iif(?, 1, iif(held_etag ISNULL OR needs_sidecar = {_NEVER}, {_NEVER}, 0)),"
                 " state = iif(root = ? AND headers = ?, ?, state) WHERE id = ?",
                 [
                     (one.root, etag, one.size, needs_sidecar, one.root, json.dumps(one.headers), HELD, one.id)

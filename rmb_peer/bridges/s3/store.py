@@ -54,27 +54,13 @@ class StoreError(Exception):
 
     @property
     def is_full(self) -> bool:
-        """Whether the bucket or the server has no room."""
+        """Whether the server says that it has no room. Many do not say so, so no wait may depend on this."""
         return self.code in _FULL
 
     @property
     def concerns_all_keys(self) -> bool:
         """Whether a write to another key would fail too. A policy, for example, may deny only some keys."""
-        return self.is_full or self.is_outage
-
-    @property
-    def is_outage(self) -> bool:
-        """Whether the server, the bucket or the login has failed, so that the request itself was not judged."""
-        is_unavailable = self.status in _OUTAGE_STATUSES and not self.is_full
-        return is_unavailable or self.code in (*_BAD_LOGIN, *_OUTAGE, "NoSuchBucket")
-
-    @property
-    def is_rejection(self) -> bool:
-        """Whether the S3 server itself has judged the request, and rejected it.
-
-        A proxy's page and a response to HEAD name no reason: their `code` is only the HTTP status.
-        """
-        return not self.is_outage and self.code != str(self.status)
+        return self.status in _OUTAGE_STATUSES or self.code in (*_FULL, *_BAD_LOGIN, *_OUTAGE, "NoSuchBucket")
 
 
 class ObjectGone(StoreError):

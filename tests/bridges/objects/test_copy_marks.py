@@ -68,6 +68,22 @@ async def test_copies_are_recognized_without_a_record(pair, lost, overwrite):
     assert [url.partition("/into/")[2] for url in written] == ["b"]
 
 
+async def test_a_deletion_removes_sidecars_only_if_some_version_had_them(pair):
+    a, b = pair
+    await a.store.put("out", "shrunk", bytes(SMALL_BYTES + 1))
+    await sync(a, b)
+    for key in ("a", "shrunk"):
+        await a.store.put("out", key, b"a small version of " + key.encode())
+    await sync(a, b)
+    for key in ("a", "b", "shrunk"):
+        await a.store.delete("out", key)
+    deleted = []
+    intercept(b.store, lambda request: deleted.append(request.url) if request.method == "DELETE" else None)
+    await sync(a, b)
+    keys = {url.partition("/into/")[2] for url in deleted if "/into/" in url}
+    assert keys == {"a", "b", "shrunk", meta_key("shrunk"), outboard_key("shrunk")}
+
+
 async def test_a_first_copy_does_not_look_up_other_writers_objects(pair):
     a, b = pair
     await b.store.put("into", "foreign", b"1")

@@ -272,7 +272,8 @@ async def test_a_new_key_is_announced_first_and_all_deletions_together(store, pa
 
 
 @pytest.mark.parametrize("is_full", [False, True])
-async def test_a_renamed_object_is_copied_before_it_is_deleted_unless_that_fails(store, pair, is_full):
+async def test_a_renamed_object_is_copied_before_it_is_deleted_unless_that_fails(store, pair, is_full, monkeypatch):
+    monkeypatch.setattr("rmb_peer.bridges.core.standstills.PATIENCE_S", 0)
     b, a = pair
     content = noise(300_000)
     await store.put(a.bucket, "old", content)

@@ -55,7 +55,12 @@ def test_a_subscriber_scans_no_table(tmp_path, state):
             (notes.wanted, 0, 1, 0, 2**62),
             (notes.wanted, 0, 1, 0, 0),
             (notes.queue_ends, 10, 10),
-            (notes.waiting_deletions, [replace(one, root=GONE, number=ROWS, held_etag="etag")]),
+            (
+                notes.waiting_deletions,
+                [replace(one, root=GONE, number=ROWS, held_etag="etag")],
+                [range(10, 11)],
+                [one.id],
+            ),
             (lambda: notes.note([change(ROWS)], ROWS, is_all=True),),
             (notes.note_handed_on, [change(ROWS + 1)]),
             (notes.signed_changes, 0, 1),

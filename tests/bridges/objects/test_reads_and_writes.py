@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 import pytest
 from blake3 import blake3
 
-from rmb_peer.bridges.core import parts
+from rmb_peer.bridges.core import parts, standstills
 from rmb_peer.bridges.core.object_requests import BytesQuestion, Piece, read_bytes_answer
 from rmb_peer.bridges.core.rejections import REJECTIONS_MAX
 from rmb_peer.bridges.objects import failures, lane
@@ -153,6 +153,7 @@ async def reject_backlog(pair, count, size, code="QuotaExceeded"):
 
 
 async def test_a_rejecting_target_pauses_downloads_but_no_other_work(pair, monkeypatch):
+    monkeypatch.setattr(standstills, "PATIENCE_S", 0)
     monkeypatch.setattr(failures, "RETRY_S_FIRST", NEVER_S)
     a, b = pair
     async with a.publishing("out"), b.following(a, "out", "into") as follower:

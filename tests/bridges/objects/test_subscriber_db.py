@@ -38,10 +38,13 @@ def test_a_deletion_waits_only_for_the_downloads_that_were_known_at_its_turn(not
     notes.held([(wanted(notes)[0], "etag")])
     notes.note([change(2, "old", GONE), change(3, "new", NEW)], 3, is_all=True)
     old, new = wanted(notes)
-    assert notes.waiting_deletions([old, new]) == {old.id}
+    notes.index_sizes(1, 10)
+    lanes = [range(1, 11)]
+    assert notes.waiting_deletions([old, new], lanes) == {old.id}
+    assert not notes.waiting_deletions([old, new], lanes, [new.id])
     notes.note([change(4, "later", NEW)], 4, is_all=True)
     notes.held([(new, "etag")])
-    assert not notes.waiting_deletions(wanted(notes))
+    assert not notes.waiting_deletions(wanted(notes), lanes)
 
 
 def test_a_kept_copy_outlives_restarts_and_replays_until_the_source_has_it_again(tmp_path):

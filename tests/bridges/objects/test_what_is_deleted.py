@@ -6,8 +6,10 @@ import shutil
 import pytest
 
 from rmb_peer.bridges.configuration.bucket_settings import DeleteLimit
-from rmb_peer.bridges.core.object_requests import ObjectsQuestion, ObjectsReply
+from rmb_peer.bridges.core import standstills
+from rmb_peer.bridges.core.object_requests import BYTES, ObjectsQuestion, ObjectsReply
 from rmb_peer.bridges.core.sidecars import meta_key
+from rmb_peer.bridges.objects import change_feed
 from rmb_peer.bridges.objects import publisher as publisher_module
 from rmb_peer.bridges.objects import server as server_module
 from tests.bridges.objects import test_verifying
@@ -69,39 +71,110 @@ async def test_the_old_backup_stays_until_the_new_one_has_arrived(pair, is_delet
     assert await sync(a, b) == {"backup": backup, "later": b"1"}
 
 
+@pytest.fixture
+def impatient(monkeypatch):
+    """Two failures are a standstill, and the publisher responds often."""
+    monkeypatch.setattr(standstills, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(change_feed, "WAIT_S", 0.1)
+
+
+@pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize(
-    ("method", "status", "code"),
-    [
-        ("PUT", 503, "XMinioServerNotInitialized"),
-        ("PUT", 400, "RequestTimeout"),
-        ("PUT", 403, "ExpiredToken"),
-        pytest.param("PUT", 404, "", id="proxy without its server"),
-        pytest.param("PUT", 413, "", id="proxy with a size limit"),
-        pytest.param("HEAD", 403, "", id="rejected login"),
-    ],
+    ("status", "code"), [(503, "XMinioServerNotInitialized"), (403, "ExpiredToken"), pytest.param(403, "", id="proxy")]
 )
-async def test_the_old_backup_outlasts_an_outage_of_the_target(pair, method, status, code):
+async def test_the_old_backup_outlasts_an_outage_of_the_target(pair, status, code):
+    """Deletions would succeed here, so that one which does not wait is seen."""
     a, b = pair
     await sync(a, b)
-    await a.store.put("out", "backup", b"new")
-    await empty(a.store)
-    is_down = True
+    is_down = False
 
     def fail(sent):
-        if is_down and sent.method == method and sent.url.endswith("/backup"):
+        if is_down and "/into" in sent.url and (sent.method == "PUT" or "list-type" in sent.url):
             return rejection(status, code) if code else response(status)
         return None
 
     intercept(b.store, fail)
+    async with a.publishing("out"), b.following(a, "out", "into") as follower:
+        await until(lambda: follower.is_complete)
+        is_down = True
+        await until(lambda: follower.audit.error)
+        await a.store.put("out", "backup", b"new")
+        await empty(a.store)
+        await until(lambda: follower.counts["failed"] > 2 and "deletions wait" in follower.last_error)
+        assert not follower.counts["removed"]
+        is_down = False
+        await becomes(b.store, "into", {"backup": b"new"})
+
+
+@pytest.mark.usefixtures("impatient")
+async def test_the_old_backup_outlasts_an_outage_of_the_publisher(pair):
+    a, b = pair
+    await sync(a, b)
+    await a.store.put("out", "backup", b"new")
+    await empty(a.store)
+    ask = b.ask
+
+    async def leave_before_the_download(twin, command, *more):
+        a.is_reachable &= command != BYTES
+        return await ask(twin, command, *more)
+
+    b.ask = leave_before_the_download
     async with a.publishing("out") as publisher:
         await until(lambda: publisher.bucket.totals() == (1, 3))
-        async with b.following(a, "out", "into", overwrite=method == "PUT") as follower:
-            await until(lambda: follower.counts["failed"] > 1)
-            assert await contents(b.store, "into") == OBJECTS
-            await until(lambda: "deletions wait" in follower.last_error)
-            is_down = False
-            await until(lambda: follower.is_complete)
-    assert await contents(b.store, "into") == {"backup": b"new"}
+        async with b.following(a, "out", "into") as follower:
+            await until(lambda: follower.counts["failed"] > 8 and "deletions wait" in follower.last_error)
+    assert await contents(b.store, "into") == OBJECTS
+
+
+@pytest.mark.usefixtures("impatient")
+@pytest.mark.parametrize(("count", "size"), [(1, 10), (1, 300_000), (30, 10)])
+async def test_a_full_target_gets_room_whatever_its_error_is(pair, count, size):
+    """SeaweedFS reports a lack of room as an internal error. Most of a backlog is never tried."""
+    a, b = pair
+    await sync(a, b)
+    backups = {f"backup{number}": bytes([number]) * size for number in range(count)}
+    for key, content in backups.items():
+        await a.store.put("out", key, content)
+    await empty(a.store)
+    deleted = []
+
+    def fail(sent):
+        if sent.method == "DELETE" and "/into/" in sent.url:
+            deleted.append(sent.url)
+        is_full = sent.method == "PUT" and "/into/backup" in sent.url and not deleted
+        return rejection(400, "InternalError") if is_full else None  # the client would repeat status 500, slowly
+
+    intercept(b.store, fail)
+    assert await sync(a, b) == backups
+
+
+@pytest.mark.usefixtures("impatient")
+async def test_deletions_pass_an_object_without_a_link_but_wait_for_other_downloads(pair):
+    a, b = pair
+    a.is_direct = False
+    await sync(a, b)
+    may_respond, ask = asyncio.Event(), b.ask
+
+    async def slow(twin, command, *more):
+        if command == BYTES:
+            await may_respond.wait()
+        return await ask(twin, command, *more)
+
+    b.ask = slow
+    async with a.publishing("out"), b.following(a, "out", "into", relay_bytes=300_000) as follower:
+        await a.store.put("out", "video", bytes(300_001))
+        await until(lambda: follower.stuck)
+        await a.store.delete("out", "a")
+        await until(lambda: follower.counts["removed"])
+        assert "too large for relays" in follower.last_error
+        await a.store.put("out", "backup", bytes(300_000))
+        await a.store.delete("out", "b")
+        await until(lambda: "deletions wait" in follower.last_error)
+        failed = follower.counts["failed"]
+        await until(lambda: follower.counts["failed"] > failed + 1)
+        assert "b" in await contents(b.store, "into")
+        may_respond.set()
+        await becomes(b.store, "into", {"backup": bytes(300_000), "dir/c": b"333", "empty": b""})
 
 
 async def test_a_page_is_not_the_end_of_a_log_that_grew_while_it_was_read(pair, monkeypatch):
