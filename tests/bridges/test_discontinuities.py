@@ -170,8 +170,8 @@ async def test_a_restored_bridge_says_once_what_it_repeats(pair, caplog):
     await target.connection.api("STREAM.PURGE.S", {"keep": 1})
     with snapshots(target.folder, pytest.fail) as files:
         positions.write_bytes(files["bridge.json"].read())
-    for _ in range(2):
-        assert "up to 2 finished" in (await copy_through(source, target, 4)).copies["S"].progress.repeats
+    assert "up to 2 finished" in (await copy_through(source, target, 4)).copies["S"].progress.repeats
+    assert not (await copy_through(source, target, 4)).copies["S"].progress.repeats
     assert caplog.text.count("may be repeated") == 1
 
 
@@ -202,8 +202,8 @@ async def test_a_bridge_that_lost_its_record_says_once_what_it_repeats(pair, cap
     assert not (await copy_through(source, target, 3)).copies["S"].progress.repeats
     await target.connection.api("STREAM.PURGE.S")
     (target.folder / "positions.json").unlink()
-    for _ in range(2):
-        assert "up to 3 finished" in (await copy_through(source, target, 3)).copies["S"].progress.repeats
+    assert "up to 3 finished" in (await copy_through(source, target, 3)).copies["S"].progress.repeats
+    assert not (await copy_through(source, target, 3)).copies["S"].progress.repeats
     assert caplog.text.count("may be repeated") == 1
 
 

@@ -38,6 +38,10 @@ REJECTED_MAX = 256
 REPLACED_MAX = 16
 """Number of restores and recreations across which copied sequences are remembered. Mirrors supply nothing older."""
 
+COMPLETE = NUMBER_MAX
+UNCONFIRMED = -1
+"""Values of `Progress.searched`: every copy in the target is listed; a write may have reached it unconfirmed."""
+
 _TIME_MAX = 2**64 - 1
 
 
@@ -151,7 +155,7 @@ class Progress:
         skipped_total: the total number of skipped records.
         rejected: sequence and timestamp of the latest records that were skipped because the target rejected them.
         is_restored: this state comes from a backup, and has not been compared with the target yet.
-        repeats: when and why a restore last made the bridge copy messages again.
+        repeats: when and why the bridge may last have copied messages again, since its last clean stop.
         gap: in a KV bucket or object store, the highest sequence that was missed since the last comparison.
         kept_ns: no comparison deletes a value up to this timestamp, because a restore may explain its absence.
         overflowed: `ahead` was too full for some stored records; reload the state before reading from another peer.
@@ -166,7 +170,8 @@ class Progress:
         chunks_checked: in an object store, the target's sequence up to which the chunks are known to be in order.
         run: the latest stored records, as far as their sequences are consecutive at both source and target.
         narrowest: if subjects were added, those that were always copied, and the newest timestamp before the addition.
-        stopped_at: for each target stream, its end at a clean stop. No search is needed up to there.
+        searched: for each target stream, the sequence up to which no search is needed: its end at a clean stop, or
+            `COMPLETE` while the bridge runs. That is saved as `UNCONFIRMED`, because a write may follow the save.
     """
 
     position: Position = field(default_factory=Position)
@@ -202,7 +207,7 @@ class Progress:
     run: Run = field(default_factory=Run)
     narrowest: Mark | None = None
     kept_ns: int = 0
-    stopped_at: dict[str, int] = field(default_factory=dict)
+    searched: dict[str, int] = field(default_factory=dict)
     began_after: int = 0
 
     def to_text(self) -> str:
@@ -242,7 +247,7 @@ class Progress:
             "stored_ns": self.stored_ns,
             "late_ns": self.late_ns,
             "chunks_checked": self.chunks_checked,
-            "stopped_at": self.stopped_at,
+            "stopped_at": {name: UNCONFIRMED if at == COMPLETE else at for name, at in self.searched.items()},
             "run": astuple(self.run),
             "narrowest": self.narrowest and astuple(self.narrowest),
         }
@@ -293,7 +298,7 @@ class Progress:
             stored_ns=saved.get("stored_ns", 0),
             late_ns=saved.get("late_ns", 0),
             chunks_checked=saved.get("chunks_checked", 0),
-            stopped_at=saved.get("stopped_at", {}),
+            searched=saved.get("stopped_at", {}),
             run=Run(*saved.get("run", ())),
             narrowest=Mark.from_json(saved["narrowest"]) if saved.get("narrowest") else None,
         )

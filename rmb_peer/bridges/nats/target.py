@@ -78,7 +78,10 @@ class NotStored(Exception):
     Attributes:
         record: the affected message, if the error concerns one.
         is_oversized: the message is larger than the target accepts.
+        is_unconfirmed: the target has not responded to some message in flight, and may have stored it.
     """
+
+    is_unconfirmed = False
 
     def __init__(self, text: str, record: Record | None = None, *, is_oversized: bool = False) -> None:
         super().__init__(text)
@@ -267,10 +270,12 @@ class Target(TargetReader):
                     yield confirmed
                 elif result is None and not await self._wait(batch):
                     result = _unconfirmed(batch, batch.messages[done])
+                    result.is_unconfirmed = True
                     batch.results[done] = result
                 if isinstance(result, NotStored):
                     if overtaking := await self._drain(batch, range(done + 1, sent)):
                         yield overtaking
+                    result.is_unconfirmed |= len(batch.results) < sent
                     raise result
             if failure is not None:
                 raise failure

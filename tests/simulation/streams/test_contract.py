@@ -36,10 +36,9 @@ SUITES = {
 KNOWN_GAPS = {
     "filters": {"silent loss": (0, 2)},
     "new": {"history before the start": (19, 1959)},
-    "queue": {"silent loss": (0, 24), "silent repeat": (20, 2687)},
-    "site": {"silent repeat": (1, 301)},
+    "queue": {"silent loss": (0, 24)},
+    "site": {"silent repeat": (0, 24)},
     "mirror": {"silent loss": (0, 2)},
-    "everything": {"silent repeat": (0, 4)},
 }
 """How many sequences break the contract, at the short and the full depth. These numbers may only fall."""
 
