@@ -73,7 +73,8 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             remedy = f"unless it is off on purpose, start the bridge that publishes {_name(entry)}"
             yield Problem("publisher_absent", Severity.WARNING, cause, remedy, str(entry["source"]))
         elif cause:
-            yield Problem("subscription_failing", Severity.ERROR, cause, f"check the subscription {_name(entry)}")
+            remedy = f"check the subscription {_name(entry)} of {entry['source']}"
+            yield Problem("subscription_failing", Severity.ERROR, cause, remedy)
         if count := entry.get("outdated"):
             cause = f"{count} objects have outgrown `largest`, so {entry['local_bucket']} keeps older versions"
             remedy = "raise `largest`, or delete those copies and restart the bridge"

@@ -161,12 +161,19 @@ class Streams:
         """Execute an operator's command on a NATS subscription, and return the result to print.
 
         `rewind` moves the subscription to another position in the stream; `skip` moves it past a message that blocks
-        it; `confirm-keys` deletes the keys that are kept although the source lacks them.
+        it; `confirm-keys` deletes the keys that are kept although the source lacks them. With `lost`, a command applies
+        to every stream whose target has lost messages.
         """
         command = request["command"]
         if command not in ("rewind", "skip", "confirm-keys"):
             raise BadRequest(f"unknown command {command!r}")
-        follower, stream = self._selected(request)
+        results = [await self._execute_on(follower, stream, request) for follower, stream in self._selected(request)]
+        if not request.get("lost"):
+            return results[0]
+        return {"message": "; ".join(one["message"] for one in results), "results": results}
+
+    async def _execute_on(self, follower: Follower, stream: str, request: dict[str, Any]) -> dict[str, Any]:
+        command = request["command"]
         if command == "confirm-keys":
             count, kept = await confirm(follower, stream)
             text = f"stream {stream}: deleted or repaired {count} keys; {kept} are still kept"
@@ -182,13 +189,13 @@ class Streams:
         await rewind(follower, stream, start)
         return {"message": f"stream {stream} is now copied from: {request['to']}", "stream": stream}
 
-    def _selected(self, request: dict[str, Any]) -> tuple[Follower, str]:
-        """Return the running subscription and the remote stream's name that an operator's command (`request`) selects.
+    def _selected(self, request: dict[str, Any]) -> list[tuple[Follower, str]]:
+        """Return the running subscriptions and the remote streams' names that an operator's command selects.
 
-        The selection is by the command's `--subject`, `--source` (the publisher) and `--stream`.
+        The selection is by the command's `--subject`, `--source` (the publisher), `--stream` and `--lost`.
 
         Raises:
-            BadRequest: no stream matches, or several do.
+            BadRequest: no stream matches, or several do without `--lost`.
         """
         source = str(request.get("source") or "").lower().removeprefix("0x").removeprefix("twin ")
         found = [
@@ -206,10 +213,14 @@ class Streams:
             found = [one for one in found if (checks := one[1].key_checks.get(one[2])) and checks.kept] or found
         if not found:
             raise BadRequest("no subscription reads such a stream: compare the flags with `bridge status`")
-        if len(found) > 1:
+        if request.get("lost"):
+            found = [one for one in found if one[1].copies[one[2]].progress.lost]
+            if not found:
+                raise BadRequest("no target has lost messages of these subscriptions: see `bridge status`")
+        elif len(found) > 1:
             names = "; ".join(f"{wanted.subject} of {wanted.source}, stream {name}" for wanted, _, name in found[:10])
             raise BadRequest(f"select one stream with --subject, --source or --stream: {names}")
-        return found[0][1:]
+        return [one[1:] for one in found]
 
     async def close(self) -> None:
         """Stop all NATS subscriptions and publications, and close the cursors kept open for subscribers."""

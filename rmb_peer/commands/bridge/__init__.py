@@ -68,12 +68,18 @@ _COMMANDS = {
     ),
     "skip": (
         "skip a message that blocks a NATS subscription of the running bridge",
-        ("--subject 'plant.>'", "--stream PLANT --sequence 1207"),
+        ("--subject 'plant.>'", "--stream PLANT --sequence 1207", "--lost"),
     ),
 }
 """For each subcommand of `rmb-peer bridge`: its line of help, and the flags of each example shown in the help."""
 
-_ONLY_FOR = {"standby": ("run",), "dry_run": ("sync",), "repair": ("check",), "bucket": ("sync", "check", "confirm")}
+_ONLY_FOR = {
+    "standby": ("run",),
+    "dry_run": ("sync",),
+    "repair": ("check",),
+    "bucket": ("sync", "check", "confirm"),
+    "lost": ("rewind", "skip"),
+}
 
 
 def _epilog(command: str | None) -> str:

@@ -13,8 +13,8 @@ from rmb_peer.commands.shared.command_line import EXIT_OK
 from rmb_peer.commands.shared.payload_text import printable
 
 FLAGS = {
-    "rewind": ("subject", "stream", "source", "to"),
-    "skip": ("subject", "stream", "source", "sequence"),
+    "rewind": ("subject", "stream", "source", "lost", "to"),
+    "skip": ("subject", "stream", "source", "lost", "sequence"),
 }
 """The names of the flags that `bridge rewind` and `bridge skip` send to the running bridge, by subcommand."""
 
@@ -33,6 +33,7 @@ def add_flags(parser: argparse.ArgumentParser) -> None:
     add("--subject", metavar="FILTER", help="the subscription's subject filter; needed if there are several")
     add("--source", metavar="TWIN|KEY", help="the publisher's site name, id or key; needed if several have that filter")
     add("--stream", metavar="NAME", help="the publisher's stream; needed if the subscription reads several")
+    add("--lost", action="store_true", help="every stream whose target has lost messages, as after a hub's restore")
     add("--to", metavar="START", help="rewind: all, new, a sequence, or a time such as 2026-03-01T08:00:00Z")
     add("--sequence", type=int, metavar="N", help="skip: the message to skip (default: the one that blocks)")
     add = parser.add_argument_group("buckets").add_argument

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -89,7 +90,8 @@ def show_status(
         _print(status, names)
         for problem in problems:
             label = "warning" if problem.severity is Severity.WARNING else "problem"
-            print(printable(f"{label}: {problem.cause}: {problem.remedy}"))
+            remedy = re.sub(r"twin \d+$", lambda twin: source_text(twin[0], names), problem.remedy)
+            print(printable(f"{label}: {problem.cause}: {remedy}"))
     return EXIT_OK if is_healthy(problems) and not health.problems(status) else EXIT_TROUBLE
 
 
