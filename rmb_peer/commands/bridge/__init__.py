@@ -60,7 +60,7 @@ _COMMANDS = {
     ),
     "confirm": (
         "delete the S3 objects that are held or kept; with --stream, --subject or --source, the kept KV keys",
-        ("", "--bucket reports", "--stream KV_prices"),
+        ("", "--bucket reports"),
     ),
     "rewind": (
         "make a NATS subscription of the running bridge continue from another position",
