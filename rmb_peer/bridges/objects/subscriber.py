@@ -25,7 +25,7 @@ from rmb_peer.bridges.core.changes import GONE, Change
 from rmb_peer.bridges.core.fetch_window import FetchWindow
 from rmb_peer.bridges.core.object_requests import ARCHIVED, Piece
 from rmb_peer.bridges.core.object_safety import unsafe_headers, unsafe_key
-from rmb_peer.bridges.core.parts import GROUP_BYTES, PUT_BYTES_MAX
+from rmb_peer.bridges.core.parts import GROUP_BYTES, PUT_BYTES_MAX, SMALL_BYTES
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.objects.audit import REPLACED, Audit, Comparison
@@ -163,7 +163,7 @@ class BucketFollower:
         notes.index_sizes(small[0], small[-1])
         lane = partial(Lane, notes, busy=self._busy, is_due=self.failures.is_due, is_paused=self.failures.is_paused)
         self._lanes = (
-            lane(range(small.stop), self._small, batch=BATCH, under_way=BATCHES_UNDER_WAY),
+            lane(range(SMALL_BYTES + 1), self._small, batch=BATCH, under_way=BATCHES_UNDER_WAY),  # and deletions
             lane(medium, self._large, batch=1, under_way=MEDIUM_UNDER_WAY),
             lane(large, self._large, batch=1, under_way=1),
         )
