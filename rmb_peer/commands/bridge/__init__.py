@@ -68,7 +68,7 @@ _COMMANDS = {
     ),
     "skip": (
         "skip a message that blocks a NATS subscription of the running bridge",
-        ("--subject 'plant.>'", "--stream PLANT --sequence 1207", "--lost"),
+        ("--subject 'plant.>'", "--stream PLANT --sequence 1207"),
     ),
 }
 """For each subcommand of `rmb-peer bridge`: its line of help, and the flags of each example shown in the help."""
