@@ -11,7 +11,6 @@ from rmb_peer.bridges.s3.store import ObjectChanged, S3Store, StoreError
 from rmb_peer.bridges.s3.write_guard import WriteGuard
 from tests.bridges.test_buckets import settings
 from tests.support.bridge_programs import running
-from tests.support.objects import becomes
 from tests.support.relay_process import RelayProcess
 from tests.support.s3 import contents, intercept, login_of, rejection, s3_server, s3_store
 from tests.support.services import valkey
@@ -87,7 +86,7 @@ async def test_a_server_without_conditional_writes_is_used_with_a_warning(server
 
 @pytest.mark.long_simulation
 async def test_buckets_converge_when_processes_with_old_databases_take_turns(server, tmp_path):
-    """Nothing is fetched twice, objects of the other process count as the bridge's own, and `max-delete` holds."""
+    """Nothing is fetched twice, objects of the other process count as the bridge's own, and absent ones are kept."""
     async with AsyncExitStack() as stack:
         relay = await RelayProcess.start(tmp_path / "relay")
         stack.push_async_callback(relay.end)
@@ -95,15 +94,14 @@ async def test_buckets_converge_when_processes_with_old_databases_take_turns(ser
         urls = [(await stack.enter_async_context(valkey(tmp_path / name)))[0].url for name in "12"]
         entries = (
             '[[bridge.publish.buckets]]\nbucket = "out"\nreaders = "*"',
-            '[[bridge.subscribe.buckets]]\ntwin = 1\nbucket = "out"\nlocal-bucket = "into"\n'
-            "overwrite = false\nmax-delete = 2",
+            '[[bridge.subscribe.buckets]]\ntwin = 1\nbucket = "out"\nlocal-bucket = "into"\noverwrite = false',
         )
 
         def bridge(side, process):
             given = settings(relay, server, tmp_path / f"{side}{process}", entries[side])
             return running(replace(given, register=True, standby=True, redis=urls[side]), side + 1)
 
-        async def term(process, put=(), delete=(), held=0):
+        async def term(process, put=(), delete=(), kept=0):
             """Change the source during the outage, run one process at each site, and return the counts."""
             for key in put:
                 await store.put("out", key, random.Random(f"{key}{process}").randbytes(40_000))
@@ -114,13 +112,15 @@ async def test_buckets_converge_when_processes_with_old_databases_take_turns(ser
                 async with bridge(1, process) as subscriber:
                     found = lambda: subscriber.status()["buckets"]["subscribed"]  # noqa: E731
                     await until(lambda: found() and found()[0]["is_settled"])
-                    assert found()[0]["held_deletions"] == held
-                    if not held:
-                        await becomes(store, "into", await contents(store, "out"))
+                    assert found()[0]["kept"] == kept
+                    source = await contents(store, "out")
+                    copies = await contents(store, "into")
+                    assert source.items() <= copies.items()
+                    assert len(copies) == len(source) + kept
                     return [found()[0]["counts"].get(name, 0) for name in ("fetched", "copied", "left out")]
 
         assert await term("a", put="klmnop") == [6, 0, 0]
         # A new change log does not list the objects that were deleted before it began.
-        assert await term("b", put="kq", delete="l") == [2, 0, 0]
-        assert await term("a", put="r", delete="q") == [1, 0, 0]
-        assert await term("c", delete="mno", held=3) == [0, 0, 0]
+        assert await term("b", put="kq", delete="l", kept=1) == [2, 0, 0]
+        assert await term("a", put="r", delete="q", kept=2) == [1, 0, 0]
+        assert await term("c", delete="mno", kept=5) == [0, 0, 0]

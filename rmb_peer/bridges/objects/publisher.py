@@ -31,6 +31,7 @@ from rmb_peer.bridges.objects.listings import Listings, stall_alarm
 from rmb_peer.bridges.objects.problems import Problems
 from rmb_peer.bridges.objects.publisher_db import HashedObject, ObjectRef, PublishedBucket
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
+from rmb_peer.bridges.objects.rebuilds import Rebuilds
 from rmb_peer.bridges.objects.recent_objects import RecentObjects
 from rmb_peer.bridges.objects.sidecars import Sidecars
 from rmb_peer.bridges.objects.trees import LocalTrees
@@ -104,6 +105,8 @@ class Publisher:
         self._storing: set[bytes] = set()  # roots of local trees that are not announced yet
         self._vanished: dict[str, Version] = {}
         self._missing = MissingKeys()
+        self._rebuilds = Rebuilds(store, bucket, self._publication.prefix)
+        self._listed_at = -1  # the last change number when the last complete listing began
         self._recent = RecentObjects(store, bucket, self.look)
         self._again: set[str] = set()
         self._ready: list[HashedObject] = []
@@ -223,12 +226,14 @@ class Publisher:
             try:
                 await self._list()
             except StoreError as error:
+                await self._rebuilds.check_error(error)
                 self.listings.fail(str(error))
                 await asyncio.sleep(min(backoff.next_s(), self._poll_s))
                 continue
             backoff.reset()
             await self._prune()
-            await self.listings.pause()
+            if not self.bucket.rebuilds:
+                await self.listings.pause()
 
     async def _list(self) -> None:
         bucket = self.bucket
@@ -236,6 +241,9 @@ class Publisher:
         publication = self._publication
         through = bucket.last
         listings.begin()
+        if bucket.rebuilds or through != self._listed_at:  # an idle bucket costs no further request
+            await self._rebuilds.check_date()
+        rebuilds = bucket.rebuilds
         is_unknown = through == 0
         seen = array("Q")  # a set would take ten times the memory
         excluded = 0
@@ -259,13 +267,26 @@ class Publisher:
         # A new log knows earlier objects only by their sidecars. The server may have them without listing them.
         earlier = filter(publication.publishes, self._sidecars.take_unused(self.hashing))
         self._missing.add(earlier)
-        await self._announce_deletions(await asyncio.to_thread(bucket.unseen, seen, through))
+        unseen = await asyncio.to_thread(bucket.unseen, seen, through)
+        if rebuilds:
+            await self._forget_lost(unseen, rebuilds)
+        await self._announce_deletions(unseen)
+        if bucket.rebuilds:  # this listing may be of the former bucket
+            return
+        self._listed_at = through
         await asyncio.to_thread(bucket.forget_gone)
         self._excluded = excluded
         self._problems.expire(listings.began_s)
         listings.end({*self.hashing, *self._to_check, *self._checking, *self._missing.keys})
         self._recent.due.set()
         self._has_progress.set()
+
+    async def _forget_lost(self, keys: list[str], rebuilds: int) -> None:
+        await asyncio.to_thread(self.bucket.note_lost, keys, rebuilds)
+        if keys:
+            text = "the bucket was rebuilt: subscribers keep the objects that it lacks"
+            event(_LOG, logging.WARNING, text, bucket=self.bucket.name, objects=len(keys))
+            self._tell()
 
     async def _prune(self) -> None:
         """Delete the BLAKE3 hash tree files in the data directory that no longer belong to any published S3 object."""
@@ -284,6 +305,8 @@ class Publisher:
             self._checking, self._to_check = self._to_check, set()
             unlisted = [key for key in self._checking if await self._check_key(key) and await self._is_unlisted(key)]
             await self._announce_deletions(unlisted)
+            if self.bucket.rebuilds:  # only a listing ends that
+                self.listings.request(time.monotonic())
             while self._checking:
                 self._check_done(self._checking.pop())
 
@@ -309,6 +332,7 @@ class Publisher:
         try:
             await self._store.confirm_absence(self.bucket.name, key)
         except StoreError as error:
+            await self._rebuilds.check_error(error)
             self._unreadable(key, None, error)
             return False
         self._problems.discard(key)
@@ -326,8 +350,12 @@ class Publisher:
         for start in range(0, len(due), WORKERS):
             confirmed += await asyncio.gather(*map(self._confirm_deletion, due[start : start + WORKERS]))
         if gone := [key for key in compress(due, confirmed) if key in self._missing.keys]:
-            await asyncio.to_thread(self.bucket.note_gone, gone)
-            self._tell()
+            await self._rebuilds.check_date()
+            if not self.bucket.rebuilds:
+                # A key that is known only by its sidecar may have been lost together with the log.
+                known = await asyncio.to_thread(self.bucket.living, gone)
+                await asyncio.to_thread(self.bucket.note_gone, [key for key in known if key in self._missing.keys])
+                self._tell()
         self._missing.keys.difference_update(gone)
         for key in due:
             self._check_done(key)

@@ -5,6 +5,7 @@ Change numbers are on disk before they are sent, because a subscriber never requ
 
 import json
 import secrets
+import sqlite3
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -55,6 +56,7 @@ MIGRATIONS = (_VERSION_1, _VERSION_2, _VERSION_3)
 
 _RUNS = "CREATE TABLE IF NOT EXISTS runs (id INTEGER PRIMARY KEY, bucket INTEGER, run INTEGER, began_at INTEGER)"
 _RECENT = "CREATE TABLE IF NOT EXISTS recent (bucket INTEGER, number INTEGER, UNIQUE (bucket, number))"
+_ORIGINS = "CREATE TABLE IF NOT EXISTS origins (bucket INTEGER PRIMARY KEY, created_ms INTEGER, rebuilds INTEGER)"
 RUNS_MAX = 1000
 """Maximum number of publisher startups that a bucket's change log remembers.
 
@@ -93,9 +95,11 @@ class PublishedBucket:
         incarnation_ns: when the change numbering began.
         last: the latest change number.
         run: a random id of this start of the publisher.
-        forgotten: deletion records up to this change number may have been purged.
+        forgotten: up to this change number, objects may have left the log without a deletion record.
         is_whole: whether all objects in the bucket are recorded. Until then, an unknown object must not count as
             deleted.
+        created_ms: the bucket's last known creation date; 0 if none.
+        rebuilds: the signs of a rebuild that no listing has followed yet. While there is one, absence is no deletion.
     """
 
     def __init__(self, database: Database, name: str, wall_clock: Callable[[], float] = time.time) -> None:
@@ -116,6 +120,11 @@ class PublishedBucket:
             self.run = secrets.randbits(62) + 1
             rows.execute(_RUNS)
             rows.execute(_RECENT)
+            rows.execute(_ORIGINS)
+            rows.execute("INSERT OR IGNORE INTO origins VALUES (?, 0, 0)", (self._id,))
+            self.created_ms, self.rebuilds = rows.execute(
+                "SELECT created_ms, rebuilds FROM origins WHERE bucket = ?", (self._id,)
+            ).fetchone()
             rows.execute("INSERT INTO runs VALUES (NULL, ?, ?, ?)", (self._id, self.run, self.last))
             runs = rows.execute(
                 "SELECT id, run, began_at FROM runs WHERE bucket = ? ORDER BY id DESC LIMIT ?", (self._id, RUNS_MAX)
@@ -216,6 +225,28 @@ class PublishedBucket:
         now_ns = int(self._clock() * 1e9)
         self.note([HashedObject(key, Version("", 0, now_ns), GONE) for key in keys])
 
+    def note_origin(self, created_ms: int, *, is_rebuilt: bool) -> None:
+        """Record the bucket's creation date, and whether there is a new sign that it was rebuilt."""
+        with self._database.change() as rows:
+            self._save_origin(rows, created_ms, self.rebuilds + is_rebuilt)
+
+    def note_lost(self, keys: Sequence[str], rebuilds: int) -> None:
+        """Forget the `keys` that a listing lacked which began after this number of `rebuilds`.
+
+        They get no deletion record. Every subscriber reads the log again, as after a restore, and keeps its copies.
+        """
+        with self._database.change() as rows:
+            if keys:
+                rows.executemany("DELETE FROM objects WHERE bucket = ? AND key = ?", ((self._id, key) for key in keys))
+                rows.execute("UPDATE buckets SET last = last + 1, forgotten = last + 1 WHERE id = ?", (self._id,))
+                (self.forgotten,) = rows.execute("SELECT last FROM buckets WHERE id = ?", (self._id,)).fetchone()
+                self.last = self.forgotten
+            self._save_origin(rows, self.created_ms, self.rebuilds - rebuilds)
+
+    def _save_origin(self, rows: sqlite3.Connection, created_ms: int, rebuilds: int) -> None:
+        rows.execute("REPLACE INTO origins VALUES (?, ?, ?)", (self._id, created_ms, rebuilds))
+        self.created_ms, self.rebuilds = created_ms, rebuilds
+
     def withdraw(self, is_published: Callable[[str], bool]) -> int:
         """Withdraw the objects that are no longer published, and return their number.
 
@@ -294,8 +325,8 @@ class PublishedBucket:
             if newest is None:
                 return
             rows.execute("DELETE FROM objects WHERE bucket = :bucket AND root = :gone AND noted_s < :before_s", old)
-            rows.execute("UPDATE buckets SET forgotten = ? WHERE id = ?", (newest, self._id))
-        self.forgotten = newest
+            self.forgotten = max(self.forgotten, newest)
+            rows.execute("UPDATE buckets SET forgotten = ? WHERE id = ?", (self.forgotten, self._id))
 
     def changes(self, network: str, author: bytes, after: int, count: int) -> list[Change]:
         """Return up to `count` entries of the bucket's change log (object versions and deletions) with numbers above

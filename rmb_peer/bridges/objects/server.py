@@ -186,6 +186,8 @@ class ObjectServer:
         is_whole = bucket.is_whole
         last = bucket.last
         found = await asyncio.to_thread(bucket.changes, self._network, self.author, after, count + 1)
+        if after and max(after, question.began_at) < bucket.forgotten:  # objects were lost while the request waited
+            return await self.changes(twin, data)
         last = max(last, found[-1].number if found else 0)  # the log may have grown, even beyond this page
         del found[count:]
         records = [encode(change) for change in found]

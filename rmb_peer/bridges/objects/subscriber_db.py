@@ -48,7 +48,7 @@ IS_KEPT = f"state = {LEFT} AND reason = '{_KEPT}'"
 """SQL condition for the copies that only `bridge confirm` deletes, because either side may have been restored."""
 
 _AFTER_RESTORE = 2
-"""Value of `compares` while a log is read again that no longer has the subscriber's position."""
+"""Value of `compares` while a log is read from its start. With 1, release 0.7.0 would delete what the log lacks."""
 
 _VERSION_1 = """
 CREATE TABLE subscriptions (
@@ -224,7 +224,7 @@ class SubscribedBucket:
     def is_comparing(self) -> bool:
         """Whether the subscription is resynchronizing by fetching the publisher's whole list of objects again.
 
-        At the end, known objects that were not in the list count as deleted.
+        At the end, the copies of objects that were not in the list are kept and reported.
         """
         return bool(self._compares)
 
@@ -232,15 +232,14 @@ class SubscribedBucket:
         """Start receiving the publisher's change log (its numbered object uploads and deletions) again from the
         beginning.
 
-        `incarnation_ns` is when the publisher created that log. Known objects that the log no longer lists count as
-        deleted. If it is the same log as before, it may have been restored, and they are kept.
+        `incarnation_ns` is when the publisher created that log. The copies of objects that the log does not name
+        are kept, because the source may have been restored or rebuilt.
         """
         with self._database.change() as rows:
             self._start_resync(rows, incarnation_ns)
 
     def _start_resync(self, rows: sqlite3.Connection, incarnation_ns: int) -> None:
-        # A second resync must not forget that the unfinished one followed a restore.
-        self._compares = max(self._compares, _AFTER_RESTORE if incarnation_ns == self.incarnation_ns else 1)
+        self._compares = _AFTER_RESTORE
         self.incarnation_ns = incarnation_ns
         self._round = self._round + 1
         rows.execute("DELETE FROM changes WHERE subscription = ?", (self.id,))
@@ -273,7 +272,7 @@ class SubscribedBucket:
                     f" WHERE subscription = ? AND round != ? AND NOT ({IS_KEPT})"
                 )
                 # A restored source may have lost these objects, so their copies wait for `bridge confirm`.
-                if self._compares == _AFTER_RESTORE and self._deletes:
+                if self._deletes:
                     rows.execute(f"{unlisted} AND held_etag NOTNULL", (GONE, LEFT, _KEPT, self.id, self._round))
                 rows.execute(unlisted, (GONE, self._deleted_state, "", self.id, self._round))
                 # As a mirror, this site must not pass on the uploads of objects that are gone.

@@ -23,7 +23,7 @@ def list_page(s3: Any, arguments: Mapping[str, str | int]) -> Mapping[str, Any]:
 def created_ms(bucket: str, s3: Any) -> int:
     """Return the date that ListBuckets gives for `bucket`, or 0. It omits the buckets of other accounts."""
     dates = (one["CreationDate"] for one in s3.list_buckets().get("Buckets", ()) if one["Name"] == bucket)
-    return max((0, *(round(date.timestamp() * 1000) for date in dates)))
+    return max([0, *(int(date.timestamp() * 1000) for date in dates)])
 
 
 def confirm_absence(bucket: str, key: str, s3: Any) -> None:

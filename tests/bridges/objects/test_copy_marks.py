@@ -2,13 +2,16 @@
 
 import random
 import shutil
+from contextlib import closing
 from functools import partial
 
 import pytest
 
+from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.copy_marks import NAME, OTHER_BYTES_MAX
 from rmb_peer.bridges.core.parts import SMALL_BYTES
 from rmb_peer.bridges.core.sidecars import PREFIX, meta_key, outboard_key
+from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket, open_subscribed
 from tests.bridges.objects import test_verifying, test_what_is_deleted
 from tests.bridges.objects.test_verifying import OBJECTS
 from tests.bridges.objects.test_what_is_deleted import empty
@@ -64,7 +67,10 @@ async def test_copies_are_recognized_without_a_record(pair, lost, overwrite):
     await a.store.put("out", "b", b"newer")
     written = []
     intercept(b.store, lambda request: written.append(request.url) if request.method == "PUT" else None)
-    assert await sync(a, b, overwrite=overwrite) == await contents(a.store, "out")
+    kept = {"a": b"a"} if lost == "both databases" else {}
+    assert await sync(a, b, overwrite=overwrite) == await contents(a.store, "out") | kept
+    with closing(open_subscribed(b.folder)) as database:
+        assert SubscribedBucket(database, a.author, BucketSubscription("out", "into")).kept() == len(kept)
     assert [url.partition("/into/")[2] for url in written] == ["b"]
 
 

@@ -28,7 +28,7 @@ def test_objects_stay_known_and_those_deleted_meanwhile_go(tmp_path, history):
         file_under_twin(database, WANTED, 7, NEXT, earlier_keys)
         notes = SubscribedBucket(database, NEXT, WANTED)
         assert (notes.number, notes.signed_changes(0, 10), known_author(database, WANTED)) == (0, [], NEXT)
-        notes.note([change(1, "kept", OLD)], 3, is_all=True)
+        notes.note([change(1, "kept", OLD), change(3, "deleted", GONE)], 3, is_all=True)
         assert [(one.key, one.root, one.held_etag) for one in wanted(notes)] == [("deleted", GONE, "etag")]
 
         file_under_twin(database, WANTED, 8, b"c" * 32, ())

@@ -241,7 +241,8 @@ async def test_a_bucket_may_come_and_go(pair):
         await until(lambda: f"there is no bucket {out}" in publisher.last_error)
         await author.store.make_bucket(out)
         await author.store.put(out, "again", b"v")
-        await becomes(reader.store, into, {"again": b"v"})
+        await until(follower.notes.kept)
+        await becomes(reader.store, into, {"k": b"v", "again": b"v"})
         await until(lambda: not publisher.last_error)
 
 
@@ -331,6 +332,9 @@ async def test_deletions_while_the_notes_were_lost_are_found(pair):
             path.unlink()
         await author.store.delete(out, "a")
         async with author.publishing(out):
+            await until(follower.notes.kept)
+            assert follower.deletions.confirm() == 1
+            follower.refresh()
             await becomes(reader.store, into, {"b": b"1"})
 
 

@@ -209,6 +209,7 @@ async def test_only_a_listing_proves_a_deletion(store, pair, listing):
         await until(lambda: publisher.listing().unreadable or publisher.bucket.last > 2)
         assert (await ask(a))[1] == {"k": True, "k2": True}
         a.rule = lambda _: None
+        await until(lambda: not publisher.bucket.rebuilds)
         await store.delete(a.bucket, "k")
         publisher.look(["k"])
         await until(lambda: publisher.bucket.last > 2)

@@ -27,6 +27,10 @@ class Store:
             self.asked["pages"] += 1
             yield dict(found[start : start + PAGE])
 
+    async def created_ms(self, bucket):
+        self.asked["date"] += 1
+        return 0
+
     async def head(self, bucket, key):
         self.asked["head"] += 1
         if key not in self.objects:
@@ -49,7 +53,8 @@ async def test_a_bucket_that_stays_as_it_is_costs_its_listing(tmp_path):
     publisher = Publisher(store, bucket, tmp_path, 0.01, ByteRateLimiter())
     running = asyncio.create_task(publisher.run())
     await until(lambda: store.asked["pages"] >= 20)
-    assert set(store.asked) == {"pages"}
+    assert set(store.asked) == {"pages", "date"}
+    assert store.asked["date"] == 1
     del objects["k7"]
     await until(lambda: bucket.last == 10_001)
     assert (store.asked["head"], store.asked["delete"]) == (1, 2)

@@ -74,13 +74,13 @@ def test_a_holder_cannot_turn_time_back(notes):
     assert wanted(notes)[0].root == NEW
 
 
-def test_what_only_a_holder_has_told_goes_when_the_author_does_not_know_it(notes):
+def test_what_only_a_holder_has_told_is_kept_when_the_author_does_not_know_it(notes):
     """And it is not handed on any more."""
     notes.note_handed_on([change(1, "a", OLD), change(2, "b", OLD)])
     notes.held([(one, "etag") for one in wanted(notes)])
     assert notes.totals() == Totals(held=2, held_bytes=20)
     notes.note([change(2, "b", OLD)], 3, is_all=True)
-    assert [(one.key, one.root) for one in wanted(notes)] == [("a", GONE)]
+    assert (notes.kept(), wanted(notes)) == (1, [])
     assert [number for number, _, _ in notes.signed_changes(0, 10)] == [2]
     assert notes.totals() == Totals(held=1, held_bytes=10)
 

@@ -308,9 +308,9 @@ async def test_an_object_archived_after_its_announcement_is_left_out(pair):
         assert problems(follower) == {"b": "left out"}
 
 
-@pytest.mark.parametrize(("limit", "loses_state"), [("2", False), ("50%", True)])
-async def test_a_mass_deletion_is_held_until_it_is_confirmed(pair, monkeypatch, caplog, limit, loses_state):
-    """In several responses, or found by comparing with a publisher that has started again; also after a restart."""
+@pytest.mark.parametrize("limit", ["2", "50%"])
+async def test_a_mass_deletion_is_held_until_it_is_confirmed(pair, monkeypatch, caplog, limit):
+    """In several responses; also after a restart."""
     a, b = pair
     caplog.set_level(logging.INFO)
     monkeypatch.setattr(server_module, "CHANGES", 1)
@@ -319,8 +319,6 @@ async def test_a_mass_deletion_is_held_until_it_is_confirmed(pair, monkeypatch, 
         await until(lambda: follower.is_complete)
     for key in ("a", "b", "dir/c"):
         await a.store.delete("out", key)
-    for path in a.folder.glob("*.sqlite*") if loses_state else ():
-        path.unlink()
     async with a.publishing("out") as publisher:
         await until(lambda: publisher.bucket.totals()[0] == 1)
         async with subscription() as follower:
@@ -448,7 +446,9 @@ async def test_after_both_databases_are_lost_only_the_subscriptions_own_objects_
     b.folder /= "new"
     async with a.publishing("out"), b.following(a, "out", "into", overwrite=False) as follower:
         await until(lambda: follower.is_complete)
-        assert await contents(b.store, "into") == expected
+        assert follower.deletions.confirm() == 1
+        follower.refresh()
+        await becomes(b.store, "into", expected)
         assert follower.counts["fetched"] == 1
 
 
@@ -521,6 +521,9 @@ async def test_whose_sidecars_prove_ownership(pair, writer):
     a.folder /= "new"
     b.folder /= "new"
     async with a.publishing("out"), b.following(a, "out", "into", overwrite=False) as follower:
+        await until(lambda: follower.is_complete)
+        assert follower.deletions.confirm() == (writer != "other publisher")
+        follower.refresh()
         await until(lambda: follower.is_complete)
     expected = OBJECTS if writer == "other publisher" else await contents(a.store, "out")
     assert await contents(b.store, "into") == expected

@@ -218,8 +218,11 @@ async def test_a_new_change_log_deletes_no_hidden_object(pair, monkeypatch, has_
     if is_deleted:
         await a.store.delete("out", "dir/c")
     async with a.publishing("out"), b.following(a, "out", "into", exclude=("dir",)) as follower:
-        await until(lambda: follower.is_complete if has_sidecar else "may hide" in follower.last_error)
-        assert ("dir/c" in await contents(b.store, "into")) != (has_sidecar and is_deleted)
+        await until(lambda: follower.is_complete)
+        assert follower.deletions.confirm() == (is_deleted or not has_sidecar)
+        follower.refresh()
+        await until(lambda: "may hide" in follower.last_error or (has_sidecar and not is_deleted))
+        assert "dir/c" in await contents(b.store, "into")
         if is_deleted:
             await b.store.delete("into", "dir/c")
         else:
