@@ -20,7 +20,7 @@ async def test_a_job_from_before_the_start_of_an_added_subscription_is_stored(si
     await source.request("s.hot", b"1")
     await source.request("s.cold", b"-1")
     if not is_dated:  # the publisher cannot say when the message before the start was written
-        await source.api("STREAM.MSG.DELETE.S", {"seq": 3})
+        await source.api("STREAM.MSG.DELETE.S", {"seq": 3, "no_erase": True})
     async with sites.following({"start": start}, HOT):
         await until(sites.work, equals=[0, 1])
         await until(lambda: not any(sites.each("last_error")))
@@ -32,7 +32,7 @@ async def test_a_job_from_before_the_start_of_an_added_subscription_is_stored(si
 
 async def test_a_subscription_that_is_far_behind_still_gets_the_jobs_before_the_others_start(sites):
     await sites.offer(["s.hot", "s.cold"])
-    await sites.there.connection.api("STREAM.MSG.DELETE.S", {"seq": 2})
+    await sites.there.connection.api("STREAM.MSG.DELETE.S", {"seq": 2, "no_erase": True})
     await make_stream(sites.here.connection, "T", "s.>", retention="workqueue")
     async with sites.following({"start": "new"}, HOT | {"start": "9"}):
         await until(lambda: sites.each("positions")[0], equals={"S": 2})
