@@ -33,11 +33,11 @@ from rmb_peer.runtime.configuration.quantities import read_size, read_whole_dura
 POLL_S = 10
 RHIO_POLL_MS = 60_000
 RELAY_BYTES = 64 * 1024 * 1024
-_ANY_SIZE = 2**62
 """Default size of the largest S3 object that is transferred through relays; larger objects wait for a direct connection
 between the bridges.
 """
 
+_ANY_SIZE = 2**62
 _BUCKET = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{1,253}")
 _FRACTION = re.compile(r"\s*\d+\.\d+\s*")  # of a byte: `read_size` rounds it down only if it has a unit
 
@@ -350,8 +350,8 @@ def of_rhio(
     """Read the bucket settings from a configuration file of rhio, another bridge implementation.
 
     `top` is the whole file, `publish` and `subscribe` are its sections, and `author` parses a publisher's key. Return
-    `None` if no bucket is configured. As in rhio, buckets are ignored if there is no `s3` section. `spares_relays` is as
-    in `of_toml`.
+    `None` if no bucket is configured. As in rhio, buckets are ignored if there is no `s3` section. `spares_relays` is
+    as in `of_toml`.
 
     Raises:
         BadSetting: a setting is invalid; the message names its key and line.
