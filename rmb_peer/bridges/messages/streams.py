@@ -122,12 +122,12 @@ class Streams:
     async def apply(self, settings: BridgeSettings, tasks: asyncio.TaskGroup) -> None:
         """Start and stop subscriptions and publications to match the settings."""
         self._settings = settings
-        wanted = {_Entry.of(one, settings.subscribe) for one in settings.subscribe}
+        wanted = [_Entry.of(one, settings.subscribe) for one in settings.subscribe]  # the status keeps this order
         for gone in self._running.keys() - wanted:
             running = self._running.pop(gone)
             if running.task is not None:
                 await end_tasks([running.task])
-        for new in wanted - self._running.keys():
+        for new in (one for one in wanted if one not in self._running):
             running = self._running[new] = _RunningSubscription(new)
             running.task = tasks.create_task(self._follow(running))
         self._serve()
