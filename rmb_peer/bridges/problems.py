@@ -63,7 +63,7 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
         yield Problem("queue_stuck", Severity.ERROR, cause, remedy)
     for name in _distinct(status, "overflowing_queues"):
         cause = f"the interest stream {name} was full within the last hour, so a slow consumer may have lost messages"
-        remedy = "start or remove that consumer, or raise the limit; `discard: new` makes all consumers wait instead"
+        remedy = "set `discard: new`, so that all consumers wait; or raise the limit, or remove an idle consumer"
         yield Problem("queue_overflowing", Severity.WARNING, cause, remedy)
     for cause in _distinct(status, "size_warnings"):
         remedy = 'raise the limit with `nats stream edit`, and leave room to grow; `headers = "short"` needs less'

@@ -40,3 +40,12 @@ async def test_a_subscription_that_is_far_behind_still_gets_the_jobs_before_the_
     async with sites.following({"start": "new"}, HOT):
         await until(lambda: sites.each("positions"), equals=[{"S": 3}] * 2)
         assert sorted(await sites.work()) == [0, 2]
+
+
+async def test_a_subscription_passes_the_jobs_that_the_other_has_stored_in_a_full_queue(sites):
+    await sites.offer(["s.hot"] * 5)
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", max_msgs=3)
+    async with sites.following({}, HOT):
+        await until(lambda: [one.get("S") for one in sites.each("positions")], equals=[3, 3])
+    async with sites.following(HOT):
+        await until(sites.work, equals=[0, 1, 2, 3, 4])

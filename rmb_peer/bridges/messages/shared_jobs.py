@@ -1,7 +1,7 @@
 """Gives a work queue each job once, although several subscriptions map it to different subjects of that queue.
 
-The subscription whose filter sorts first stores the job. The others pass it only after that one has, so removing
-either loses and repeats nothing. A job from before its start falls to the next subscription.
+The subscription whose filter sorts first stores the job. The others pass it as soon as that one has, so removing
+either loses nothing. A job from before its start falls to the next subscription.
 """
 
 import asyncio
@@ -22,17 +22,23 @@ ProgressOf = Callable[[str, str], Progress]
 
 async def own_jobs(
     records: Sequence[Record], own: Subscription, target: Target, progress_of: ProgressOf
-) -> tuple[Record, ...]:
+) -> tuple[tuple[Record, ...], MustWait | None]:
     """Return `records` without the jobs that another subscription has given to the same work queue.
 
-    Raises:
-        MustWait: that subscription is behind.
+    They end before the first job that such a subscription has not passed yet. The second result then names that job.
     """
     if not own.overlapping:
-        return tuple(records)
+        return tuple(records), None
     await target.expire_routes(len(records))
     writers = {subject: await _other_writers(subject, own, target) for subject in {one.subject for one in records}}
-    return tuple([job for job in records if not await _is_stored(job, writers[job.subject], progress_of)])
+    jobs = []
+    try:
+        for job in records:
+            if not await _is_stored(job, writers[job.subject], progress_of):
+                jobs.append(job)  # noqa: PERF401 - a wait keeps the earlier ones
+    except MustWait as wait:
+        return tuple(jobs), wait
+    return tuple(jobs), None
 
 
 async def _is_stored(job: Record, writers: Iterable[str], progress_of: ProgressOf) -> bool:
@@ -42,7 +48,7 @@ async def _is_stored(job: Record, writers: Iterable[str], progress_of: ProgressO
             if (other.latest if other.is_chained else other.reached).sequence >= job.sequence:
                 return True
             if (pause_s := next(pauses, None)) is None:
-                raise MustWait(f"the subscription {writer} feeds the same work queue, and is behind")
+                raise MustWait(f"the subscription {writer} feeds the same work queue, and is behind", job)
             await asyncio.sleep(pause_s)
     return False
 

@@ -505,8 +505,11 @@ class Follower:
         if made.records and not (copy.progress.written or copy.progress.repeats):
             await self._renames.report_repeats(copy, made.records[0].timestamp_ns)
         try:
-            records = await own_jobs(made.records, self.subscription, self._target, self.progress_of)
-            await _store(copy, replace(made, records=records), signatures, from_author=from_author)
+            records, behind = await own_jobs(made.records, self.subscription, self._target, self.progress_of)
+            part = made.before(behind.record) if behind and behind.record else made
+            await _store(copy, replace(part, records=records), signatures, from_author=from_author)
+            if behind:
+                raise behind
         except MustWait as wait:
             copy.blocked = None
             self.waiting[stream] = str(wait)
