@@ -1,8 +1,15 @@
 """Two subscriptions that map a job to different subjects of one work queue store it once, wherever each begins."""
 
+import asyncio
+import itertools
+from types import SimpleNamespace
+
 import pytest
 
-from tests.bridges.test_target_limits import HOT
+from rmb_peer.bridges.core.positions import Position
+from rmb_peer.bridges.core.progress import Progress
+from rmb_peer.bridges.messages import shared_jobs
+from tests.bridges.test_target_limits import HOT, signed
 from tests.bridges.test_target_limits import sites as sites
 from tests.support.nats import make_stream
 from tests.support.waiting import until
@@ -49,3 +56,17 @@ async def test_a_subscription_passes_the_jobs_that_the_other_has_stored_in_a_ful
         await until(lambda: [one.get("S") for one in sites.each("positions")], equals=[3, 3])
     async with sites.following(HOT):
         await until(sites.work, equals=[0, 1, 2, 3, 4])
+
+
+async def test_a_slowly_advancing_subscription_does_not_keep_the_other_from_saving_its_position(monkeypatch):
+    monkeypatch.setattr(shared_jobs, "_PAUSES_S", (0, 0))
+    monkeypatch.setattr(shared_jobs, "_other_writers", lambda *_: asyncio.sleep(0, ["s.>"]))
+    looks = itertools.count()
+
+    def progress_of(subject, stream):
+        return Progress(Position(1, next(looks) // 2))  # each job needs one pause
+
+    jobs = [signed(number, "s.hot")[0] for number in range(1, 10)]
+    target = SimpleNamespace(expire_routes=lambda count: asyncio.sleep(0))
+    own, behind = await shared_jobs.own_jobs(jobs, SimpleNamespace(overlapping=["s.>"]), target, progress_of)
+    assert (own, behind and behind.record) == ((), jobs[1])

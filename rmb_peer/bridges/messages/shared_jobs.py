@@ -5,7 +5,7 @@ either loses nothing. A job from before its start falls to the next subscription
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from rmb_peer.bridges.configuration.subscription import Subscription
 from rmb_peer.bridges.core.progress import Progress
@@ -31,19 +31,19 @@ async def own_jobs(
         return tuple(records), None
     await target.expire_routes(len(records))
     writers = {subject: await _other_writers(subject, own, target) for subject in {one.subject for one in records}}
+    pauses = iter(_PAUSES_S)  # for all jobs, so that the saved position lags by less than a `duplicate_window`
     jobs = []
     try:
         for job in records:
-            if not await _is_stored(job, writers[job.subject], progress_of):
+            if not await _is_stored(job, writers[job.subject], progress_of, pauses):
                 jobs.append(job)  # noqa: PERF401 - a wait keeps the earlier ones
     except MustWait as wait:
         return tuple(jobs), wait
     return tuple(jobs), None
 
 
-async def _is_stored(job: Record, writers: Iterable[str], progress_of: ProgressOf) -> bool:
+async def _is_stored(job: Record, writers: Iterable[str], progress_of: ProgressOf, pauses: Iterator[float]) -> bool:
     for writer in writers:
-        pauses = iter(_PAUSES_S)
         while not (other := progress_of(writer, job.stream)).starts_after(job):
             if (other.latest if other.is_chained else other.reached).sequence >= job.sequence:
                 return True
