@@ -15,7 +15,7 @@ from relay.commands.common import EXIT_OK, make_parser, printable
 from relay.commands.group import check_group
 from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, read_group, run_in_network
 from relay.commands.relay_locator import LOCATOR_HELP
-from relay.network.listing import HEADS, ListedSite, SiteListing
+from relay.network.listing import HEADS, TROUBLE, ListedSite, SiteListing
 from relay.network.pending_withdrawals import read_withdrawals
 from rmb_peer.protocol.fingerprint import fingerprint
 from rmb_peer.runtime.configuration.settings import flag_type
@@ -27,6 +27,7 @@ WIDE = 130
 _EXAMPLES = f"""\
 examples:
   rmb-relay sites
+  rmb-relay sites --trouble
   rmb-relay sites --group shops --json
   rmb-relay sites 'shop-*' --removed
 
@@ -47,7 +48,9 @@ def build_parser() -> argparse.ArgumentParser:
     parser = make_parser("sites", "List the sites of the network.", _EXAMPLES)
     parser.add_argument("name", nargs="?", metavar="NAME", help="only sites with this name; * matches any text")
     parser.add_argument("--group", metavar="GROUP", type=flag_type(read_group), help="only the sites in this group")
-    parser.add_argument("--removed", action="store_true", help="list the removed sites instead")
+    which = parser.add_mutually_exclusive_group()
+    which.add_argument("--trouble", action="store_true", help="only the sites that have problems or are offline")
+    which.add_argument("--removed", action="store_true", help="list the removed sites instead")
     add_network_flags(parser)
     return parser
 
@@ -60,7 +63,8 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
         await print_json_pages([site.fields() for site in page] async for page in pages)
     elif not await print_table_pages(heads, ([_cells(site)[: len(heads)] for site in page] async for page in pages)):
         is_filtered = flags.name or flags.group or flags.removed
-        print("no such sites" if is_filtered else "no sites: `rmb-relay invite --for NAME --once` invites one")
+        nothing = "no such sites" if is_filtered else "no sites: `rmb-relay invite --for NAME --once` invites one"
+        print("no site is known to have problems or to be offline" if flags.trouble else nothing)
     elif heads == HEADS:
         print("`rmb-relay sites NAME` also shows the fingerprint")
     if flags.removed and not flags.json and (recorded := await read_withdrawals(network.store, network.writer)):
@@ -82,7 +86,8 @@ async def _pages(flags: argparse.Namespace, network: OpenNetwork) -> AsyncIterat
         pages = listing.current("".join(takewhile(lambda char: char.isalnum() or char == "-", pattern)))
     async for page in pages:
         named = (site for site in page if fnmatchcase(site.name or "", pattern))
-        yield [site for site in named if not flags.group or flags.group in site.groups]
+        grouped = (site for site in named if not flags.group or flags.group in site.groups)
+        yield [site for site in grouped if not flags.trouble or site.condition in TROUBLE]
 
 
 async def print_json_pages(pages: AsyncIterator[list[dict[str, Any]]]) -> None:

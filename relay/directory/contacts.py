@@ -128,7 +128,11 @@ class ContactBook:
     async def _write_reports(self) -> None:
         if reports := dict(self.reports.unwritten):
             pipe = self._redis.pipeline(transaction=False)
+            before = await read_since(self._redis, list(reports))
             for twin, problems in reports.items():
+                since = {code: before[twin].get(code, int(self._now_s())) for code, _ in problems}
+                if since != before[twin]:
+                    pipe.hset(keys.PROBLEMS_SINCE, twin, orjson.dumps(since))
                 pipe.set(f"{keys.SITE_PROBLEMS}{twin}", orjson.dumps(problems, default=list), ex=REPORT_S)
             await answer_of(pipe.execute())
             for twin, problems in reports.items():
@@ -143,6 +147,13 @@ async def read_reports(store: Store, twins: Sequence[int]) -> dict[int, list[Rep
         pipe.get(f"{keys.SITE_PROBLEMS}{twin}")
     stored = zip(twins, await answer_of(pipe.execute()) if twins else (), strict=True)
     return {twin: [Reported(*pair) for pair in orjson.loads(value)] for twin, value in stored if value}
+
+
+async def read_since(store: Store, twins: Sequence[int]) -> dict[int, dict[str, int]]:
+    """Return, for each site, since when each code has been in all of its reports, in Unix seconds."""
+    redis: Any = store
+    stored = await answer_of(redis.hmget(keys.PROBLEMS_SINCE, twins)) if twins else []
+    return {twin: orjson.loads(value or b"{}") for twin, value in zip(twins, stored, strict=True)}
 
 
 async def read_contacts(store: Store, twins: Sequence[int], now_s: float) -> dict[int, Contact]:

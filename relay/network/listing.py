@@ -1,10 +1,10 @@
 """Lists the sites and groups of a named network for its operator, one page at a time."""
 
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from relay.directory.contacts import Contact, read_contacts, read_reports
+from relay.directory.contacts import Contact, read_contacts, read_reports, read_since
 from relay.directory.store import PAGE, DirectoryStore
 from relay.directory.takeovers import read_clones
 from relay.registry.reader import WATCH_POLL_S, RegistryReader
@@ -31,6 +31,9 @@ from rmb_peer.runtime.display.printable import printable
 
 HEADS = ("name", "twin", "groups", "state", "version", "contact with this relay", "problems")
 
+TROUBLE = ("problems", "offline")
+"""The conditions of a site that its operator should look at."""
+
 
 class ListedSite(NamedTuple):
     """A site as its operator sees it.
@@ -43,6 +46,7 @@ class ListedSite(NamedTuple):
         elsewhere: those of `relays` that are not this one.
         clones: the addresses of its gateways, if several take turns.
         problems: what it reports; `None` if it sends no reports, or is not connected.
+        since: when it first reported each code of `problems`, in Unix seconds. Earlier relays do not record it.
     """
 
     twin: int
@@ -55,6 +59,18 @@ class ListedSite(NamedTuple):
     elsewhere: Sequence[str] = ()
     clones: Sequence[str] = ()
     problems: Sequence[Reported] | None = None
+    since: Mapping[str, int] = {}
+
+    @property
+    def condition(self) -> str:
+        """`problems`, `offline`, `unreported`, `elsewhere` or `healthy`; for a site that is no member, its state."""
+        if self.state != "member":
+            return self.state
+        if self.problems or self.clones:
+            return "problems"
+        if self.contact and self.contact.is_connected:
+            return "unreported" if self.problems is None else "healthy"
+        return "elsewhere" if self.elsewhere and self.elsewhere == self.relays else "offline"
 
     def cells(self, now_s: float) -> tuple[str, ...]:
         """Return the columns `HEADS`, all of which are safe to print."""
@@ -74,15 +90,16 @@ class ListedSite(NamedTuple):
         keys = {"account": encode_account(self.account), "fingerprint": fingerprint(self.account)}
         fields |= {"relays": self.relays, "clones": list(self.clones)}
         fields |= {"problems": None if self.problems is None else [one._asdict() for one in self.problems]}
+        fields |= {"condition": self.condition, "problems_since": dict(self.since)}
         return fields | {"version": version, "connected": is_connected, "last_contact": at_s} | keys
 
 
-async def facts_in(directory: DirectoryStore, channel: str) -> AsyncIterator[list[Fact | None]]:
+async def facts_in(directory: DirectoryStore, channel: str, limit: int = PAGE) -> AsyncIterator[list[Fact | None]]:
     """Yield the facts of a channel in pages."""
     after = 0
     more = True
     while more:
-        numbered, after, more = await directory.page(channel, after)
+        numbered, after, more = await directory.page(channel, after, limit)
         yield [fact_of(entry) for _, entry in numbered]
 
 
@@ -122,7 +139,7 @@ class SiteListing:
             sites = {(site.name, site.twin): site for site in await self.described([twin for _, twin in names])}
             yield [site for pair in names if (site := sites.get(pair)) and site.state != "removed"]
         if not prefix:
-            async for facts in facts_in(self._directory, SITES):
+            async for facts in facts_in(self._directory, SITES, limit):
                 unnamed = await self._directory.without_name([fact for fact in facts if isinstance(fact, Site)])
                 yield [site for site in await self.described(unnamed) if site.state != "removed"]
 
@@ -142,6 +159,7 @@ class SiteListing:
         records = {record.twin.id: record.twin for record in await self._registry.many(twins)}
         contacts = await read_contacts(self._store, twins, self._now_s())
         reports = await read_reports(self._store, [twin for twin, one in contacts.items() if one.is_connected])
+        since = await read_since(self._store, [twin for twin, problems in reports.items() if problems])
         clones = await read_clones(self._store, self._now_s())
         about = await answer_of(Invitations(self._store, self._now_s).about())
         here = about and relay_of_url(about.url)
@@ -161,7 +179,6 @@ class SiteListing:
                 continue
             relays = sorted(record.relays) if record else []
             seen = contacts.get(twin), [relay for relay in relays if relay != here], clones.get(twin, ())
-            listed.append(
-                ListedSite(twin, name, part.groups_of(twin), state, account, relays, *seen, reports.get(twin))
-            )
+            reported = reports.get(twin), since.get(twin, {})
+            listed.append(ListedSite(twin, name, part.groups_of(twin), state, account, relays, *seen, *reported))
         return listed
