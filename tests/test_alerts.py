@@ -119,3 +119,40 @@ def test_a_lasting_warning_is_reported_through_the_relays(check):
     labels = {"site": "porto", "code": "partner_call_denied", "severity": "warning"}
     inputs = {series("relay_site_problems", instance=relay, **labels): "1x73" for relay in "ab"}
     check("1h", inputs, {"71h": [], "72h": [series(alertname="RmbLastingWarning", level="look", **labels)]})
+
+
+def test_a_crash_loop_wakes_somebody_although_some_scrapes_succeed(check):
+    inputs = {
+        series("up", job="rmb", instance="mostly down"): "0 0 0 1 " * 15,
+        series("up", job="rmb", instance="mostly up"): "1x60",
+        series("process_start_time_seconds", job="rmb", instance="mostly up"): "0+15x60",
+        series("up", job="rmb", instance="restarted"): "1 1 0 1 1 1 0 0 1 1 1 0 1x48",
+        series("process_start_time_seconds", job="rmb", instance="restarted"): "0x2 1x4 2x3 3x48",
+    }
+    down = {"alertname": "RmbDown", "level": "wake", "severity": "critical"}
+    wake = [series(instance=name, **down) for name in ("mostly down", "mostly up")]
+    check("15s", inputs, {f"{seconds}s": wake for seconds in range(240, 600, 15)})
+
+
+def test_a_site_that_is_also_scraped_directly_alerts_once(check):
+    inputs, alerts = {}, {}
+    for code, name, level, at in (
+        ("durable_failed", "RmbProblem", "wake", "2m"),
+        ("disk_low", "RmbWarning", "look", "60m"),
+    ):
+        labels = {"site": "porto", "code": code, "severity": "warning"}
+        inputs |= {series(metric, **labels): "1x60" for metric in ("rmb_problems", "relay_site_problems")}
+        alerts[at] = [*alerts.get("2m", ()), series(alertname=name, level=level, **labels)]
+    check("1m", inputs, alerts)
+
+
+def test_a_relay_without_redis_wakes_somebody_only_if_no_other_is_ready(check):
+    a, b = ({"instance": name, "replica_group": "relays"} for name in "ab")
+    stalled = {"code": "not_ready", "severity": "critical"}
+    blind = {"code": "network_unknown", "severity": "error"}
+    inputs = {series("up", job="rmb", **one): "1x70" for one in (a, b)}
+    inputs |= {series("rmb_problems", job="rmb", **a, **one): "1x70" for one in (stalled, blind)}
+    inputs[series("rmb_problems", job="rmb", **b, **stalled)] = "_x62 1x8"
+    look = [series(alertname="RmbWarning", level="look", **a, **one) for one in (stalled, blind)]
+    wake = [series(alertname="RmbProblem", level="wake", **one) for one in (a | stalled, a | blind, b | stalled)]
+    check("1m", inputs, {"5m": [], "60m": look, "65m": wake})

@@ -21,17 +21,31 @@ groups:
         expr: >-
           count by (code) ({__name__=~"rmb_problems|relay_site_problems",
           code=~"partner_call_denied|publisher_absent|reader_absent"})
+      # A stopped program exports no gauge. In a crash loop, it responds now and then, or starts five times in ten minutes.
+      - record: rmb:down
+        expr: >-
+          up{job=~"rmb.*"} * 0 and
+          (up == 0 or (changes(up[10m]) > 2 and avg_over_time(up[5m]) < 0.5) or changes(process_start_time_seconds[10m]) > 4)
+      # Give targets that replace each other, such as the relays of one network, the same label replica_group.
+      - record: rmb:working_replicas
+        expr: >-
+          count by (job, replica_group)
+          (up{replica_group!=""} unless rmb:down unless on (job, instance) rmb_problems{code="not_ready"} > 0)
+      # A relay whose Redis hangs is no worse than a dead one.
+      - record: rmb:waking_problems
+        expr: >-
+          rmb_problems > 0 and on (code, severity) rmb:waking_codes
+          unless ((rmb_problems{code="not_ready"} or rmb_problems{code="network_unknown"})
+          and on (job, replica_group) rmb:working_replicas)
       - alert: RmbProblem
-        expr: rmb_problems > 0 and on (code, severity) rmb:waking_codes
+        expr: rmb:waking_problems
         for: 2m
         labels: {level: wake}
         annotations:
           summary: "{{ $labels.instance }} has the problem {{ $labels.code }}{{ with $labels.subject }} ({{ . }}){{ end }}"
           description: The program's status command shows the cause and the remedy.
       - alert: RmbWarning
-        expr: >-
-          rmb_problems > 0
-          unless on (code, severity) rmb:waking_codes unless on (code) rmb:harmless_at_first_codes
+        expr: rmb_problems > 0 unless rmb:waking_problems unless on (code) rmb:harmless_at_first_codes
         for: 1h
         labels: {level: look}
         annotations:
@@ -46,18 +60,15 @@ groups:
         annotations:
           summary: "{{ or $labels.instance $labels.site }} has had the warning {{ $labels.code }}{{ with $labels.subject }} ({{ . }}){{ end }} for three days"
           description: The program's status command shows the cause and the remedy.
-      # A stopped program exports no gauge. Give the target of a site that closes the label may_be_off="true".
+      # Give the target of a site that closes the label may_be_off="true".
       - alert: RmbDown
-        expr: >-
-          up{job=~"rmb.*", may_be_off!="true"} == 0
-          unless on (job, replica_group) up{replica_group!=""} == 1
+        expr: rmb:down{may_be_off!="true"} unless on (job, replica_group) rmb:working_replicas
         for: 2m
         labels: {level: wake, severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not respond to Prometheus"
-      # Give targets that replace each other, such as the relays of one network, the same label replica_group.
+          summary: "{{ $labels.instance }} does not respond to Prometheus, or keeps restarting"
       - alert: RmbReplicaDown
-        expr: max without (job) (up{job=~"rmb.*", may_be_off!="true", replica_group!=""} == 0)
+        expr: max without (job) (rmb:down{may_be_off!="true", replica_group!=""})
         for: 1h
         labels: {level: look}
         annotations:
@@ -69,8 +80,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has not responded to Prometheus for three days"
       # What the relays know of the sites. Scrape the relays of one network in one job, with the same labels.
+      # If you also scrape a site directly, give that target the label site, so that each problem alerts once.
       - alert: RmbSiteProblem
-        expr: max without (instance) (relay_site_problems) > 0 and on (code, severity) rmb:waking_codes
+        expr: >-
+          max without (instance) (relay_site_problems) > 0
+          and on (code, severity) rmb:waking_codes unless on (site, code) rmb_problems > 0
         for: 2m
         labels: {level: wake}
         annotations:
@@ -80,6 +94,7 @@ groups:
         expr: >-
           max without (instance) (relay_site_problems) > 0
           unless on (code, severity) rmb:waking_codes unless on (code) rmb:harmless_at_first_codes
+          unless on (site, code) rmb_problems > 0
         for: 1h
         labels: {level: look}
         annotations:
