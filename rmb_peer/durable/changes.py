@@ -53,11 +53,15 @@ class Change:
             expiry = (CLIENT_LIST_S,) if list_name.startswith(CLIENT_LIST_PREFIX) else ()
             self.do(self._tell, list_name, value, self.uid, *expiry)
 
-    def bury(self, letter: DeadLetter) -> None:
-        """Add a dead letter. Those of this site's own requests are evicted last: no other twin can add to them."""
+    def bury(self, letter: DeadLetter, *, is_mistake: bool = False) -> None:
+        """Add a dead letter. Those of this site's own requests are evicted last: no other twin can add to them.
+
+        A mistake, of which its sender hears in place of `accepted`, counts like that of a call, and raises no alarm.
+        """
         recalls = [("recall_order", action[1]) for action in self.actions if action[0] == "drop_spare"]
         self.actions[1:1] = recalls  # after the guard, and before the copy of a delivered request is dropped
         group = keys.DEAD_DURABLE if letter.kind == "request" or recalls else keys.DEAD_RESPONSE
+        group = keys.DEAD_OTHER if is_mistake else group
         fields = "kind", letter.kind, "reason", letter.reason, "raw", letter.raw, "uid", self.uid, "group", group
         self.do("bury", *fields)
         self.dead_bytes += len(letter.raw)

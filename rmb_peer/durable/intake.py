@@ -166,7 +166,7 @@ class Intake:
                 record.destination = str(site)
                 record.member = members.get(site, "")
                 change.tell(record.reply_to, reply_entry(record, error=(problem.code, str(problem)), is_rejected=True))
-            change.bury(DeadLetter("request", offer.taken.raw, str(problem)))
+            change.bury(DeadLetter("request", offer.taken.raw, str(problem)), is_mistake=_awaits_acceptance(record))
             change.note("refused", ref=offer.request.reference, code=problem.code, why=str(problem))
             return change
         change.do("hold", stored)
@@ -259,10 +259,15 @@ def _sites(offer: Offer) -> list[int | str]:
     return list(offer.members or dict.fromkeys(offer.request.sites))
 
 
+def _awaits_acceptance(record: Record) -> bool:
+    return bool(record.reply_to) and wants(record, "accepted")
+
+
 def _reject(change: Change, record: Record, code: int, text: str, *, may_bury: bool = True) -> None:
     if record.message.one_way and not may_bury:
         text += " (the disk has no room for a dead letter)"
     change.tell(record.reply_to, reply_entry(record, error=(code, text), is_rejected=True))
     if record.message.one_way and may_bury:
-        change.bury(DeadLetter("request", request_entry(record), text))
+        is_mistake = code != QUEUE_FULL and _awaits_acceptance(record)
+        change.bury(DeadLetter("request", request_entry(record), text), is_mistake=is_mistake)
     change.note("not-sent", twin=record.destination, code=code, why=text)

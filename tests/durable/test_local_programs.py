@@ -792,3 +792,9 @@ async def test_a_new_group_outlasts_a_short_outage(site: Site, monkeypatch, wait
         items.add_request(taken, request_uid(b"key", taken.entry), parse_request(taken.raw), None)
         await items.hand_over()
     assert (len(await site.queued()), await site.redis.xlen(OUTBOX)) == (queued, 0)
+
+
+@pytest.mark.parametrize(("fields", "group"), [({"receipt": "accepted"}, b"other"), ({}, b"durable")])
+async def test_a_mistake_is_no_failed_message_if_its_sender_hears_of_it(site: Site, fields, group) -> None:
+    await site.send(one_way=True, cmd="system.local", **fields)
+    assert [letter[b"group"] for _, letter in await site.redis.xrange(DEAD)] == [group]

@@ -62,6 +62,16 @@ async def test_a_stopped_a_slow_and_a_failing_service(network):
 
 
 @story
+async def test_a_mistyped_site_is_a_problem_only_if_its_sender_does_not_hear_of_it(network):
+    office, _ = await two_sites(network)
+    await office.send("shpo", "x", keep=DAY_S, one_way=True, receipt="accepted")
+    await eventually(lambda: office.redis.xlen(keys.DEAD))
+    await office.send("lisbn", "x", keep=DAY_S, one_way=True)
+    await lists(office, "durable_failed")
+    assert "messages: 1. The latest: 'x' for lisbn" in office.listed()[0].cause
+
+
+@story
 async def test_a_request_that_keeps_failing(network):
     office, shop = await two_sites(network)
     await office.send("shop", "x", keep=10_000, one_way=True)
