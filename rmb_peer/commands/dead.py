@@ -69,7 +69,7 @@ sender has to send it again. Durable messages are retried in their original orde
 lists and quotas; letters that get none stay.
 
 When a site is removed or no longer shared, its unfinished requests become dead letters. retry leaves them, unless you
-add --any-sender.
+add --any-sender. After a restore, retry --all leaves earlier messages, which may have run, unless you add --restored.
 
 exit codes:
   0  done
@@ -109,6 +109,9 @@ def build_parser() -> argparse.ArgumentParser:
                 )
         if name == "retry":
             action.add_argument("--any-sender", action="store_true", help="also requests of removed or unshared sites")
+            action.add_argument(
+                "--restored", action="store_true", help="with --all: also messages from before a restore"
+            )
             action.add_argument(
                 "--timeout",
                 metavar="SECONDS",
@@ -206,7 +209,7 @@ def _retry(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
     retry = Retry(store, arguments.timeout if arguments.all else 0.0, on_stay)
     for letter in _chosen(store, arguments, missing, "reading"):
-        retry.add(letter, any_sender=arguments.any_sender)
+        retry.add(letter, any_sender=arguments.any_sender, restored=arguments.restored or not arguments.all)
     code = _report(store, arguments, "retried", retry.ids() if arguments.dry_run else retry.run(), len(retry))
     if stayed > COMPLAINTS_MAX:
         complain(PROG, f"{stayed} letters were not retried, and remain dead letters")

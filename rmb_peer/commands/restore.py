@@ -13,7 +13,8 @@ from rmb_peer.commands.app import acl_command
 from rmb_peer.commands.backup import GATEWAY, add_place_flags, bridge_data, last_status, place_of
 from rmb_peer.commands.shared.command_line import make_parser
 from rmb_peer.embedded.backup_commands import EXIT_OK, add_check_flag, check_command, reporting_errors, restore_command
-from rmb_peer.queues.keys import ORDERED
+from rmb_peer.queues.dead.dead_totals import RESTORED_FIELD
+from rmb_peer.queues.keys import DEAD, DEAD_TOTALS, ORDERED
 from rmb_peer.runtime.configuration.arguments import SuggestingParser
 from rmb_peer.runtime.configuration.settings import path_type
 from rmb_peer.runtime.display.printable import printable
@@ -26,6 +27,7 @@ from rmb_peer.store.url import public_url
 
 PROG = "rmb-peer restore"
 
+_RETRIED_SINCE = "You may have retried them since, so `rmb-peer dead retry --all` leaves them without --restored"
 _NO_PLACE = "the bridge's files were not restored, because --redis names no data directory: add --config"
 
 _EPILOG = """\
@@ -93,6 +95,9 @@ def _restore_site(arguments: argparse.Namespace) -> int:
     def work(redis: Any) -> tuple[CopyResult, list[str]]:
         done, notes = _restore(arguments.file, redis, url, restore_bridge)
         mark_restored(redis)
+        redis.hset(DEAD_TOTALS, RESTORED_FIELD, redis.time()[0])
+        if count := redis.xlen(DEAD):
+            notes.append(f"warning: dead letters in this backup: {count}. {_RETRIED_SINCE}")
         return done, [*lines, *notes]
 
     if has_files and not check_archive(arguments.file)[1]:

@@ -23,7 +23,7 @@ from rmb_peer.protocol.lifetime import LIFETIME_S_DEFAULT
 from rmb_peer.protocol.site_names import is_site_label
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec import json_fields, lenient_json
-from rmb_peer.queues.dead.dead_totals import FAILED_FIELD, ROLLBACK_FIELD, DeadTotals, read_totals
+from rmb_peer.queues.dead.dead_totals import FAILED_FIELD, RESTORED_FIELD, ROLLBACK_FIELD, DeadTotals, read_totals
 from rmb_peer.runtime.display.durations import span_text as span_text
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.status_causes import (
@@ -84,6 +84,10 @@ class Letter:
         return {"request": keys.LOCAL_REQUESTS, "response": keys.LOCAL_REPLIES}.get(
             self.kind if not self.list_name else "", self.list_name or None
         )
+
+    def predates(self, time_s: int) -> bool:
+        """Return whether the message was accepted, or else the letter was stored, by this Unix second."""
+        return int(self.order[:10] if self.order[:10].isdecimal() else self.at_s) <= time_s
 
     @property
     def reference(self) -> str | None:
@@ -446,6 +450,8 @@ class StoreReader:
         if not count or (letter := self.letter(latest)) is None:
             return None
         text = failure_text(_object(letter.raw), letter.reason, self.site_names())
+        if letter.predates(totals.number(RESTORED_FIELD)):
+            text += " (it is from before a restore, and may have run since the backup)"
         return {"count": count, "latest": text}
 
     def gateways(self) -> list[Member]:

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 from redis import Redis
 
+from rmb_peer.commands import dead
 from rmb_peer.commands.backup import GATEWAY
 from rmb_peer.commands.restore import main
 from rmb_peer.protocol.twin import FormerRoot, Twin
@@ -96,3 +97,31 @@ def test_a_restore_counts_what_may_be_ordered_again(store_of_worker: str, tmp_pa
         redis.flushall()
     assert main([str(file), "--redis", store_of_worker]) == 0
     assert (f"ordered lists wait in this backup: {waiting}." in capsys.readouterr().out) == bool(waiting)
+
+
+@pytest.mark.slow
+def test_a_bulk_retry_leaves_the_messages_from_before_a_restore(store_of_worker: str, tmp_path: Path, capsys) -> None:
+    """They may have been retried or have finished after the backup."""
+
+    def add(reference: str, **more: str) -> str:
+        return redis.xadd(keys.DEAD, {"kind": "request", "reason": "failed", "raw": reference, **more}).decode()
+
+    def retry(*flags: str) -> tuple[int, list[bytes]]:
+        code = dead.main(["retry", *flags, "--redis", store_of_worker])
+        return code, redis.rpop(keys.LOCAL_REQUESTS, 9) or []
+
+    with Redis.from_url(store_of_worker) as redis:
+        redis.flushall()
+        named = add("named")
+        add("in the backup")
+        back_up(redis, GATEWAY, file := tmp_path / "x", pause_s=30)
+        redis.flushall()
+        assert main([str(file), "--redis", store_of_worker]) == 0
+        assert "dead letters in this backup: 2" in capsys.readouterr().out
+        now_s = redis.time()[0]
+        add("accepted earlier", order=f"{now_s - 60:010}{0:012}")
+        add("accepted later", order=f"{now_s + 60:010}{0:012}")
+        assert retry("--all") == (1, [b"accepted later"])
+        assert "add --restored" in capsys.readouterr().err
+        assert retry(named) == (0, [b"named"])
+        assert retry("--all", "--restored") == (0, [b"accepted earlier", b"in the backup"])

@@ -17,8 +17,13 @@ from rmb_peer.inspection.store_reader import PAGE, Letter, StoreReader
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.durable_fields import durability_of
+from rmb_peer.queues.dead.dead_totals import RESTORED_FIELD
 
 POLL_S = 0.05
+
+_RESTORED = (
+    "it is from before a restore, and may have run since the backup; if it has not, name its id or add --restored"
+)
 
 _STEP = struct.Struct(">22sQQII")
 """What is kept in memory of a letter: its order, the two parts of its id, its size and its route. It sorts as bytes."""
@@ -40,6 +45,7 @@ class Retry:
         self._patience_s = patience_s
         self._on_stay = on_stay
         self._twins = {name: str(twin) for twin, name in store.site_names().items()}
+        self._restored_s = store.dead_totals().number(RESTORED_FIELD)
         self._steps: list[bytes] = []
         self._routes: dict[_Route, int] = {}
         self._obstacles: dict[str, str] = {}
@@ -51,13 +57,20 @@ class Retry:
     def __len__(self) -> int:
         return len(self._steps)
 
-    def add(self, letter: Letter, *, any_sender: bool = False) -> None:
-        """Choose a letter. Without `any_sender`, the request of a removed or unshared site stays."""
+    def add(self, letter: Letter, *, any_sender: bool = False, restored: bool = True) -> None:
+        """Choose a letter.
+
+        Without `any_sender`, the request of a removed or unshared site stays. Without `restored`, a message from before
+        the latest restore stays.
+        """
         if (target := letter.goes_back_to) is None:
             self._on_stay(letter.id, NO_TARGET)
             return
         if not any_sender and (reason := self._store.dead.departure(target, letter.raw)):
             self._on_stay(letter.id, reason)
+            return
+        if not restored and letter.predates(self._restored_s):
+            self._on_stay(letter.id, _RESTORED)
             return
         sites, size_bytes = self._quota_use(letter) if target == keys.LOCAL_REQUESTS else ((), 0)
         route = self._routes.setdefault(_Route(target, sites), len(self._routes))

@@ -23,6 +23,9 @@ FAILED_FIELD = "acknowledged:letter"
 ROLLBACK_FIELD = "acknowledged:rollback"
 """The `rollback_mark` of the latest data loss that the operator has seen."""
 
+RESTORED_FIELD = "restored"
+"""The Unix time of the latest restore. An earlier message may have been retried, or have finished, after the backup."""
+
 NEAR_PERCENT = 80
 """The use of a limit from which the operator is warned."""
 
