@@ -77,9 +77,8 @@ def view_of(
         about=f"rmb-relay {__version__}{age}",
         tone="bad" if outage else "good",
         state=state,
-        problems=tuple(one.text for one in (*notices, *counted_only(totals.problems, notices))),
         tables=(*invited, *([_others(title, others, now_s)] if others or listed is None else []), _refusals(totals)),
-    )
+    ).with_problems((*notices, *counted_only(totals.problems, notices)))
 
 
 def failing_relays(remotes: Sequence[RelayStatus]) -> list[FailingRelay]:

@@ -1,6 +1,7 @@
 """The content of a gateway's status page, built from its status data. No I/O."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from rmb_peer.gateway.monitoring.status_tables import ROWS_MAX as ROWS_MAX
@@ -70,12 +71,11 @@ def view_of(
     name = activity.names.get(twin) if activity and twin else None
     title = "Gateway" if twin is None else f"Gateway {name} (twin {twin})" if name else f"Gateway of twin {twin}"
     more = activity_tables(activity, queues or (), twin, live["at_s"]) if activity else ()
-    return View(
+    view = View(
         title=title,
         about=f"{about}; {live['roles']}" if "roles" in live else about,
         tone=tone,
         state=state,
-        problems=tuple(_problems(live, store_problem, queues or ())),
         tables=(
             *durable_tables(queues or ()),
             *more,
@@ -85,15 +85,14 @@ def view_of(
             _refusals(live),
         ),
         can_search=True,
-    )
+    ).with_problems((problem, problem.cause) for problem in gateway_problems(live, store_problem, queues or ()))
+    return replace(view, problems=(*view.problems, *_recent_failure(live)))
 
 
-def _problems(live: Mapping[str, Any], store_problem: str | None, queues: Sequence[Queue]) -> list[str]:
-    found = [problem.cause for problem in gateway_problems(live, store_problem, queues)]
+def _recent_failure(live: Mapping[str, Any]) -> Iterator[str]:
     error = live["last_error"]
     if error is not None and live["at_s"] - error["at_s"] < RECENT_S:
-        found.append(f"{span_text(live['at_s'] - error['at_s'])} ago a message failed: {error['text']}")
-    return found
+        yield f"{span_text(live['at_s'] - error['at_s'])} ago a message failed: {error['text']}"
 
 
 def _network(live: Mapping[str, Any]) -> list[Table]:

@@ -18,6 +18,12 @@ function make(name, properties = {}, ...children) {
   return node;
 }
 
+// Ids and times, which are not broken across lines: a uid, a stream id, a date, a duration, a twin.
+const WHOLE = /\b([0-9a-f]{8}-[0-9a-f-]{27}|\d{13}-\d{1,6}|\d{4}-\d\d-\d\d(?:[ T][\d:.]{5,12}Z?)?|\d{1,6}(?:\.\d)? (?:ms|s|min|h|d)(?: ago)?|twin \d{1,10})\b/;
+const whole = (text) => make("span", { className: "whole" }, text);
+const unbroken = (text) => text.split(WHOLE).map((part, index) => (index % 2 ? whole(part) : part));
+const SHORT_CHARS_MAX = 20; // such a cell stays on one line
+
 // Unchanged elements are not replaced, so that text selection and keyboard focus survive.
 function draw(id, value, nodes) {
   const text = JSON.stringify(value);
@@ -84,8 +90,41 @@ function retryButton(name) {
   return button;
 }
 
-function timelineLink(text, uid, id) {
-  const link = make("a", { id, href: `#${new URLSearchParams({ message: uid })}` }, text);
+async function copy(code) {
+  let note = make("p", { className: "state good" }, "The command is copied.");
+  try {
+    await navigator.clipboard.writeText(code.textContent);
+  } catch { // a page from another host over plain HTTP has no clipboard API
+    getSelection().selectAllChildren(code);
+    if (!document.execCommand("copy")) note = make("p", { className: "state wait" }, "The command is selected: copy it with the keyboard.");
+  }
+  byId("done").replaceChildren(note);
+  setTimeout(() => note.remove(), 3000);
+}
+
+function quoted(text, id) {
+  const code = make("code", {}, text);
+  if (!/^(rmb-peer|rmb-relay|redis-cli) /.test(text)) return code;
+  const button = make("button", { id, "aria-label": `Copy: ${visible(text)}` }, "Copy");
+  button.addEventListener("click", () => copy(code));
+  return make("span", { className: "command" }, code, button);
+}
+
+// Only the remedy is searched for commands. The cause may quote another site.
+function card({ level, code, cause, remedy }, number) {
+  const parts = remedy.replace(/^[a-z]+ /, (word) => word[0].toUpperCase() + word.slice(1)).split(/`([^`]*)`/);
+  return make("li", { className: level },
+    make("p", {}, make("b", {}, level === "wake" ? "Act now" : "Can wait"), " ", ...unbroken(cause), " ", make("small", {}, code)),
+    make("p", { className: "remedy" }, ...parts.map((part, index) => (index % 2 ? quoted(part, `copy-${number}-${index}`) : part))));
+}
+
+function problems([cards, lines]) {
+  const notes = lines.filter((line) => !cards.some((one) => one.line === line));
+  return [...cards.map(card), ...notes.map((line) => make("li", {}, ...unbroken(line)))];
+}
+
+function timelineLink(parts, uid, id) {
+  const link = make("a", { id, href: `#${new URLSearchParams({ message: uid })}` }, ...parts);
   link.addEventListener("click", () => { if (link.hash === location.hash) followLink(); }); // no hashchange follows
   return link;
 }
@@ -97,10 +136,12 @@ function table({ title, heads, rows, empty, note }) {
     section.append(make("p", { className: "note" }, empty));
     return section;
   }
-  const cell = ({ text, tone, retry: name, find: uid }, index) =>
-    make("td", { className: tone, "data-head": heads[index] },
-      make("span", { dir: "auto" }, uid ? timelineLink(text, uid, `${title}-${uid}`) : text,
-        ...(name ? [retryButton(name)] : [])));
+  const cell = ({ text, tone, retry: name, find: uid }, index) => {
+    const parts = unbroken(text);
+    return make("td", { className: tone, "data-head": heads[index] },
+      make("span", { dir: "auto", className: text.length <= SHORT_CHARS_MAX ? "whole" : "" },
+        ...(uid ? [timelineLink(parts, uid, `${title}-${uid}`)] : parts), ...(name ? [retryButton(name)] : [])));
+  };
   section.append(make("div", { className: "wide" }, make("table", {},
     make("thead", {}, make("tr", {}, ...heads.map((head) => make("th", { scope: "col" }, head)))),
     make("tbody", {}, ...rows.map((row) => make("tr", {}, ...row.map(cell)))))));
@@ -119,9 +160,9 @@ function show(view) {
   byId("title").textContent = visible(view.title);
   byId("about").textContent = visible(view.about);
   tell(view.tone, view.state);
-  draw("problems", view.problems, (texts) => texts.map((text) => make("li", {}, text)));
   draw("charts", view.charts, (charts) => charts.map(chart));
   // A button or link that is replaced while it is pressed loses its click.
+  if (!document.querySelector("#problems :active")) draw("problems", [view.cards, view.problems], problems);
   if (!document.querySelector("td button:active, td a:active")) draw("tables", view.tables, (tables) => tables.map(table));
   const appears = byId("search").hidden && view.can_search;
   byId("search").hidden = !view.can_search;

@@ -181,7 +181,7 @@ class StatusPage:
             now_s = time.monotonic()
             if self._last is None or now_s - self._last[0] >= LOOK_S / 2:
                 view = replace(await self._source.view(), charts=self._history.charts())
-                self._last = time.monotonic(), orjson.dumps(view)
+                self._last = time.monotonic(), orjson.dumps(view.judged())
             return self._last[1]
 
     async def _run_sampler(self, app: web.Application) -> AsyncIterator[None]:

@@ -1,8 +1,11 @@
 """The data model of a status page: text, tables and charts without markup."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 from typing import Literal
+
+from rmb_peer.runtime.problem_levels import wakes
+from rmb_peer.runtime.problems import Problem
 
 Tone = Literal["good", "bad", "wait", ""]
 """A health state. The page shows it with both a colour and a symbol, so it does not depend on colour vision."""
@@ -62,6 +65,23 @@ class Chart:
 
 
 @dataclass(frozen=True, slots=True)
+class Card:
+    """A problem as the page shows it.
+
+    Attributes:
+        line: its sentence in `View.problems`, in place of which the page shows this card.
+        level: decides the colour, the order and the banner.
+        code, cause, remedy: see `Problem`. The commands between backticks in the remedy can be copied.
+    """
+
+    line: str
+    level: Literal["wake", "look"]
+    code: str
+    cause: str
+    remedy: str
+
+
+@dataclass(frozen=True, slots=True)
 class View:
     """A snapshot of everything that a status page shows.
 
@@ -69,10 +89,11 @@ class View:
         title: the page title, which names the program.
         about: version and uptime, in one line.
         tone, state: the overall health and its description.
-        problems: one sentence per problem, with the remedy if known.
+        problems: one sentence per problem; add them with `with_problems`. One without a card is shown as a plain note.
         charts: see `Chart`.
         tables: see `Table`.
         can_search: whether the page offers a message search.
+        cards: the problems with their levels and remedies, the waking ones first.
     """
 
     title: str
@@ -83,6 +104,24 @@ class View:
     charts: tuple[Chart, ...] = ()
     tables: tuple[Table, ...] = ()
     can_search: bool = False
+    cards: tuple[Card, ...] = ()
+
+    def with_problems(self, found: Iterable[tuple[Problem, str]]) -> "View":
+        """Return this view with more problems, each given with its sentence, as in the relay's `Notice`."""
+        added = [
+            Card(line, "wake" if wakes(one.code, one.severity) else "look", one.code, one.cause, one.remedy)
+            for one, line in found
+        ]
+        cards = sorted((*self.cards, *added), key=lambda card: card.level != "wake")
+        return replace(self, problems=(*self.problems, *(card.line for card in added)), cards=tuple(cards))
+
+    def judged(self) -> "View":
+        """Return the view that a browser gets: its banner is never green above a problem that wakes somebody."""
+        waking = sum(card.level == "wake" for card in self.cards)
+        if not waking or self.tone != "good":
+            return self
+        count = "1 problem needs" if waking == 1 else f"{waking} problems need"
+        return replace(self, tone="bad", state=f"{count} attention now. {self.state}")
 
 
 def shortened(rows: Sequence[tuple[Cell, ...]], most: int) -> tuple[tuple[tuple[Cell, ...], ...], str]:

@@ -34,8 +34,8 @@ async def test_mouse_and_keyboard(tab: Tab) -> None:
     async with sample_page(sample_view()) as address:
         await tab.resize(1000, 800)
         await tab.open(f"http://{address}/")
-        await tab.until("document.querySelector('.state.good') !== null")
-        assert await tab.run("document.title") == "Gateway porto (twin 7)"
+        await tab.until("document.querySelector('.state.bad') !== null")
+        assert await tab.run("document.title") == "! Gateway porto (twin 7)"
         assert await tab.run("document.querySelectorAll('svg path').length") == 8
         await tab.press("/", "/")
         await tab.type("my-ref")
