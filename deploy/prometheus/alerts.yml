@@ -15,7 +15,7 @@ groups:
           code!~"registry_unavailable|reload_rejected|standby_blocked|standby_not_ready|standby_unreliable",
           code!~"topic_without_partner"}
           or {__name__=~"rmb_problems|relay_site_problems",
-          code=~"access_denies_all|certificate_expired|disk_exhausted|durable_failed|retries_ending"})
+          code=~"access_denies_all|calls_failing|certificate_expired|disk_exhausted|durable_failed|retries_ending"})
       # A weekend or a partner's typo causes these.
       - record: rmb:harmless_at_first_codes
         expr: >-

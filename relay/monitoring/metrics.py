@@ -12,10 +12,10 @@ from typing import Literal
 import prometheus_client  # noqa: F401 - else the first scrape would import it, and hold up all sessions meanwhile
 
 from relay.mailboxes.base import StorageUsage, Why
-from relay.monitoring.histogram import Histogram
 from relay.monitoring.problems import Notice, Total
 from relay.monitoring.untrusted_proxies import UntrustedProxies
 from relay.throttling import Throttling
+from rmb_peer.monitoring.histogram import Histogram
 from rmb_peer.monitoring.prometheus import Family, Sample, family, head, text_of
 from rmb_peer.protocol.link.outcomes import OutcomeCode
 from rmb_peer.runtime.problems import problems_gauge

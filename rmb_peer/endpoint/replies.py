@@ -10,7 +10,7 @@ from rmb_peer.endpoint.format_1 import Format1Policy
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.sender import Draft
 from rmb_peer.protocol.envelope import Envelope, error_reply, source_of
-from rmb_peer.protocol.errors import PeerError, PeerSideFailure, RmbError
+from rmb_peer.protocol.errors import NotAllowed, PeerError, PeerSideFailure, RmbError
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -31,6 +31,7 @@ class Replies:
 
     Attributes:
         responses: limits and counts the responses that no relay has accepted yet.
+        on_denied: gets each authenticated request that the access rules have denied.
     """
 
     def __init__(
@@ -45,6 +46,7 @@ class Replies:
     ) -> None:
         """`counts` gets the rejections, and the replies that were not sent. `errors` limits the unsent errors."""
         self.responses = responses
+        self.on_denied: Callable[[Envelope], None] = lambda _: None
         self._errors = errors
         self._send = send
         self._format_1 = format_1
@@ -68,6 +70,8 @@ class Replies:
         )
         if about.WhichOneof("message") != "request" or not about.source.twin:
             return
+        if verified and isinstance(error, NotAllowed):
+            self.on_denied(about)
         if not self._format_1.may_reject(about, verified=verified):
             self._counts[ERROR_WITHHELD] += 1
             return

@@ -4,8 +4,10 @@ import asyncio
 import time
 from functools import partial
 
+from rmb_peer.connections.core.frames import SCHEMA
 from rmb_peer.connections.switch import Switch
 from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.endpoint.gate import Gate
 from rmb_peer.gateway.access_control.known_commands import KnownCommands
 from rmb_peer.gateway.builtin_commands.cancel_command import CancelCommand
 from rmb_peer.gateway.builtin_commands.cancel_marks import CancelMarks
@@ -15,6 +17,7 @@ from rmb_peer.gateway.features.departed_sites import DepartedSites
 from rmb_peer.gateway.features.durable_setup import DurableMessages
 from rmb_peer.gateway.features.feature import Feature
 from rmb_peer.gateway.features.outgoing_openings import OutgoingOpenings
+from rmb_peer.gateway.monitoring.command_calls import CommandCalls
 from rmb_peer.gateway.monitoring.held_back import destination_problems, sender_problems
 from rmb_peer.gateway.receiving.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gateway.receiving.inbound import Inbound
@@ -28,6 +31,7 @@ from rmb_peer.gateway.sending.timeout_causes import TimeoutCauses
 from rmb_peer.gateway.site_store import SiteStore
 from rmb_peer.monitoring.prometheus import family
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, CANCELLED, CANCELLED_TEXT
+from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.queues.lists.cancel_search import CancelSearch
 from rmb_peer.queues.lists.retry_census import RetryCensus
 from rmb_peer.queues.lists.unread import UnreadResponses
@@ -95,6 +99,7 @@ class MessagePath:
             keep_overdue=config.keep_overdue,
             has_stopped=openings.has_stopped,
         )
+        endpoint.on_denied(partial(_count_denied, waiting.calls, endpoint.gate, names))
         self.outbound = outbound = Outbound(
             endpoint,
             queues,
@@ -136,6 +141,7 @@ class MessagePath:
             end_durable=durable.cancelled,
             earlier_durable=durable.receiver.wait_for_earlier_batches,
             on_removed=waiting.unanswered.removed,
+            on_cancelled=waiting.calls.cancelled,
         )
         endpoint.on_request(CANCEL_COMMAND, self.cancel_command.answer)
         self.inbound.is_cancelled = self.cancel_command.drops  # each of the two needs the other
@@ -167,6 +173,8 @@ class MessagePath:
                 run=waiting.run,
                 starts_early=True,
                 status=lambda: {"unserved": list(waiting.unserved()), "serving": waiting.serving},
+                metrics=waiting.calls.metrics,
+                problems=waiting.calls.problems,
             ),
             Feature(
                 run=unread.run,
@@ -197,6 +205,16 @@ class MessagePath:
             Feature(run=writer.run),
             Feature(run=deadlines.run),
         ]
+
+
+def _count_denied(calls: CommandCalls, gate: Gate, names: SiteNames, request: Envelope) -> None:
+    """Count the denied call of an own site; strangers and partners must not be able to wake the operator that way.
+
+    A request for a connection does not count, because the successful ones bypass the lists and would never clear it.
+    """
+    twin = request.source.twin
+    if gate.in_network and twin not in gate.guests.ids and request.schema != SCHEMA:
+        calls.denied(request.request.command, names.peek_name(twin) or str(twin))
 
 
 def _unread_metrics(unread: UnreadResponses) -> list[str]:

@@ -105,6 +105,9 @@ BUSY = "rmb:busy"
 """Sorted set. The commands with unanswered requests, scored by the Unix time until which a worker may hold one.
 The score is negated while no worker without a lease is busy."""
 
+SERVED = "rmb:served"
+"""String. A JSON object of the commands that have had a worker, with their consecutive failures; see `CommandCalls`."""
+
 DEPARTED = "rmb:departed"
 """Hash. The twins whose received requests become dead letters, each with the reason; see `departed.py`."""
 

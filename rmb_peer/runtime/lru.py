@@ -1,7 +1,7 @@
 """A dictionary of limited size that drops the least recently used entry."""
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, ItemsView, Iterator
 from typing import Generic, TypeVar
 
 Key = TypeVar("Key")
@@ -21,6 +21,10 @@ class Lru(Generic[Key, Value]):
 
     def __iter__(self) -> Iterator[Key]:
         return iter(self._entries)
+
+    def items(self) -> ItemsView[Key, Value]:
+        """Return all entries, without marking them as used."""
+        return self._entries.items()
 
     def get(self, key: Key) -> Value | None:
         """Return the value of `key`, or None, and mark the entry as most recently used."""

@@ -3,7 +3,7 @@
 from rmb_peer.runtime.problems import Severity
 
 WAKING_WARNINGS = frozenset(
-    ("access_denies_all", "certificate_expired", "disk_exhausted", "durable_failed", "retries_ending")
+    ("access_denies_all", "calls_failing", "certificate_expired", "disk_exhausted", "durable_failed", "retries_ending")
 )
 
 ERRORS_THAT_CAN_WAIT = frozenset(

@@ -82,6 +82,7 @@ class CancelCommand:
         end_durable: Callable[[str], Awaitable[None]] | None = None,
         earlier_durable: Callable[[int], Awaitable[None]] = lambda _twin: asyncio.sleep(0),
         on_removed: Callable[[str], None] = lambda _: None,
+        on_cancelled: Callable[[str], None] = lambda _: None,
     ) -> None:
         """Create the handler.
 
@@ -94,7 +95,9 @@ class CancelCommand:
             marks: the cancelled requests, if another part reads them too.
             end_stream, end_durable, earlier_durable: see the class.
             on_removed: gets the mark of a request that was removed before a worker took it.
+            on_cancelled: gets the mark of each cancelled request, wherever that is.
         """
+        self._on_cancelled = on_cancelled
         self._on_removed = on_removed
         self.end_stream = end_stream
         self.end_durable = end_durable
@@ -183,6 +186,7 @@ class CancelCommand:
         try:
             await store_mark(MARK_S_MAX)
             await self._earlier_requests()
+            self._on_cancelled(mark)
             await self.earlier_durable(arrival.source.twin)
             if command not in self._next_search:
                 self._tasks.create_task(self._search_passes(command))

@@ -4,9 +4,12 @@ import asyncio
 import re
 import time
 from collections.abc import Callable, Iterator, Sequence
+from itertools import compress
 
 from rmb_peer.durable.local_messages import may_be_durable
 from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
+from rmb_peer.gateway.monitoring.command_calls import NOT_TAKEN, CommandCalls, failure_of
+from rmb_peer.protocol.causes import is_without_worker
 from rmb_peer.protocol.envelope import NEED_WORKER, Envelope
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery
@@ -60,6 +63,8 @@ class WaitingRequests:
         self._wall_clock = wall_clock
         self.search = OverdueSearch(store, self._removed, self._need_worker, wall_clock, keep_overdue=keep_overdue)
         self.unanswered = Unanswered()
+        self.calls = CommandCalls(wall_clock)
+        self._stored_calls = self.calls.dump()
         self._has_stopped = has_stopped
         """Returns whether a worker is known to have stopped, whatever its heartbeat says."""
         self._needed_s: dict[str, float] = {}
@@ -84,8 +89,13 @@ class WaitingRequests:
 
     def responded(self, response: OutgoingResponse) -> None:
         """Note a service's response."""
-        if not response.more:
-            self.unanswered.answered(mark_of(str(response.destination), response.uid), self._wall_clock())
+        error = response.error
+        mark = mark_of(str(response.destination), response.uid)
+        by_worker = not (error and is_without_worker(*error))  # the search's error can be here before `_removed` runs
+        failure = failure_of(error[0]) if error else None
+        self.calls.ended(mark, failure if by_worker else NOT_TAKEN, by_worker=by_worker)
+        if not response.more and (command := self.unanswered.answered(mark, self._wall_clock())) and by_worker:
+            self.calls.serves(command)  # also after a late response
 
     def unserved(self) -> Iterator[str]:
         """Yield the commands whose requests keep being removed. Their lists may never hold an old request."""
@@ -111,7 +121,9 @@ class WaitingRequests:
                 await is_set_within(self._has_news, CHECK_EVERY_S if self._needed_s else tidy_at_s - time.monotonic())
 
     async def load(self) -> None:
-        """Read which commands had unanswered requests when the last run ended."""
+        """Read which commands were served, and which had unanswered requests, when the last run ended."""
+        self._stored_calls = await self._store.call(("GET", keys.SERVED)) or self._stored_calls
+        self.calls.restore(self._stored_calls)
         flat = await self._store.call(("ZRANGE", keys.BUSY, 0, -1, "WITHSCORES"))
         for name, score in zip(flat[::2], map(float, flat[1::2]), strict=True):
             command = name.decode(errors="replace")
@@ -140,6 +152,7 @@ class WaitingRequests:
 
     async def tidy(self) -> None:
         """Forget the commands that have no unanswered request, and store which others have a busy plain worker."""
+        await self._tidy_calls()
         known = self.unanswered
         now_s = self._wall_clock()
         known.forget_old(now_s)
@@ -155,6 +168,17 @@ class WaitingRequests:
         self._unheld = unheld
         if scores := {name: self._stored_s[name] * (-1 if name in unheld else 1) for name in changed}:
             await self._store.call_many([("ZADD", keys.BUSY, score, name) for name, score in scores.items()])
+
+    async def _tidy_calls(self) -> None:
+        """Find the announced ones among the newly called commands, count the timeouts, and store what has changed."""
+        if names := list(self.calls.unknown):
+            self.calls.unknown.clear()
+            for command in compress(names, await self._store.call(("SMISMEMBER", keys.COMMANDS, *names))):
+                self.calls.serves(command)
+        self.calls.expire()
+        if (dumped := self.calls.dump()) != self._stored_calls:
+            self._stored_calls = dumped
+            await self._store.call(("SET", keys.SERVED, dumped))
 
     def _note_progress(self, waiting: dict[str, int], leased: set[str], now_s: float) -> None:
         """Update `serving`. Taking a request counts too, because a worker need not respond to a one-way message."""
@@ -222,27 +246,32 @@ class WaitingRequests:
         command = request.list_name.removeprefix(keys.COMMAND_PREFIX)
         until_s = self._wall_clock() + request.ttl_s + OVERRUN_S
         for delivery in alike:
-            if may_be_durable(self._count(command, delivery.value, until_s)):
+            mark, uid = self._count(command, delivery.value, until_s)
+            if may_be_durable(uid):
                 self.search.expect(command, int(self._wall_clock()) + request.ttl_s - ONE_WAY_SPARE_S)
+            elif mark:
+                self.calls.began(command, mark, request.ttl_s)
         if until_s > self._stored_s.get(command, 0):
             self._stored_s[command] = until_s + STORED_SPARE_S
             self._unstored.add(command)
             self._has_news.set()
 
-    def _count(self, command: str, entry: bytes, until_s: float) -> str:
-        """Count a list's entry as unanswered, and return its uid; empty if that cannot be read."""
+    def _count(self, command: str, entry: bytes, until_s: float) -> tuple[str, str]:
+        """Count a list's entry as unanswered, and return its mark and uid; empty if they cannot be read."""
         if (head := _HEAD.match(entry)) is None:
             self.unanswered.assume(command, until_s)
-            return ""
+            return "", ""
         uid = head[1].decode("utf-8", "replace")
-        self.unanswered.add(command, mark_of(head[2].decode("utf-8", "replace"), uid), until_s)
-        return uid
+        mark = mark_of(head[2].decode("utf-8", "replace"), uid)
+        self.unanswered.add(command, mark, until_s)
+        return mark, uid
 
     def _removed(self, cause: str, command: str, source: str, uid: str, size_bytes: int) -> None:
         name = keys.command_list(command)
         now_s = self._wall_clock()
         self._lists.removed(name, twin_of(source), size_bytes)
         self.unanswered.removed(mark_of(source, uid))
+        self.calls.ended(mark_of(source, uid), NOT_TAKEN)
         self._journal.note(uid, cause, source=source, list=name)
         first_s, last_s = self._unserved_s.get(command) or (0, 0)
         self._unserved_s.put(command, (first_s if now_s - last_s < UNSERVED_S else now_s, now_s))

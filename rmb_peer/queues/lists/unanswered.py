@@ -47,10 +47,11 @@ class Unanswered:
         """End a request that the gateway has removed."""
         self._end(hash(mark))
 
-    def answered(self, mark: str, now_s: float) -> None:
-        """End a request to which a worker has responded."""
+    def answered(self, mark: str, now_s: float) -> str | None:
+        """End a request to which a worker has responded, and return its command if it was counted."""
         if (command := self._end(hash(mark))) is not None:
             self.answered_s.put(command, now_s)
+        return command
 
     def is_busy(self, command: str, waiting: int, now_s: float) -> bool:
         """Return whether a worker may be busy with `command`, whose list has `waiting` entries."""

@@ -12,6 +12,7 @@ _MAY_WAKE = {
     "bug": {"durable_failed"},
     "disk": {"disk_exhausted", "store_failing", "store_unsuitable"},
     "power": {"RmbDown"},
+    "stock": {"calls_failing"},
 }
 """The events that are not harmless, and the alerts that they may raise for their own site."""
 
@@ -129,7 +130,7 @@ def judged_calls(history):
 def _hinders(event, call):
     kinds = {
         "till": ("power", "night", "disk", "deployment"),  # a shop sells without its link
-        "stock": ("power", "night", "disk", "line"),
+        "stock": ("power", "night", "disk", "line", "stock"),
         "tunnel": ("power", "night", "disk", "line", "address", "deployment"),
     }[call.kind]
     is_caller_off = (event.kind, event.site) == ("power", "office") and call.kind != "till"
@@ -172,6 +173,9 @@ def woken(history):
     bugs = [event for event in history.events if event.kind == "bug"]
     if not any(_wakes(bug, page, history.wake_s) for bug in bugs for page in history.pages):
         yield "the bug in the handler did not wake the operator"
+    for event in history.events:
+        if event.kind == "stock" and not any(_wakes(event, page, history.wake_s) for page in history.pages):
+            yield f"the failing stock calls at {event.site} did not wake the operator"
 
 
 def _wakes(event, page, wake_s):

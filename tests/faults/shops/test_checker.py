@@ -18,6 +18,7 @@ STARTS = {
     ("upgrade", "relay"): 600,
     ("disk", "porto"): 700,
     ("bug", "faro"): 800,
+    ("stock", "faro"): 1000,
 }
 
 
@@ -35,7 +36,7 @@ def good_week():
         hub={"faro": [1, 2, 3]},
         closings=[400, 900],
         reports=[401, 901],
-        pages=[Page("durable_failed", "faro", 825)],
+        pages=[Page("durable_failed", "faro", 825), Page("calls_failing", "faro", 1025)],
         bug_key="bug",
     )
 
@@ -89,7 +90,10 @@ CASES = {
     "a page for a closed shop": ("quiet", paged("RmbDown", "faro", 425)),
     "a page for another site": ("quiet", paged("RmbDown", "faro", 125)),
     "another page beside the bug": ("quiet", paged("service_stuck", "faro", 825)),
-    "a silent bug": ("woken", lambda week: week.pages.clear()),
+    "a silent bug": ("woken", lambda week: week.pages.pop(0)),
+    "a call that the bad deployment fails": (None, failed("stock", 1010)),
+    "a sale beside the failing calls": ("calls", failed("till", 1010)),
+    "failing calls that wake nobody": ("woken", lambda week: week.pages.pop()),
 }
 
 

@@ -18,6 +18,7 @@ from tests.support.waiting import PATIENCE_S
 
 _SAVING = "    model.objects.get_or_create("
 _BUG = '    share = model is Order and 1 / content["count"]\n'
+_COUNTING = "stock.get(article)"
 
 
 class Week:
@@ -101,8 +102,11 @@ class Week:
 
     def _deploy_shop(self, shop):
         with self._event("deployment", shop):
-            self.world.stop(shop, "web")
-            self.world.start_again(shop, "web")
+            self._restart_web(shop)
+
+    def _restart_web(self, shop):
+        self.world.stop(shop, "web")
+        self.world.start_again(shop, "web")
 
     def _database(self):
         self._set_price()
@@ -149,6 +153,22 @@ class Week:
                 self.world.disconnect(shop)
                 self._set_price()
             self.world.connect(shop)
+
+    def _stock(self):
+        """A shop deploys a server that fails every stock call, and takes it back after the alert."""
+        shop = self.random.choice((MOBILE, SMALL_DISK))  # Prometheus can learn of these only through a relay
+        file = self.world.folder / shop / "shop.mjs"
+        code = file.read_text()
+        assert _COUNTING in code
+        firing = f'ALERTS{{level="wake", alertstate="firing", code="calls_failing", site="{shop}"}}'
+        with self._event("stock", shop):
+            file.write_text(code.replace(_COUNTING, "stock.count(article)"))
+            with self._event("deployment", shop, has_stock=False):
+                self._restart_web(shop)
+            _wait(lambda: self.pager.query(firing), self.history.wake_s + PATIENCE_S)
+            file.write_text(code)
+            self._deploy_shop(shop)
+            self._expect("the alert for the calls ends", lambda: not self.pager.query(firing))
 
     def _upgrade(self):
         before = self.world.run("relay", "rmb-relay --version")
@@ -204,7 +224,7 @@ class Week:
         history.repairs += self.world.ended
 
     @contextmanager
-    def _event(self, kind, site):
+    def _event(self, kind, site, has_stock=True):
         event = checker.Event(kind, site, time.time())
         self.history.events.append(event)
         _log(f"{kind} at {site}")
@@ -212,7 +232,10 @@ class Week:
         event.end = time.time()
         if kind == "disk":
             self._expect("the disk has room again", lambda: not self._disk_has_alert())
-        self._await_responses([site] if site in SHOPS else SHOPS)
+        if has_stock:
+            self._await_responses([site] if site in SHOPS else SHOPS)
+        else:
+            self._expect(f"the tunnel of {site} responds", lambda: self.traffic.tunnel(site))
         event.recovered = time.time()
         _log(f"  {site} responds {event.recovered - event.end:.1f} s after {event.end - event.start:.1f} s of {kind}")
 

@@ -9,14 +9,18 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.commands import app, cancel, dead, queues
+from rmb_peer.gateway.monitoring.command_calls import REPORTED_S
 from rmb_peer.inspection.waiting_work import LISTED_MAX
 from rmb_peer.queues import keys
 from rmb_peer.queues.leasing.worker_reports import KILLED_CHILDREN, LATE_HANDLERS
 from rmb_peer.queues.lists.held_senders import GAP_S
 from tests.gateway.stories.steps import (
     WEEK_S,
+    call,
     comes,
     healthy,
+    pop,
+    reload,
     restart,
     run,
     serve,
@@ -74,6 +78,48 @@ async def test_workers_are_absent_or_lose_a_request(network):
     await LATE_HANDLERS.record(hq.redis.execute_command, "export")
     assert "export" in (await comes(hq, "handler_late")).cause
     await healthy(hq)
+
+
+@story
+async def test_every_call_fails(network):
+    hq, shop = await sites(network, "hq", "shop")
+
+    async def fail(command, count, **fields):
+        for _ in range(count):
+            await hq.send("shop", command, ret="failed", **fields)
+            assert (await pop(hq, "failed"))["err"]
+
+    await call(hq, "shop", shop)
+    await fail("prize", 5, exp=60, tag="need-worker")
+    await fail("price", 2, exp=20)
+    await healthy(shop)
+    await asyncio.sleep(30)
+    await fail("price", 1, exp=20)
+    problem = await comes(shop, "calls_failing")
+    assert (problem.subject, problem.cause) == (
+        "price",
+        "The last 3 calls of 'price' have failed. The latest: no worker took it",
+    )
+    await restart(shop)
+    assert problem in shop.listed()
+    await call(hq, "shop", shop)
+    await healthy(shop)
+
+    for _ in range(3):
+        await hq.send("shop", "price", ret="failed", exp=20)
+        taken = await pop(shop, "msgbus.price")
+        assert b"not-found" in (await run_here(cancel.main, taken["ref"], "--redis", hq.config.redis)).out
+        await pop(hq, "failed")
+    await asyncio.sleep(30)
+    assert shop.listed() == []
+
+    reload(shop, allow=("hq:prices",))
+    await fail("prize", 3)
+    await fail("price", 3)
+    assert "denied it to site hq" in (await comes(shop, "calls_failing")).cause
+    assert [one.subject for one in shop.listed()] == ["price"]
+    clock().leap(REPORTED_S)
+    await healthy(hq, shop)
 
 
 @story

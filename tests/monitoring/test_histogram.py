@@ -4,8 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from prometheus_client.parser import text_string_to_metric_families
 
-from relay.monitoring.histogram import BOUNDS_MS, Histogram
 from relay.monitoring.metrics import Metrics
+from rmb_peer.monitoring.histogram import BOUNDS_MS, Histogram
 
 
 @given(st.lists(st.integers(-5, 5_000_000) | st.sampled_from(BOUNDS_MS)))

@@ -1,0 +1,158 @@
+"""Counts the received calls of each command, and judges them by how they end. No I/O; times are Unix seconds.
+
+Any caller can make up a command. So a command gets its own figures only once it is known to be served here: a worker
+has responded to it, or has announced it.
+"""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+
+import orjson
+
+from rmb_peer.monitoring.histogram import Histogram
+from rmb_peer.monitoring.prometheus import family, head
+from rmb_peer.queues.lists.unanswered import REQUESTS_MAX
+from rmb_peer.runtime.lru import Lru
+from rmb_peer.runtime.problems import Problem, Severity
+
+COMMANDS_MAX = 200
+"""Maximum number of commands with their own figures. The least recently called one makes room."""
+
+OTHER = "(other)"
+"""The label for all commands that are not known to be served."""
+
+FAILURES_MIN = 3
+"""Number of consecutive failed calls from which a command is reported."""
+
+REPORTED_S = 900
+"""Seconds for which a command is reported after its last failure, so that the problem of a retired one ends."""
+
+NOT_TAKEN = "no worker took it"
+
+
+def failure_of(code: int) -> str | None:
+    """Describe an error response as a failure, or return `None` if its code is a service's own answer, such as 404.
+
+    The codes up to 255 are the protocol's errors, and the exit codes that `serve` passes on.
+    """
+    return f"error {code}" if code <= 255 or 500 <= code <= 599 else None
+
+
+@dataclass(slots=True)
+class _Figures:
+    """What is known about a command's calls. The first three fields survive a restart if it is reported.
+
+    Attributes:
+        in_a_row: number of failures since the last success.
+        failed_s, why: the time and the description of the last of them.
+        good_s: when the newest successful call arrived.
+    """
+
+    in_a_row: int = 0
+    failed_s: float = 0
+    why: str = ""
+    good_s: float = 0
+    calls: int = 0
+    failures: int = 0
+    durations: Histogram = field(default_factory=Histogram)
+
+
+class CommandCalls:
+    """The open calls and the results of earlier ones. A call is identified by its mark, `<src> <uid>`.
+
+    Attributes:
+        unknown: called commands without own figures. The owner passes the announced ones to `serves`, and clears it.
+    """
+
+    def __init__(self, wall_clock: Callable[[], float]) -> None:
+        self.unknown: Lru[str, bool] = Lru(COMMANDS_MAX)
+        self._wall_clock = wall_clock
+        self._served: Lru[str, _Figures] = Lru(COMMANDS_MAX)
+        self._other = _Figures()
+        self._open: dict[int, tuple[str, float, float]] = {}
+
+    def serves(self, command: str) -> None:
+        """Note that a command has or had a worker."""
+        if self._served.get(command) is None:
+            self._served.put(command, _Figures())
+
+    def began(self, command: str, mark: str, life_s: float) -> None:
+        """Note a call that is in its service's list."""
+        now_s = self._wall_clock()
+        if self._served.get(command) is None:
+            self.unknown.put(command, True)
+        if len(self._open) < REQUESTS_MAX:
+            self._open[hash(mark)] = command, now_s, now_s + life_s  # the sender chooses the mark's length
+
+    def ended(self, mark: str, failure: str | None, *, by_worker: bool = False) -> None:
+        """Count a call's result. Only the first counts: a stream's first part, or a timeout before a response."""
+        if call := self._open.pop(hash(mark), None):
+            if by_worker:
+                self.serves(call[0])
+            self._count(call[0], call[1], failure)
+
+    def cancelled(self, mark: str) -> None:
+        """Forget a call, which then neither succeeds nor fails."""
+        self._open.pop(hash(mark), None)
+
+    def denied(self, command: str, site: str) -> None:
+        """Count a call that the access rules have rejected."""
+        self._count(command, self._wall_clock(), f"the access rules denied it to site {site}")
+
+    def expire(self) -> None:
+        """Count the calls whose deadline has passed as failed."""
+        now_s = self._wall_clock()
+        for key in [key for key, call in self._open.items() if call[2] < now_s]:
+            self._count(*self._open.pop(key)[:2], "no response came in time")
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield the commands whose calls keep failing."""
+        remedy = "see `rmb-peer where`, and repair the service or the `allow` rule; one successful call ends this"
+        for command, one in self._served.items():
+            if one.in_a_row >= FAILURES_MIN and abs(self._wall_clock() - one.failed_s) < REPORTED_S:
+                cause = f"The last {one.in_a_row} calls of {command!r} have failed. The latest: {one.why}"
+                yield Problem("calls_failing", Severity.WARNING, cause, remedy, command)
+
+    def metrics(self) -> list[str]:
+        """Return the lines for `/metrics`."""
+        figures = dict(self._served.items()) | {OTHER: self._other}
+        rows = [({"command": label}, one) for label, one in figures.items()]
+        calls = [(labels, one.calls) for labels, one in rows]
+        failures = [(labels, one.failures) for labels, one in rows]
+        name, kind = "rmb_gateway_command_duration_seconds", "histogram"
+        return [
+            *family("rmb_gateway_command_calls_total", "counter", "Received calls that have ended.", calls),
+            *family("rmb_gateway_command_failures_total", "counter", "Received calls that have failed.", failures),
+            *head(name, kind, "From a call's arrival to its end."),
+            *(line for labels, one in rows for line in one.durations.lines(name, labels)),
+        ]
+
+    def dump(self) -> bytes:
+        """Return the value of `keys.SERVED`. It stays the same while the same commands work."""
+        state = {
+            command: (one.in_a_row, one.failed_s, one.why) if one.in_a_row >= FAILURES_MIN else ()
+            for command, one in self._served.items()
+        }
+        return orjson.dumps(state, option=orjson.OPT_SORT_KEYS)
+
+    def restore(self, dumped: bytes) -> None:
+        """Continue with what `dump` has returned in an earlier run."""
+        for command, fields in orjson.loads(dumped).items():
+            self._served.put(command, _Figures(*fields[:3]))
+
+    def _count(self, command: str, began_s: float, failure: str | None) -> None:
+        now_s = self._wall_clock()
+        if (one := self._served.get(command)) is None:
+            one = self._other
+            self.unknown.put(command, True)
+        one.calls += 1
+        one.durations.add(round(1000 * (now_s - began_s)))
+        if failure is None:
+            one.in_a_row = 0
+            one.good_s = began_s
+            return
+        one.failures += 1
+        if not began_s < one.good_s <= now_s:  # a timeout can come long after a later call has succeeded
+            one.in_a_row += 1
+            one.failed_s = now_s
+            one.why = failure
