@@ -18,6 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
 from aiohttp import web
+from redis.asyncio import Redis
 
 from relay.connections.session_log import SessionLog
 from relay.delivery.delivery import Delivery
@@ -71,6 +72,7 @@ from relay.monitoring.metrics import Metrics
 from relay.monitoring.probe import Probe, ProbeIdentity, ProbeLookup
 from relay.monitoring.problems import Notice, Total, relay_notices
 from relay.monitoring.readiness import Readiness
+from relay.monitoring.store_checks import StoreChecks
 from relay.network_start import settled
 from relay.own_keys import open_own_keys
 from relay.redis_setup import STORE_TIMEOUT_S, RedisSetup, read_earlier_ms
@@ -95,6 +97,7 @@ from rmb_peer.runtime.concurrency.tasks import TaskGroup, in_own_task
 from rmb_peer.runtime.configuration.reloads import Reloads
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.processes.open_files import raise_open_files
+from rmb_peer.store.address import StoreAddress
 
 if TYPE_CHECKING:
     from relay.network.setup import NetworkRelay
@@ -159,6 +162,7 @@ class RelayApp:
         self.process = secrets.token_hex(8)
         self._scrape: Callable[[], Awaitable[bytes]] | None = None
         self._redis = RedisSetup(config)
+        self._store_checks = StoreChecks()
         self._is_restart = False
         self.mailboxes: RedisMailboxes
         self.error_replies: ErrorReplies
@@ -299,8 +303,15 @@ class RelayApp:
         self.error_replies = ErrorReplies(delivery, routes, up.domains, self.metrics, self._now_s)
         stack.push_async_callback(self.error_replies.close)
         mailboxes, janitor = self._open_retention(stack, url, stored, sign_in, await read_earlier_ms(up.client))
-        up.run(EvictionWatch(up.client, self.metrics.evicting).run())
+        self._start_store_checks(up)
         return Delivering(routes, sessions, epochs, senders, payers, delivery, mailboxes, janitor)
+
+    def _start_store_checks(self, up: Startup) -> None:
+        if isinstance(up.client, Redis):
+            up.run(EvictionWatch(up.client, self.metrics.evicting).run())
+            up.run(self._store_checks.watch_primary(StoreAddress.of(up.client)))
+        elif (topology := self._redis.topology) is not None:
+            up.run(self._store_checks.watch_cluster(topology, self.metrics.evicting))
 
     async def _start_federation(self, up: Startup, sign_in: SignIn, parts: Delivering) -> PostGate:
         """Start the forwarding to other relays, and return the gate for envelopes from them."""
@@ -432,7 +443,9 @@ class RelayApp:
         failing = failing_relays(self.federation.relays.statuses()) if self.federation else []
         of_network = self.network.monitor.notices if self.network else []
         unused = [Notice(problem, problem.cause) for problem in self._left_behind()]
-        return unused + relay_notices(self.readiness.latest(), total, failing) + of_network
+        return (
+            unused + relay_notices(self.readiness.latest(), total, failing) + self._store_checks.notices() + of_network
+        )
 
     async def _give_notice(self, readiness: Readiness) -> None:
         """Begin the shutdown by failing `/readyz`, and keep serving for `drain_notice_s` seconds.

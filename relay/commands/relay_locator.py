@@ -16,7 +16,7 @@ from rmb_peer.runtime.configuration.settings import path_type
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.files.ownership import is_trusted, planted
 from rmb_peer.runtime.processes.installed_units import RELAY, data_in, service_data
-from rmb_peer.store.library import responds
+from rmb_peer.store.library import knows_slots
 
 LOCATOR_HELP = f"""\
 If no flag names a relay, the command uses RMB_RELAY_CONFIG and RMB_RELAY_REDIS, else ./{DATA_FOLDER}. If that
@@ -50,7 +50,7 @@ def find_relay(parser: argparse.ArgumentParser, flags: argparse.Namespace) -> Re
     flags.data = config.data_folder
     flags.redis = redis or config.redis_url
     if not redis and config.redis_cluster:
-        flags.redis = next(filter(responds, config.redis_cluster), config.redis_cluster[0])
+        flags.redis = next(filter(knows_slots, config.redis_cluster), config.redis_cluster[0])
     return config
 
 

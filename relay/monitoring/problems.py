@@ -24,6 +24,23 @@ UNDISCLOSED = "network_problem"
 
 PARTNER_OUTBOX = ".partner.invalid"
 
+_SEE_LOG = "The relay's log names the server"
+
+STORE_PROBLEMS = {
+    "slot_move_stuck": (
+        "A slot of the Redis cluster has been moving for a minute, and messages for its sites wait",
+        f"{_SEE_LOG}. Finish the move with `valkey-cli --cluster fix`",
+    ),
+    "replicas_missing": ("Redis lacks a replica", f"{_SEE_LOG}. Start it, and check its `masterauth`"),
+    "replicas_unsafe": ("A failover of Redis can lose acknowledged messages", "The relay's log names the setting"),
+    "sentinel_unusable": ("A Sentinel cannot take part in a failover", f"{_SEE_LOG} and the reason"),
+    "store_not_persistent": (
+        "A server of the Redis cluster has no append-only file, so a crash can lose its data",
+        f"{_SEE_LOG}. Set `appendonly yes` there",
+    ),
+}
+"""The cause and remedy of each code of `store_checks.py`, other than `store_may_evict`, which has a metric."""
+
 Total = Callable[[str], float | None]
 """Returns a metric by name, summed over its labels."""
 
@@ -92,8 +109,8 @@ def counted_only(counted: Iterable[Mapping[str, str]], known: Sequence[Notice]) 
     codes = {one.problem.code for one in known}
     for problem in map(Problem.from_json, counted):
         if problem.code not in codes and not problem.code.startswith(NETWORK_PREFIXES):
-            cause = f"A process of the relay reports {problem.code}"
-            yield notice(problem.code, cause, "Check the relay's log", severity=problem.severity)
+            unknown = f"A process of the relay reports {problem.code}", "Check the relay's log"
+            yield notice(problem.code, *STORE_PROBLEMS.get(problem.code, unknown), severity=problem.severity)
 
 
 def _metric_notices(total: Total) -> Iterator[Notice]:

@@ -30,7 +30,7 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.logs import event
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.errors import demoted
-from rmb_peer.store.library import open_redis
+from rmb_peer.store.library import knows_slots, open_redis
 from rmb_peer.store.routed import RoutedClient
 from rmb_peer.store.server import StoreServer, ask_server
 from rmb_peer.store.slots import Node, slot_of
@@ -171,7 +171,7 @@ async def server_of(urls: Sequence[str], timeout_s: float) -> StoreServer:
     """Return a description of the Redis server, waiting while it loads its data, as after a reboot.
 
     Args:
-        urls: as for `connect`; the first server that responds is used.
+        urls: as for `connect`; the first that knows a cluster's slots is used, or else the first that responds.
         timeout_s: the timeout for one reply.
 
     Raises:
@@ -179,6 +179,8 @@ async def server_of(urls: Sequence[str], timeout_s: float) -> StoreServer:
         ValueError: a URL is invalid.
     """
     failure = RedisError("no URL")
+    if len(urls) > 1 and (seed := await asyncio.to_thread(next, filter(knows_slots, urls), None)):
+        urls = [seed, *urls]
     for url in urls:
         client = open_redis(url, socket_connect_timeout=CONNECT_S_MAX)
         try:

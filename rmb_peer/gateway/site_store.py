@@ -20,7 +20,6 @@ from rmb_peer.embedded.left_behind import left_behind
 from rmb_peer.embedded.short_writes import can_deny_truncation
 from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED, EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.gateway.configuration.config import GatewayConfig
-from rmb_peer.gateway.monitoring.redundancy import RedisRedundancy
 from rmb_peer.gateway.monitoring.served_programs import ServedPrograms
 from rmb_peer.gateway.monitoring.status import StatusCollector
 from rmb_peer.gateway.monitoring.unserved_logins import UnservedLogins
@@ -53,6 +52,7 @@ from rmb_peer.store.errors import Refused, cannot_save
 from rmb_peer.store.fence import Fence
 from rmb_peer.store.full import Call
 from rmb_peer.store.library import open_redis
+from rmb_peer.store.redundancy import RedisRedundancy
 from rmb_peer.store.server import when_confirmed
 from rmb_peer.store.url import is_embedded, public_url
 

@@ -288,6 +288,15 @@ def responds(url: str, answer_s_max: float = SILENT_S) -> bool:
         return cannot_save(error)
 
 
+def knows_slots(url: str) -> bool:
+    """Return whether the server at `url` knows any slots of a cluster; a removed one does not. This blocks."""
+    try:
+        with open_synchronous_redis(url, answer_s_max=SILENT_S) as redis:
+            return bool(redis.execute_command("CLUSTER", "SLOTS"))  # type: ignore[no-untyped-call]
+    except (*AWAY, exceptions.RedisError, ValueError):
+        return False
+
+
 def _connect_s_max(primary: Primary | None) -> float:
     """Return the connect timeout. With Sentinels it is shorter, because the next attempt may reach a new primary."""
     return SILENT_S if primary is not None and primary.name else CONNECT_S_MAX

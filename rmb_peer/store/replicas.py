@@ -253,6 +253,11 @@ def replica_warning(connected: int, required: int) -> str | None:
     )
 
 
+def shard_warning(connected: int, required: int) -> str | None:
+    """Return `replica_warning` for a shard. Half of its replicas suffice: the one with the most data is promoted."""
+    return replica_warning(connected, required) if connected > 2 * required else None
+
+
 def _commands(marker: str, replicas: int, wait_s: float, *, is_missing: bool = False) -> list[Command]:
     """Return a write to the marker, and WAIT. `is_missing` means that EXPIRE found no marker, and so wrote nothing."""
     wait = ("WAIT", replicas, math.ceil(wait_s * 1000))

@@ -22,7 +22,7 @@ from rmb_peer.store.connection import ANSWER_S_MAX, pack
 from rmb_peer.store.errors import StoreCause, cannot_save, store_cause
 from rmb_peer.store.info import fields_of
 from rmb_peer.store.info import info_of as info_of
-from rmb_peer.store.replicas import TooFewReplicas, replica_warning, setup_warnings
+from rmb_peer.store.replicas import TooFewReplicas, setup_warnings, shard_warning
 from rmb_peer.store.url import SENTINEL_FORM
 from rmb_peer.store.watch import note_replicas
 
@@ -86,7 +86,9 @@ async def ask_server(redis: Redis, answer_s_max: float = ANSWER_S_MAX, *, must_s
     """
     address = StoreAddress.of(redis)
     server = await _probe(replace(address, replicas=0), answer_s_max, must_save=must_save)
-    if address.replicas and not server.is_replica:  # any node can be a cluster's seed
+    if address.replicas and not (
+        server.is_replica or server.is_cluster
+    ):  # a seed may have no slots, and so no replicas
         server = await _probe(address, answer_s_max)
     if not server.is_cluster:
         for warning in setup_warnings(server.replicas, address.replicas, address.primary):
@@ -104,7 +106,7 @@ def blocking_server(redis: Any) -> StoreServer:
 
 
 async def check_shard_replicas(primaries: Sequence[StoreAddress], timeout_s: float) -> None:
-    """Log one warning if any primary has more replicas than are waited for. Unavailable primaries are skipped."""
+    """Log one warning if any primary waits for too few of its replicas. Unavailable primaries are skipped."""
 
     async def replicas_of(address: StoreAddress) -> int:
         try:
@@ -114,7 +116,7 @@ async def check_shard_replicas(primaries: Sequence[StoreAddress], timeout_s: flo
             return 0
 
     most = max(await asyncio.gather(*map(replicas_of, primaries)))
-    if (warning := replica_warning(most, primaries[0].replicas)) is not None:
+    if (warning := shard_warning(most, primaries[0].replicas)) is not None:
         event(_LOG, logging.WARNING, f"a shard of Redis {warning}")
 
 

@@ -88,6 +88,10 @@ class Topology:
             await self.refresh()
         return self._map.primaries
 
+    async def servers(self) -> tuple[Node, ...]:
+        """Return all primaries and their working replicas, as last known. Raises as `refresh` does."""
+        return (*await self.primaries(), *self._map.replicas)
+
     def available(self) -> list[Node]:
         """Return the known primaries that responded to their last PING."""
         return [node for node in self._map.primaries if node not in self._failures]

@@ -23,6 +23,7 @@ network, short_times = test_following_relays.network, test_following_relays.shor
 @pytest.fixture(autouse=True)
 def short_waits(monkeypatch):
     monkeypatch.setattr(redundancy, "SETTLE_S", 0.3)
+    monkeypatch.setattr("rmb_peer.store.redundancy.SETTLE_S", 0.3)
     monkeypatch.setattr(redundancy, "PAIRED_S", 0)
     monkeypatch.setattr(name_refresher, "RETRY_S", 0.2)
 

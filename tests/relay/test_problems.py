@@ -10,7 +10,7 @@ import pytest_asyncio
 from relay.commands import network_status
 from relay.monitoring import readiness
 from relay.monitoring.metrics import Metrics
-from relay.monitoring.problems import readiness_notices
+from relay.monitoring.problems import STORE_PROBLEMS, readiness_notices
 from relay.monitoring.registry_copy import Condition, CopyState
 from relay.network import monitor
 from relay.network.partners.link_state import LinkState
@@ -83,6 +83,13 @@ ELSEWHERE = {
         ("certificate_expiring", "certificate_expired"),
         ("relay/test_certificate_expiry.py", "test_a_problem_lasts_until_the_certificate_is_renewed"),
     ),
+    **dict.fromkeys(
+        ("replicas_unsafe", "store_not_persistent"),
+        ("relay/store/test_cluster_checks.py", "test_the_settings_of_every_server_are_checked"),
+    ),
+    "replicas_missing": ("relay/store/test_cluster_checks.py", "test_a_lost_replica_or_former_primary_is_missed"),
+    "slot_move_stuck": ("relay/store/test_cluster_checks.py", "test_a_slot_that_stays_moving"),
+    "sentinel_unusable": ("relay/store/test_cluster_checks.py", "test_a_relay_checks_its_sentinels"),
     "embedded_data_unused": (
         "relay/network/test_lost_data.py",
         "test_embedded_data_that_is_left_behind_is_reported_until_it_is_renamed",
@@ -93,7 +100,7 @@ ELSEWHERE = {
 
 async def test_each_code_has_a_cause_and_a_row_in_the_docs():
     source = "".join(path.read_text() for path in ROOT.glob("relay/**/*.py"))
-    codes = set(re.findall(r'\bnotice\(\s*"(\w+)"', source)) | {"disk_low", "disk_exhausted"}
+    codes = set(re.findall(r'\bnotice\(\s*"(\w+)"', source)) | {"disk_low", "disk_exhausted", *STORE_PROBLEMS}
     assert codes <= documented().keys()
     stories = "".join(path.read_text() for path in ROOT.glob("tests/relay/problems/*.py"))
     without_story = {code for code in documented() if f'"{code}"' not in stories}
