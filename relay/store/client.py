@@ -89,16 +89,20 @@ def topology_of(store: Store) -> Topology | None:
     return store.routed.topology if isinstance(store, Cluster) else None
 
 
+def is_available(store: Store, key: str) -> bool:
+    """Return false if `key` is on a shard that failed its last PING."""
+    return (topology := topology_of(store)) is None or topology.is_available(slot_of(key))
+
+
 async def unless_shard_hangs(store: Store, key: str, call: Callable[[], Awaitable[Result]]) -> Result:
     """Make a call that others wait for, and that they can do without. On a cluster, give it up after `SILENT_S`.
 
     Raises:
         TimeoutError: the shard of `key` is unavailable or slow. This is one of `STORE_ERRORS`.
     """
-    topology = topology_of(store)
-    if topology is None:
+    if topology_of(store) is None:
         return await call()
-    if not topology.is_available(slot_of(key)):
+    if not is_available(store, key):
         raise TimeoutError("the shard is unavailable")
     async with asyncio.timeout(SILENT_S):
         return await call()
