@@ -131,8 +131,10 @@ class ContactBook:
             before = await read_since(self._redis, list(reports))
             for twin, problems in reports.items():
                 since = {code: before[twin].get(code, int(self._now_s())) for code, _ in problems}
-                if since != before[twin]:
+                if since and since != before[twin]:
                     pipe.hset(keys.PROBLEMS_SINCE, twin, orjson.dumps(since))
+                elif before[twin] and not since:
+                    pipe.hdel(keys.PROBLEMS_SINCE, twin)
                 pipe.set(f"{keys.SITE_PROBLEMS}{twin}", orjson.dumps(problems, default=list), ex=REPORT_S)
             await answer_of(pipe.execute())
             for twin, problems in reports.items():
@@ -154,6 +156,12 @@ async def read_since(store: Store, twins: Sequence[int]) -> dict[int, dict[str, 
     redis: Any = store
     stored = await answer_of(redis.hmget(keys.PROBLEMS_SINCE, twins)) if twins else []
     return {twin: orjson.loads(value or b"{}") for twin, value in zip(twins, stored, strict=True)}
+
+
+async def with_problems(store: Store) -> list[int]:
+    """Return the sites whose latest report had a problem, even if they have since left."""
+    redis: Any = store
+    return [int(twin) for twin in await answer_of(redis.hkeys(keys.PROBLEMS_SINCE))]
 
 
 async def read_contacts(store: Store, twins: Sequence[int], now_s: float) -> dict[int, Contact]:

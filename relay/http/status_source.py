@@ -11,7 +11,7 @@ from relay.monitoring.readiness import Readiness
 from relay.monitoring.totals import read_totals
 from relay.signin.invitations import Invitations
 from rmb_peer.monitoring.status_page.routes import Source, SourceUnavailable
-from rmb_peer.monitoring.status_page.view import View
+from rmb_peer.monitoring.status_page.view import Table, View
 
 
 class NetworkStatusSource(Protocol):
@@ -23,6 +23,10 @@ class NetworkStatusSource(Protocol):
 
     async def added_to(self, view: View) -> View:
         """Return the status page with the network's parts."""
+        ...
+
+    async def sites(self, wanted: Mapping[str, str]) -> Table:
+        """Return the sites that match the page's filter."""
         ...
 
 
@@ -71,4 +75,4 @@ def relay_source(
         shown = view_of(name, ready, totals, remotes(), guests, now_s(), listed=listed)
         return shown if network is None else await network.added_to(shown)
 
-    return Source(view, numbers, SERIES, retry=retry)
+    return Source(view, numbers, SERIES, retry=retry, sites=None if network is None else network.sites)

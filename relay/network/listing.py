@@ -4,7 +4,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from relay.directory.contacts import Contact, read_contacts, read_reports, read_since
+from relay.directory.contacts import Contact, read_contacts, read_reports, read_since, with_problems
 from relay.directory.store import PAGE, DirectoryStore
 from relay.directory.takeovers import read_clones
 from relay.registry.reader import WATCH_POLL_S, RegistryReader
@@ -142,6 +142,14 @@ class SiteListing:
             async for facts in facts_in(self._directory, SITES, limit):
                 unnamed = await self._directory.without_name([fact for fact in facts if isinstance(fact, Site)])
                 yield [site for site in await self.described(unnamed) if site.state != "removed"]
+
+    async def problems_first(self, limit: int) -> AsyncIterator[list[ListedSite]]:
+        """Yield the sites that have reported problems, and then all `current` ones, including those."""
+        twins = await with_problems(self._store)
+        for start in range(0, len(twins), limit):
+            yield [site for site in await self.described(twins[start : start + limit]) if site.state != "removed"]
+        async for page in self.current(limit=limit):
+            yield page
 
     async def in_group(self, group: str) -> AsyncIterator[list[ListedSite]]:
         """Yield the sites of a group. Each page is sorted by name."""

@@ -13,7 +13,8 @@ from relay.directory.live import LiveDirectory
 from relay.http.status_view import ROWS_MAX
 from relay.monitoring.problems import Notice
 from relay.network import history
-from relay.network.listing import HEADS, ListedSite, SiteListing
+from relay.network.fleet_reader import FleetReader
+from relay.network.listing import SiteListing
 from relay.network.partners import status as partners
 from relay.network.partners.link_state import LinkStates
 from relay.network.pending_withdrawals import unconfirmed_removals
@@ -21,7 +22,7 @@ from relay.network.site_metrics import site_metrics
 from relay.network.status import RECOVERY_ADVICE, RELAY_HEADS, UNREADABLE, ListedRelay, NetworkStatus, read_status
 from relay.store.client import Store
 from rmb_peer.monitoring.prometheus import Family
-from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
+from rmb_peer.monitoring.status_page.view import Cell, Sites, Table, Tone, View, shortened
 from rmb_peer.protocol.directory.facts import Site
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.concurrency.ticks import next_tick
@@ -37,12 +38,15 @@ CHANGES_SHOWN = 20
 THROTTLING_S = 2.0
 """Seconds between two writes of which partners are throttled."""
 
+_UNREAD = Table("Sites", (), (), "The sites cannot be read from Redis.")
+
 
 class NetworkMonitor:
     """What a relay process records and shows about its network.
 
     Attributes:
         contacts: to be told of sign-ins.
+        fleet: reads the sites for the status page.
         gauges: the name, help text and latest value of each metric.
         notices: the latest problems of the network.
         is_displaced: whether sites and partners are sent to a copy of this relay.
@@ -51,6 +55,7 @@ class NetworkMonitor:
     def __init__(self, live: LiveDirectory, redis: Store, now_s: Callable[[], float]) -> None:
         """Show the network of `live`; `now_s` returns Unix seconds."""
         self.contacts = ContactBook(redis, now_s)
+        self.fleet = FleetReader(SiteListing(redis, now_s), self._count_sites, now_s)
         self.gauges: list[tuple[str, str, float]] = []
         self.notices: list[Notice] = []
         self._unnamed: list[Site] = []
@@ -66,7 +71,7 @@ class NetworkMonitor:
             try:
                 if update % NAMES_EVERY == 0:
                     self._unnamed = await self._live.writer.store.displaced()
-                status = await self._status(0)
+                status = await self._status()
             except RegistryUnavailable:
                 self.notices = [UNREADABLE]
             else:
@@ -100,11 +105,12 @@ class NetworkMonitor:
         """Return the text of `/metrics/sites`, or raise `RegistryUnavailable`."""
         return await site_metrics(SiteListing(self._redis, self._now_s), self._now_s())
 
-    async def _status(self, sites_max: int) -> NetworkStatus:
+    async def _count_sites(self) -> int:
+        return await self._live.store.count_sites(self._live.directory.removed)
+
+    async def _status(self) -> NetworkStatus:
         live = self._live
-        status = await read_status(
-            self._redis, live.network.name, live.directory, live.relay_key, self._now_s(), sites_max
-        )
+        status = await read_status(self._redis, live.network.name, live.directory, live.relay_key, self._now_s(), 0)
         unconfirmed = await unconfirmed_removals(self._redis, live.writer, live.directory)
         return replace(status, displaced=self._unnamed, unconfirmed=unconfirmed)
 
@@ -116,22 +122,28 @@ class NetworkMonitor:
     async def added_to(self, view: View) -> View:
         """Return the status page with the network's name, problems, sites, relays, partners and changes."""
         try:
-            status = await self._status(ROWS_MAX)
+            status = await self._status()
             changes = await history.recent_changes(self._live.writer, CHANGES_SHOWN)
         except RegistryUnavailable:
-            return replace(view, problems=(*view.problems, UNREADABLE.text))
-        return replace(
+            return view.with_problems([UNREADABLE])
+        fleet = await self.fleet.latest()
+        shown = replace(
             view,
             about=f"{status.role.capitalize()} of the network {status.name}; {view.about}",
-            problems=(*view.problems, *status.problems()),
             tables=(
-                _sites(status),
                 _relays(status),
                 *([_partners(status)] if status.partners else []),
                 *view.tables,
                 _changes(changes),
             ),
         )
+        sites = Sites("wait", _UNREAD.empty, _UNREAD) if fleet is None else fleet.summary(self._now_s())
+        return _with_sites(shown.with_problems(status.notices()).judged(), sites)
+
+    async def sites(self, wanted: Mapping[str, str]) -> Table:
+        """Return the sites that match the status page's filter."""
+        fleet = await self.fleet.latest()
+        return _UNREAD if fleet is None else fleet.table(wanted, self._now_s())
 
 
 def _changes(changes: Sequence[history.Change] | None) -> Table:
@@ -140,19 +152,11 @@ def _changes(changes: Sequence[history.Change] | None) -> Table:
     return Table("Latest recorded changes", history.HEADS, rows, empty, "rmb-relay history lists more" if rows else "")
 
 
-def _sites(status: NetworkStatus) -> Table:
-    rows = tuple(_site_row(site, status.now_s) for site in status.sites)
-    left = status.site_count - len(rows)
-    note = f"{left} more are not shown: rmb-relay sites lists all" if left > 0 else ""
-    return Table("Sites", HEADS, rows, "No sites yet: rmb-relay invite --for NAME --once", note)
-
-
-def _site_row(site: ListedSite, now_s: float) -> tuple[Cell, ...]:
-    """Return a site's cells. One that is not connected here is no failure, since it may use another relay."""
-    *texts, problems = site.cells(now_s)
-    has_error = any(one.severity != "warning" for one in site.problems or ())
-    last = Cell(problems, "bad" if has_error else "wait" if site.problems else "")
-    return *_row(texts, "good" if site.contact and site.contact.is_connected else "wait"), last
+def _with_sites(view: View, sites: Sites) -> View:
+    """Return the view with the count of sites in its banner. Only trouble of the relay itself comes before it."""
+    if view.tone == "bad":
+        return replace(view, detail=sites.headline, sites=sites)
+    return replace(view, tone=sites.tone, state=sites.headline, detail=view.state, sites=sites)
 
 
 def _relays(status: NetworkStatus) -> Table:

@@ -140,7 +140,7 @@ class NetworkRelay:
         self.monitor = monitor = NetworkMonitor(self.live, redis, now_s)
         metrics.network = lambda: monitor.gauges
         metrics.partners = lambda: monitor.partner_families(self.border.rejected)
-        run(monitor.run(), monitor.contacts.run(), monitor.store_throttling(self.border))
+        run(monitor.run(), monitor.contacts.run(), monitor.fleet.run(), monitor.store_throttling(self.border))
 
     def expiry(self, retain_age_s: int, earlier_ms: int) -> Expiry:
         """Return the rule for mailboxes that also drops what is from an excluded site, or for a removed one."""

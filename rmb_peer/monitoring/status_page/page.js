@@ -148,18 +148,61 @@ function table({ title, heads, rows, empty, note }) {
   return section;
 }
 
-function tell(tone, text) {
-  const state = byId("state");
-  if (state.textContent === visible(text) && state.classList.contains(tone)) return; // a screen reader would announce it again
-  state.className = `state ${tone}`;
-  state.textContent = visible(text);
+const SITES_FIRST = 8; // rows that are shown until "Show more", unless more of them have problems
+let sites = null, isExpanded = false, asked = 0;
+
+function choices(id, any, values) {
+  const chosen = byId(id).value;
+  const all = chosen && !values.includes(chosen) ? [...values, chosen] : values;
+  draw(id, all, () => [make("option", { value: "" }, any), ...all.map((value) => make("option", { value }, value))]);
+  if (byId(id).value !== chosen) byId(id).value = chosen;
+}
+
+// The relay applies the filter, because the page has only the first rows.
+async function listSites() {
+  const wanted = new URLSearchParams(new FormData(byId("filter")));
+  const isFiltered = [...wanted.values()].some(Boolean);
+  const number = ++asked;
+  let found = sites.table;
+  try {
+    if (isFiltered) {
+      const answer = await fetch(`page/sites?${wanted}`);
+      if (!answer.ok) throw new Error(await answer.text());
+      found = await answer.json();
+    }
+  } catch (error) {
+    found = { ...found, rows: [], note: "", empty: `The filter failed: ${error.message}` };
+  }
+  if (number !== asked) return; // a later filter has overtaken it
+  const troubled = found.rows.filter((row) => ["bad", "wait"].includes(row[1].tone)).length;
+  const rows = isExpanded || isFiltered ? found.rows : found.rows.slice(0, Math.max(troubled, SITES_FIRST));
+  byId("more").hidden = rows.length === found.rows.length;
+  byId("extent").textContent = visible(found.note);
+  draw("listed", { ...found, rows, note: "" }, (shown) => [table(shown)]);
+}
+
+byId("filter").addEventListener("input", listSites);
+byId("filter").addEventListener("submit", (event) => event.preventDefault());
+byId("more").addEventListener("click", () => { isExpanded = true; listSites(); });
+
+function tell(tone, text, detail = "") {
+  byId("state").className = `state ${tone}`;
+  // Only a change is drawn, since a screen reader would announce it again.
+  draw("state", [text, detail], () => [visible(text), ...(detail ? [make("small", { "aria-live": "off" }, detail)] : [])]);
 }
 
 function show(view) {
-  document.title = `${view.tone === "good" ? "" : "! "}${visible(view.title)}`;
+  document.title = `${["bad", "wait"].includes(view.tone) ? "! " : ""}${visible(view.title)}`;
   byId("title").textContent = visible(view.title);
   byId("about").textContent = visible(view.about);
-  tell(view.tone, view.state);
+  tell(view.tone, view.state, view.detail);
+  sites = view.sites;
+  byId("sites").hidden = !sites;
+  if (sites) {
+    choices("group", "Any group", sites.groups);
+    choices("condition", "Any state", sites.states);
+    listSites();
+  }
   draw("charts", view.charts, (charts) => charts.map(chart));
   // A button or link that is replaced while it is pressed loses its click.
   if (!document.querySelector("#problems :active")) draw("problems", [view.cards, view.problems], problems);

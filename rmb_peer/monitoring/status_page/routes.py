@@ -17,7 +17,7 @@ from aiohttp import hdrs, web
 
 from rmb_peer.monitoring.status_page.access import Access, is_from_the_page
 from rmb_peer.monitoring.status_page.history import STEP_S, History, Series
-from rmb_peer.monitoring.status_page.view import View
+from rmb_peer.monitoring.status_page.view import Table, View
 from rmb_peer.runtime.concurrency.tasks import end_tasks, is_set_within
 
 LOOK_S = 2.0
@@ -64,6 +64,7 @@ class Source:
         find: returns the messages that match a name, as JSON, or raises `SourceUnavailable`; `None` disables search.
         retry: handles a table cell's "retry now" button: retries the named item immediately and returns whether it was
             waiting, or raises `SourceUnavailable`.
+        sites: returns the sites that match a filter, given as the untrusted parameters of a query.
     """
 
     view: Callable[[], Awaitable[View]]
@@ -71,6 +72,7 @@ class Source:
     series: tuple[Series, ...]
     find: Callable[[str], Awaitable[list[dict[str, Any]]]] | None = None
     retry: Callable[[str], Awaitable[bool]] | None = None
+    sites: Callable[[Mapping[str, str]], Awaitable[Table]] | None = None
 
 
 class StatusPage:
@@ -98,6 +100,7 @@ class StatusPage:
         app.router.add_get("/", self._guarded(self._page))
         app.router.add_get("/page/events", self._guarded(self._events))
         app.router.add_get("/page/where", self._guarded(self._where))
+        app.router.add_get("/page/sites", self._guarded(self._sites))
         app.router.add_post("/page/retry", self._guarded(self._retry))
         app.router.add_get("/page/{file}", self._guarded(self._file))
         app.cleanup_ctx.append(self._run_sampler)
@@ -140,6 +143,12 @@ class StatusPage:
             body = orjson.dumps(await self._source.find(name), default=str)
         except SourceUnavailable as error:
             return web.Response(status=503, text=str(error), headers=_HEADERS)
+        return web.Response(body=body, content_type="application/json", headers=_HEADERS)
+
+    async def _sites(self, request: web.Request) -> web.StreamResponse:
+        if self._source.sites is None:
+            return web.Response(status=404, text="page not found")
+        body = orjson.dumps(await self._source.sites(request.query))
         return web.Response(body=body, content_type="application/json", headers=_HEADERS)
 
     async def _retry(self, request: web.Request) -> web.StreamResponse:

@@ -48,6 +48,23 @@ class Table:
 
 
 @dataclass(frozen=True, slots=True)
+class Sites:
+    """The sites of a network, with which a relay's page begins.
+
+    Attributes:
+        tone, headline: their overall health, and how many are in which state.
+        table: the first of them, without a filter.
+        groups, states: the choices of the filter, which `Source.sites` applies.
+    """
+
+    tone: Tone
+    headline: str
+    table: Table
+    groups: tuple[str, ...] = ()
+    states: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class Chart:
     """A chart of one value over the last hour.
 
@@ -94,6 +111,8 @@ class View:
         tables: see `Table`.
         can_search: whether the page offers a message search.
         cards: the problems with their levels and remedies, the waking ones first.
+        detail: a second line of the banner.
+        sites: see `Sites`.
     """
 
     title: str
@@ -105,6 +124,8 @@ class View:
     tables: tuple[Table, ...] = ()
     can_search: bool = False
     cards: tuple[Card, ...] = ()
+    detail: str = ""
+    sites: Sites | None = None
 
     def with_problems(self, found: Iterable[tuple[Problem, str]]) -> "View":
         """Return this view with more problems, each given with its sentence, as in the relay's `Notice`."""

@@ -103,11 +103,13 @@ async def test_a_running_relay_shows_its_network(tmp_path, monkeypatch, capsys):
             async with aiohttp.request("GET", f"{admin}/page/events") as response:
                 view = json.loads((await response.content.readline()).removeprefix(b"data: "))
             assert view["about"].startswith("Primary of the network acme") and len(view["problems"]) == 2
-            rows, _, invited, *_ = ([[cell["text"] for cell in row] for row in one["rows"]] for one in view["tables"])
+            tables = [view["sites"]["table"], *view["tables"]]
+            rows, _, invited, *_ = ([[cell["text"] for cell in row] for row in one["rows"]] for one in tables)
             titles = ["Open invitations", "Refused since the start", "Latest recorded changes"]
-            assert [one["title"] for one in view["tables"]][2:] == titles
+            assert [one["title"] for one in tables][2:] == titles
             assert str(porto.id) not in str(invited)
-            assert rows[1] == ["porto", str(porto.id), "shops", "member", "3.1", "connected", "-"]
+            assert rows[1] == ["porto", "Connected, but sends no reports", "", "shops", str(porto.id), "3.1"]
+            assert [card["level"] for card in view["cards"]] == ["look", "look"]
         await until(contact, equals=("3.1", False, True))
         await until(metrics)
         (config := tmp_path / "relay.toml").write_text(f'redis = "{relay.redis_url}"\n')
