@@ -2,6 +2,7 @@
 
 import argparse
 import base64
+import sys
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
@@ -19,6 +20,7 @@ from rmb_peer.commands.shared.payload_text import as_text, json_field, one_line,
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, is_confirmed, print_json, with_store
 from rmb_peer.runtime.configuration.quantities import read_duration
 from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.runtime.display.progress import progress
 
@@ -46,6 +48,7 @@ COMPLAINTS_MAX = 10
 _EPILOG = f"""\
 examples:
   rmb-peer dead list
+  rmb-peer dead list --no-group --site lisbon --command orders.new
   rmb-peer dead list --kind request --json | jq -r .reason | sort | uniq -c
   rmb-peer dead list --site lisbon --count
   rmb-peer dead show 1760000000000-0
@@ -84,7 +87,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser = make_parser(PROG, "Manage dead letters: messages that could not be delivered.", _EPILOG)
     actions = parser.add_subparsers(dest="action", required=True, metavar="list|show|retry|purge|acknowledge")
     for name, text in (
-        ("list", "list dead letters, the oldest first"),
+        ("list", "list dead letters: in groups, the largest first, or singly, the oldest first"),
         ("show", "show a dead letter with its content"),
         ("retry", "requeue dead letters"),
         ("purge", "delete dead letters"),
@@ -95,6 +98,11 @@ def build_parser() -> argparse.ArgumentParser:
             action.add_argument("ids", metavar="ID", nargs=1, help="the id shown by `list`")
         elif name == "list":
             action.add_argument("--count", action="store_true", help="print only their number")
+            action.add_argument(
+                "--group",
+                action=argparse.BooleanOptionalAction,
+                help="one row for each site, command and reason (default: only on a terminal, and without --json)",
+            )
         elif name != "acknowledge":
             action.add_argument("--dry-run", action="store_true", help="change nothing, only count")
             which = action.add_mutually_exclusive_group(required=True)
@@ -147,6 +155,8 @@ def _list(store: "StoreReader", arguments: argparse.Namespace) -> int:
     letters = _chosen(store, arguments, missing)
     if arguments.count:
         print(sum(1 for _ in letters))
+    elif arguments.group or (arguments.group is None and not arguments.json and sys.stdout.isatty()):
+        _print_groups(store, _chosen(store, arguments, missing, "reading"), arguments.json)
     elif arguments.json:
         for letter in letters:
             print_json(_as_json(letter))
@@ -162,6 +172,30 @@ def _list(store: "StoreReader", arguments: argparse.Namespace) -> int:
         else:
             print("no dead letters")
     return EXIT_FAILED if missing else EXIT_OK
+
+
+def _print_groups(store: "StoreReader", letters: "Iterator[Letter]", as_json: bool) -> None:
+    from rmb_peer.inspection.dead_groups import letter_groups
+
+    groups = letter_groups(letters, store.site_names())
+    if as_json:
+        for group in groups:
+            print_json(group._asdict())
+    elif groups:
+        now_s = store.now_s()
+        rows = [
+            (
+                str(one.letters),
+                *(printable(text) or "-" for text in (one.site, one.command, one.reason)),
+                span_text(max(0.0, now_s - one.at_s)),
+                one.id,
+            )
+            for one in groups
+        ]
+        print_table(("letters", "site", "command", "reason", "age", "newest"), rows, numbers={0})
+        print(f"\n`{PROG} list --no-group` lists each letter, with its id.")
+    else:
+        print("no dead letters")
 
 
 def _row(letter: "Letter") -> tuple[str, ...]:

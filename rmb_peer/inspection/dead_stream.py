@@ -17,8 +17,8 @@ NO_TARGET = (
 
 _PAGE = """
 local rows, bytes, first = {}, 0, ARGV[1]
-while #rows < 500 and bytes < 4 * 1024 * 1024 do
-  local row = redis.call("XRANGE", KEYS[1], first, ARGV[2], "COUNT", 1)[1]
+while #rows < tonumber(ARGV[4]) and bytes < 4 * 1024 * 1024 do
+  local row = redis.call(ARGV[3], KEYS[1], first, ARGV[2], "COUNT", 1)[1]
   if not row then break end
   for _, text in ipairs(row[2]) do bytes = bytes + #text end
   rows[#rows + 1], first = row, "(" .. row[1]
@@ -57,10 +57,17 @@ class DeadStream:
         """Yield the id and fields of each letter that exists now, oldest first. A few megabytes are read at a time."""
         newest = self._redis.xrevrange(keys.DEAD, count=1)
         first = "-"
-        while newest and (rows := self._redis.eval(_PAGE, 1, keys.DEAD, first, newest[0][0])):
-            for entry, flat in rows:
-                yield entry.decode(), dict(zip(flat[::2], flat[1::2], strict=True))
-            first = "(" + rows[-1][0].decode()
+        while newest and (rows := self._page("XRANGE", first, newest[0][0].decode(), 500)):
+            yield from rows
+            first = "(" + rows[-1][0]
+
+    def latest(self, count: int) -> list[tuple[str, dict[bytes, bytes]]]:
+        """Return the newest `count` of the `entries`, oldest first; fewer if they exceed a few megabytes."""
+        return self._page("XREVRANGE", "+", "-", count)[::-1]
+
+    def _page(self, command: str, first: str, last: str, count: int) -> list[tuple[str, dict[bytes, bytes]]]:
+        rows = self._redis.eval(_PAGE, 1, keys.DEAD, first, last, command, count)
+        return [(entry.decode(), dict(zip(flat[::2], flat[1::2], strict=True))) for entry, flat in rows]
 
     def departure(self, target: str, raw: bytes) -> str | None:
         """Return why a letter should not go to the list `target`, if it is the request of a departed site."""

@@ -82,7 +82,7 @@ def site_problems(status: Mapping[str, Any], queues: Iterable[Queue], entries: I
     live = status["live"] if status["running"] else {}
     known = (live.get("tunnels") or {}).get("entries", ())
     if live and (unknown := [name for name in entries if name not in known]):
-        advice = "reload the gateway; it must read this file, and be of version 0.5.0 or later"
+        advice = "run `rmb-peer reload`; the gateway must read this file, and be of version 0.5.0 or later"
         text = f"Entries in the settings are not loaded: {', '.join(unknown)}"
         found.append(Problem("tunnels_not_loaded", Severity.ERROR, text, advice))
     return [*found, *gateway_problems({**live, **status}, status["store_problem"], queues)]
@@ -114,7 +114,7 @@ def gateway_problems(
         yield Problem("disk_not_persistent", Severity.ERROR, f"Redis {NOT_PERSISTENT}", PERSISTENCE_ADVICE)
     if store_problem or live.get("store_trouble"):
         text = f"Redis {store_problem or 'failed: ' + str(live['store_trouble'])}"
-        advice = advice_if_full(text) or "see the requirements in docs/operations/redis.md"
+        advice = advice_if_full(text) or "run `rmb-peer doctor`, and see the requirements in docs/operations/redis.md"
         yield Problem("store_unsuitable" if store_problem else "store_failing", Severity.ERROR, text, advice)
     yield from _published_problems(live)
     has_relay = any(relay.get("connected") for relay in _objects(live.get("relays")))
@@ -123,7 +123,12 @@ def gateway_problems(
 
 def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
     if problem := live.get("clock_problem"):
-        yield Problem("clock_wrong", Severity.CRITICAL, f"Wrong clock: {problem}", "set the clock")
+        yield Problem(
+            "clock_wrong",
+            Severity.CRITICAL,
+            f"Wrong clock: {problem}",
+            "set the clock, and check it with `rmb-peer doctor`",
+        )
     if problem := live.get("exclusion"):
         yield Problem(
             "membership_ended", Severity.CRITICAL, f"This site is shut out: {problem}", "ask the registry's operator"
@@ -145,7 +150,7 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
             "deny_group_unknown",
             Severity.ERROR,
             text,
-            "correct the name, and reload the gateway: `rmb-relay group list` has the groups",
+            "correct the name, and run `rmb-peer reload`; at the relay, `rmb-relay group list` has the groups",
         )
     if "problems" in live:
         yield from map(Problem.from_json, _objects(live["problems"]))
@@ -166,13 +171,15 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
         )
     rejoin = _advice_if_unknown(live)
     if isinstance(network := live.get("network"), dict):
-        yield from _network_problems(network, rejoin or "check the relays; the gateway's log says why")
+        yield from _network_problems(
+            network, rejoin or "check the relays with `rmb-peer doctor`; the gateway's log says why"
+        )
     if problem := live.get("registry_problem"):
         yield Problem(
             "registry_unavailable",
             Severity.ERROR,
             f"The registry is unavailable: {problem}",
-            rejoin or "check the relay that hosts it",
+            rejoin or "check the relay that hosts it with `rmb-peer doctor`",
         )
     if problem := live.get("relays_problem"):
         advice = "until then, other sites reach this one through the relays that its record lists"
@@ -188,7 +195,10 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
         yield Problem("data_rolled_back", Severity.ERROR, text, advice)
     if failed := live.get("failed_durable"):
         text = f"Failed durable messages: {failed['count']}. The latest: {failed['latest']}"
-        advice = "see `rmb-peer dead list`, and remove the cause; then run `dead retry`, `purge` or `acknowledge`"
+        advice = (
+            "see `rmb-peer dead list`, and remove the cause. Then run "
+            f"`rmb-peer dead retry {failed.get('selection', 'ID')}`, or give up with `rmb-peer dead acknowledge`"
+        )
         yield Problem("durable_failed", Severity.WARNING, text, advice)
     for command in live.get("unserved") or ():
         text = f"Requests for {command!r} keep ending before a worker takes them"
@@ -199,7 +209,7 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
     for relay in relays:
         if not relay.get("connected"):
             why = (relay.get("last_error") or {}).get("text", "it has not responded yet")
-            advice = rejoin or "check the relay, and the network between it and the host of the active gateway"
+            advice = rejoin or "check the relay and its network with `rmb-peer doctor`, on the active gateway's host"
             if relay.get("superseded"):
                 advice = "stop one of the gateways that use this mnemonic, or give each its own with `rmb-peer join`"
             yield Problem("relay_disconnected", severity, f"{relay.get('url')} is not connected: {why}", advice)
@@ -208,12 +218,15 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
     if isinstance(order := live.get("order"), dict):
         if order.get("trouble"):
             yield Problem(
-                "order_stalled", Severity.ERROR, f"Ordered lists are stalled: {order['trouble']}", "see `px status`"
+                "order_stalled",
+                Severity.ERROR,
+                f"Ordered lists are stalled: {order['trouble']}",
+                "see `rmb-peer px status`",
             )
         for one in _objects(order.get("groups")):
             if one.get("obstacle"):
                 text = f"The ordered list {one.get('name')} is blocked: {one['obstacle']}"
-                yield Problem("order_blocked", Severity.ERROR, text, "check the program that reads it")
+                yield Problem("order_blocked", Severity.ERROR, text, "check its reader; see `rmb-peer queues`")
 
 
 def rollback_mark(live: Mapping[str, Any]) -> str | None:
@@ -283,7 +296,10 @@ def _connection_problems(connections: Mapping[str, Any]) -> Iterator[Problem]:
 def _dead_letter_problems(summary: Mapping[str, Any]) -> Iterator[Problem]:
     if dropped := summary.get("unacknowledged"):
         causes = "; ".join(f"{count} {CAUSES[cause]}" for cause, count in dropped.items())
-        advice = "retry or purge the others, or raise the limit; then run `rmb-peer dead acknowledge`"
+        advice = (
+            "retry or purge the others in `rmb-peer dead list`, or raise the limit; "
+            "then run `rmb-peer dead acknowledge`"
+        )
         yield Problem("dead_letters_dropped", Severity.ERROR, f"Dead letters were dropped: {causes}", advice)
     for limit in summary.get("near_limits", ()):
         percent = summary["used_percent"][limit]
@@ -293,7 +309,7 @@ def _dead_letter_problems(summary: Mapping[str, Any]) -> Iterator[Problem]:
             yield Problem("copies_near_limit", Severity.WARNING, text, advice)
         else:
             text = f"Dead letters use {percent} % of {LIMITS[limit]}; above it the oldest are deleted"
-            advice = "retry or purge them, or accept that with `rmb-peer dead acknowledge`"
+            advice = "retry or purge those in `rmb-peer dead list`, or accept that with `rmb-peer dead acknowledge`"
             yield Problem("dead_letters_near_limit", Severity.ERROR, text, advice)
 
 

@@ -13,6 +13,7 @@ from redis.exceptions import ResponseError
 
 from rmb_peer.durable import keys as durable_keys
 from rmb_peer.durable.backlog import Backlog, WaitingMessage, find_message, read_backlog, read_lifetimes
+from rmb_peer.inspection.dead_groups import selection_text
 from rmb_peer.inspection.dead_stream import NO_TARGET, DeadStream
 from rmb_peer.inspection.durable_messages import failure_text, reason_text, site_text
 from rmb_peer.inspection.persistence import read_persistence
@@ -300,6 +301,10 @@ class StoreReader:
         for entry, fields in self.dead.entries():
             yield _letter(entry, fields)
 
+    def latest_letters(self, count: int) -> list[Letter]:
+        """Return up to `count` of the newest dead letters with their content, oldest first; at most a few megabytes."""
+        return [_letter(*entry) for entry in self.dead.latest(count)]
+
     def newest_letters(self, count: int) -> list[Letter]:
         """Return the newest `count` dead letters, newest first, with `raw` left empty.
 
@@ -449,10 +454,11 @@ class StoreReader:
         count, latest = self.dead.durable_after(totals.text(FAILED_FIELD))
         if not count or (letter := self.letter(latest)) is None:
             return None
-        text = failure_text(_object(letter.raw), letter.reason, self.site_names())
+        names = self.site_names()
+        text = failure_text(_object(letter.raw), letter.reason, names)
         if letter.predates(totals.number(RESTORED_FIELD)):
             text += " (it is from before a restore, and may have run since the backup)"
-        return {"count": count, "latest": text}
+        return {"count": count, "latest": text, "selection": selection_text(letter, names)}
 
     def gateways(self) -> list[Member]:
         """Return the gateways that run with `--standby`, the active one first."""

@@ -6,6 +6,7 @@ from rmb_peer.inspection.durable_messages import queue_label
 from rmb_peer.inspection.retries import RetryQueue
 from rmb_peer.inspection.store_reader import DurableQueue, Queue
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
+from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.queues import keys
 from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.problems import Problem, Severity, is_healthy
@@ -44,14 +45,17 @@ def _problems(queue: Queue, serving: Collection[str], has_relay: bool) -> Iterat
         yield from _durable_problems(queue, has_relay)
     elif isinstance(queue, RetryQueue):
         text = f"Retries for {command!r}: {_waiting_text(queue)} ({queue.reason})"
-        advice = "remove the cause of that error; the next attempt follows by itself"
+        advice = "remove the cause of that error; the next attempt follows by itself, as `rmb-peer queues` shows"
         if _is_near_deadline(queue, is_moving=True):
             yield Problem("retries_ending", Severity.WARNING, text, advice, command)
         elif (queue.oldest_s or 0) >= RETRYING_S:
             yield Problem("service_waiting", Severity.WARNING, text, advice, command)
     elif queue.what == "service":
         text = f"Requests for {command!r}: {_waiting_text(queue)}"
-        advice = "start the service, or give it more workers"
+        advice = (
+            "start the service, or give it more workers. If the command is mistyped, find the request with "
+            "`rmb-peer where`, and run `rmb-peer cancel UID` at the site that sent it"
+        )
         if _is_near_deadline(queue, is_moving=command in serving):
             yield Problem("service_stuck", Severity.ERROR, text, advice, command)
         elif command not in serving:
@@ -64,7 +68,8 @@ def _problems(queue: Queue, serving: Collection[str], has_relay: bool) -> Iterat
 def _durable_problems(queue: DurableQueue, has_relay: bool) -> Iterator[Problem]:
     text = f"Durable messages for {queue_label(queue.site, queue.twin)}: {_waiting_text(queue)} ({queue.reason})"
     action = "remove that cause" if queue.has_error else "check the link's capacity"
-    advice = f"{action} before their `keep` ends, or see `rmb-peer cancel`"
+    site = queue.site if names_a_site(queue.site) else queue.twin or "SITE"
+    advice = f"{action} before their `keep` ends, or give them all up with `rmb-peer cancel --site {site}`"
     if _is_near_deadline(queue, is_moving=has_relay and not queue.has_error):
         yield Problem("durable_stuck", Severity.ERROR, text, advice, queue.site)
     elif queue.has_error and (queue.twin is None or (queue.oldest_s or 0) >= AWAY_S):

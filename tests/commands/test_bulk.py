@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from types import SimpleNamespace
 
 import pytest
 
@@ -98,3 +99,17 @@ async def test_a_letter_with_half_a_surrogate_pair_is_listed_and_retried(redis, 
 )
 async def test_cancel_needs_either_a_uid_or_a_selection(run, arguments):
     assert (await run(cancel, *arguments.split())).code == 2
+
+
+async def test_letters_are_grouped_only_for_people_or_on_request(redis, run, monkeypatch):
+    await redis.hset(keys.NAMES, "7", "lisbon")
+    raw = json.dumps({"dst": [7], "cmd": "a\x1b"})
+    ids = [await redis.xadd(keys.DEAD, {"kind": "request", "raw": raw, "reason": "expired"}) for _ in range(3)]
+    singly = (await run(dead, "list")).out
+    assert [line.split()[0] for line in singly.splitlines()] == [b"id", *ids]
+    group = json.loads((await run(dead, "list", "--group", "--json")).out)
+    assert (group["letters"], group["site"], group["id"]) == (3, "lisbon", ids[-1].decode())
+    monkeypatch.setattr(dead, "sys", SimpleNamespace(stdout=SimpleNamespace(isatty=lambda: True)))
+    assert (await run(dead, "list")).out.splitlines()[1].split()[:4] == [b"3", b"lisbon", rb"a\x1b", b"expired"]
+    assert (await run(dead, "list", "--no-group")).out == singly
+    assert len((await run(dead, "list", "--json")).out.splitlines()) == 3

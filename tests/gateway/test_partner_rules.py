@@ -230,3 +230,8 @@ def test_a_name_that_is_pinned_to_another_twin_still_denies_its_new_holder():
     site = Site(allow=["*@acme:*"], deny=["warehouse@acme:*"])
     pin(site, "warehouse@acme", 20)
     assert site.allowed() == [SHOP, DEPOT]
+
+
+def test_a_guests_command_cannot_put_a_shell_command_into_the_remedy():
+    advice = Site(allow=[]).gate.policy.advise(WAREHOUSE, "warehouse@acme", "a`rmb-peer dead purge --all`")
+    assert advice == 'to allow it, add "warehouse@acme:COMMAND" to `allow`'

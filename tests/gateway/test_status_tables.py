@@ -1,6 +1,15 @@
 """The status page's tables of peers, services, recent messages and dead letters."""
 
-from rmb_peer.gateway.monitoring.status_tables import TEXT_CHARS_MAX, Activity, activity_tables
+import json
+
+from rmb_peer.gateway.monitoring import status_source
+from rmb_peer.gateway.monitoring.status_tables import (
+    TEXT_CHARS_MAX,
+    Activity,
+    activity_tables,
+    dead_group_tables,
+    with_names,
+)
 from rmb_peer.inspection.recent_messages import RecentMessage
 from rmb_peer.inspection.store_reader import Letter, Queue
 from rmb_peer.monitoring.status_page.view import Table
@@ -35,3 +44,21 @@ def test_dead_letters_have_short_reasons_and_no_payload() -> None:
     assert len(table.rows[0][3].text) == TEXT_CHARS_MAX + 1
     assert "payload" not in repr(table)
     assert table.note.startswith("The newest 1 of 40.")
+
+
+def test_texts_get_the_names_of_their_twins() -> None:
+    names = {7: "porto", 9: "lisbon"}
+    assert with_names("twin 7 is late (twin 9), twin 77", names) == "porto (twin 7) is late (lisbon, twin 9), twin 77"
+    assert with_names("porto (twin 7) is late", names) == "porto (twin 7) is late"
+
+
+def test_the_page_groups_only_the_newest_letters(valkey_client, valkey_url, monkeypatch) -> None:
+    monkeypatch.setattr(status_source, "GROUPED_MAX", 3)
+    valkey_client.hset(keys.NAMES, "7", "lisbon")
+    for command in "abcc":
+        raw = json.dumps({"dst": [7], "cmd": command, "dat": "the payload"})
+        valkey_client.xadd(keys.DEAD, {"kind": "request", "raw": raw, "reason": "expired"})
+    _, queues, _, activity = status_source.GatewaySource(None, valkey_url)._read_store()
+    (table,) = dead_group_tables(activity, queues, 0.0)
+    assert [row[:4] for row in texts(table)] == [["lisbon", "c", "2", "expired"], ["lisbon", "b", "1", "expired"]]
+    assert table.note.startswith("The newest 3 of 4.") and "payload" not in repr(activity)

@@ -10,8 +10,8 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from rmb_peer.commands.bulk.letters import fields_of, sites_of
 from rmb_peer.durable.quota import OVERHEAD_BYTES, Allowance
+from rmb_peer.inspection.dead_groups import fields_of, sites_of
 from rmb_peer.inspection.dead_stream import NO_TARGET
 from rmb_peer.inspection.store_reader import PAGE, Letter, StoreReader
 from rmb_peer.protocol.errors import BadRequest

@@ -355,7 +355,8 @@ class Access:
             return f'to allow it, add "{name}" to `allow` in the command\'s [[serve]] table'
         if f"{command}.".startswith(f"{TOPIC_COMMAND}."):
             return f"to let it take part in a topic, add {name} to `topic-members`"
-        return f'to allow it, add "{name}:{"COMMAND" if command == DURABLE_COMMAND else command}" to `allow`'
+        is_shown = command != DURABLE_COMMAND and "`" not in command  # a page offers what is in backticks for copying
+        return f'to allow it, add "{name}:{command if is_shown else "COMMAND"}" to `allow`'
 
     def check_for(self, own_twin: int) -> Callable[["Arrival"], None]:
         """Return a function that raises `CommandRefused` for an incoming request that these rules forbid.

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import islice
 
+from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.queues import keys
 from rmb_peer.queues.lists.held_senders import Filling, HeldSender
 from rmb_peer.runtime.problems import Problem, Severity
@@ -39,7 +40,13 @@ def sender_problems(held: Iterable[HeldSender], serving: Collection[str], name_o
         )
         if one.is_of_partner:
             cause += ". All sites of its partner share that quota, so another may have filled it"
-        yield Problem("sender_held_back", Severity.WARNING, cause, remedy.format(site=site), site)
+        yield Problem(
+            "sender_held_back",
+            Severity.WARNING,
+            cause,
+            remedy.format(site=site if names_a_site(site) else one.twin),
+            site,
+        )
 
 
 def destination_problems(destinations: Iterable[str], name_of: NameOf) -> Iterator[Problem]:
@@ -48,6 +55,7 @@ def destination_problems(destinations: Iterable[str], name_of: NameOf) -> Iterat
         site = (destination.isdecimal() and name_of(int(destination))) or destination
         cause = f"New durable messages for site {site} are rejected: unsent or unfinished ones fill its quota"
         remedy = (
-            "start that site, let its workers respond, `rmb-peer cancel` unsent messages, or see --durable-bytes-max"
+            "start that site, let its workers respond, or see --durable-bytes-max. "
+            f"To drop unsent messages, run `rmb-peer cancel --site {site if names_a_site(site) else destination}`"
         )
         yield Problem("destination_held_back", Severity.WARNING, cause, remedy, site)

@@ -12,6 +12,7 @@ from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
 from rmb_peer.gateway.monitoring.status import StatusProvider
 from rmb_peer.gateway.monitoring.status_tables import Activity
 from rmb_peer.gateway.monitoring.status_view import SERIES, numbers_of, view_of
+from rmb_peer.inspection.dead_groups import letter_groups
 from rmb_peer.inspection.recent_messages import recent_messages
 from rmb_peer.inspection.retries import SAMPLE_MAX, retry_queues
 from rmb_peer.inspection.search import traces_of, uids_of
@@ -28,6 +29,9 @@ FOUND_MAX = 20
 
 LISTED_MAX = 10
 """Number of recent messages, and of dead letters, that the status page lists."""
+
+GROUPED_MAX = 2000
+"""Number of the newest dead letters that the status page groups."""
 
 REST = 20
 """Factor that limits how often the status page scans Redis for queue lengths.
@@ -103,7 +107,9 @@ class GatewaySource:
                 workers = {one.command: one.workers for one in offered.commands}
                 recent = recent_messages(store, LISTED_MAX)
                 letters = store.newest_letters(LISTED_MAX)
-                return facts, queues, problem, Activity(store.site_names(), workers, recent, letters)
+                names = store.site_names()
+                groups = letter_groups(store.latest_letters(GROUPED_MAX), names)
+                return facts, queues, problem, Activity(names, workers, recent, letters, groups)
             except RedisError as error:
                 return facts, queues, problem or f"did not return the services and messages: {reason_of(error)}", None
 

@@ -1,8 +1,10 @@
 """The status page's tables of peers, services, recent messages and dead letters. No I/O, and no payloads."""
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from rmb_peer.inspection.dead_groups import LetterGroup
 from rmb_peer.inspection.durable_messages import queue_label
 from rmb_peer.inspection.recent_messages import RecentMessage
 from rmb_peer.inspection.store_reader import DurableQueue, Letter, Queue
@@ -32,21 +34,23 @@ class Activity:
         workers: the number of live workers of each announced command; `None` if its service uses no leases.
         recent: the newest requests, newest first.
         letters: the newest dead letters, newest first.
+        groups: more of the newest dead letters, in groups.
     """
 
     names: Mapping[int, str]
     workers: Mapping[str, int | None]
     recent: Sequence[RecentMessage]
     letters: Sequence[Letter]
+    groups: Sequence[LetterGroup] = ()
 
 
 def activity_tables(activity: Activity, queues: Sequence[Queue], twin: int | None, now_s: float) -> list[Table]:
     """Return the four tables for the gateway of `twin`. `now_s` is Unix seconds."""
     return [
-        _recent(activity.recent, now_s),
+        _recent(activity.recent, activity.names, now_s),
         _services(activity.workers, queues),
         _peers(activity, twin, now_s),
-        _dead_letters(activity.letters, queues, now_s),
+        _dead_letters(activity, queues, now_s),
     ]
 
 
@@ -61,19 +65,48 @@ def durable_tables(queues: Sequence[Queue]) -> list[Table]:
     return [Table("Durable messages", ("for", "waiting", "oldest", "reason"), shown, "", note)] if rows else []
 
 
+def dead_group_tables(activity: Activity, queues: Sequence[Queue], now_s: float) -> list[Table]:
+    """Return the table of the dead letters' groups; none if there are no dead letters."""
+    rows = tuple(
+        (
+            Cell(one.site or "-"),
+            Cell(one.command or "-"),
+            Cell(str(one.letters)),
+            Cell(with_names(one.reason, activity.names)),
+            _ago(one.at_s, now_s),
+        )
+        for one in activity.groups
+    )
+    note = _dead_note(sum(one.letters for one in activity.groups), queues, "list")
+    heads = ("site", "command", "letters", "reason", "newest")
+    return [Table("Dead letters by site, command and reason", heads, rows, "", note)] if rows else []
+
+
+def with_names(text: str, names: Mapping[int, str]) -> str:
+    """Add the site's name to each `twin N` in a text, if it is known and the text lacks it."""
+
+    def named(found: re.Match[str]) -> str:
+        name = names.get(int(found[2]))
+        if name is None or re.search(rf"(?<![\w.-]){re.escape(name)}(?![\w-])", text):
+            return found[0]
+        return f"({name}, twin {found[2]}" if found[1] else f"{name} ({found[0]})"
+
+    return re.sub(r"(\()?\btwin ([0-9]{1,10})\b", named, text)
+
+
 def oldest_cell(queue: Queue) -> Cell:
     """Return the age of a list's oldest entry, highlighted if it is stale."""
     return Cell(span_text(queue.oldest_s), "wait" if (queue.oldest_s or 0) > STALE_S else "")
 
 
-def _recent(messages: Sequence[RecentMessage], now_s: float) -> Table:
+def _recent(messages: Sequence[RecentMessage], names: Mapping[int, str], now_s: float) -> Table:
     rows = tuple(
         (
             Cell(_short(one.command or "(unknown)"), find=one.uid),
             Cell(f"{'to' if one.direction == 'out' else 'from'} {', '.join(one.peers)}" if one.peers else "-"),
             _ago(one.at_s, now_s),
             Cell(
-                one.verdict if _OUTCOME_TONES.get(one.verdict) == "good" else _short(one.summary),
+                one.verdict if _OUTCOME_TONES.get(one.verdict) == "good" else with_names(_short(one.summary), names),
                 _OUTCOME_TONES.get(one.verdict, "wait"),
             ),
         )
@@ -120,19 +153,23 @@ def _peers(activity: Activity, own_twin: int | None, now_s: float) -> Table:
     return Table("Peers", ("name", "twin", "recent message"), shown, "None yet.", note)
 
 
-def _dead_letters(letters: Sequence[Letter], queues: Sequence[Queue], now_s: float) -> Table:
+def _dead_letters(activity: Activity, queues: Sequence[Queue], now_s: float) -> Table:
     rows = tuple(
         (
             Cell(one.id, find=one.uid),
             Cell(_short(one.kind)),
             _ago(one.at_s, now_s),
-            Cell(_short(without_wire_prefix(one.reason)), "bad"),
+            Cell(with_names(_short(without_wire_prefix(one.reason)), activity.names), "bad"),
         )
-        for one in letters
+        for one in activity.letters
     )
-    total = sum(queue.entries for queue in queues if queue.name == keys.DEAD)
-    note = f"The newest {len(rows)} of {total}. The command rmb-peer dead lists all." if total > len(rows) else ""
+    note = _dead_note(len(rows), queues, "list --no-group")
     return Table("Dead letters", ("id", "kind", "when", "reason"), rows, "None.", note)
+
+
+def _dead_note(shown: int, queues: Sequence[Queue], action: str) -> str:
+    total = sum(queue.entries for queue in queues if queue.name == keys.DEAD)
+    return f"The newest {shown} of {total}. The command rmb-peer dead {action} shows all." if total > shown else ""
 
 
 def _ago(at_s: float, now_s: float) -> Cell:

@@ -6,7 +6,14 @@ from typing import Any
 
 from rmb_peer.gateway.monitoring.status_tables import ROWS_MAX as ROWS_MAX
 from rmb_peer.gateway.monitoring.status_tables import STALE_S as STALE_S
-from rmb_peer.gateway.monitoring.status_tables import Activity, activity_tables, durable_tables, oldest_cell
+from rmb_peer.gateway.monitoring.status_tables import (
+    Activity,
+    activity_tables,
+    dead_group_tables,
+    durable_tables,
+    oldest_cell,
+    with_names,
+)
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.inspection.network_text import age_text
 from rmb_peer.inspection.store_reader import Queue
@@ -68,9 +75,11 @@ def view_of(
     else:
         state = f"Messages flow: one went to the relay and back in {facts['relay_ms']:.0f} ms"
     about = f"rmb-peer {live['version']}, running for {span_text(live['at_s'] - live['started_at_s'])}"
-    name = activity.names.get(twin) if activity and twin else None
+    names = activity.names if activity else {}
+    name = names.get(twin or 0)
     title = "Gateway" if twin is None else f"Gateway {name} (twin {twin})" if name else f"Gateway of twin {twin}"
     more = activity_tables(activity, queues or (), twin, live["at_s"]) if activity else ()
+    problems = gateway_problems(live, store_problem, queues or ())
     view = View(
         title=title,
         about=f"{about}; {live['roles']}" if "roles" in live else about,
@@ -78,6 +87,7 @@ def view_of(
         state=state,
         tables=(
             *durable_tables(queues or ()),
+            *(dead_group_tables(activity, queues or (), live["at_s"]) if activity else ()),
             *more,
             *_network(live),
             _relays(live),
@@ -85,14 +95,14 @@ def view_of(
             _refusals(live),
         ),
         can_search=True,
-    ).with_problems((problem, problem.cause) for problem in gateway_problems(live, store_problem, queues or ()))
-    return replace(view, problems=(*view.problems, *_recent_failure(live)))
+    ).with_problems((one._replace(cause=with_names(one.cause, names)), one.cause) for one in problems)
+    return replace(view, problems=(*view.problems, *_recent_failure(live, names)))
 
 
-def _recent_failure(live: Mapping[str, Any]) -> Iterator[str]:
+def _recent_failure(live: Mapping[str, Any], names: Mapping[int, str]) -> Iterator[str]:
     error = live["last_error"]
     if error is not None and live["at_s"] - error["at_s"] < RECENT_S:
-        yield f"{span_text(live['at_s'] - error['at_s'])} ago a message failed: {error['text']}"
+        yield f"{span_text(live['at_s'] - error['at_s'])} ago a message failed: {with_names(error['text'], names)}"
 
 
 def _network(live: Mapping[str, Any]) -> list[Table]:

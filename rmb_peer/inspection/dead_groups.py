@@ -1,0 +1,97 @@
+"""What dead letters say about their messages, and their groups by site, command and reason. No I/O."""
+
+import re
+import shlex
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.site_names import names_a_site
+from rmb_peer.queues.codec import json_fields, lenient_json
+from rmb_peer.runtime.display.error_text import without_wire_prefix
+
+if TYPE_CHECKING:
+    from rmb_peer.inspection.store_reader import Letter
+
+GROUPS_MAX = 200
+"""Number of groups after which letters of any further one are counted as `OTHER`."""
+
+OTHER = "(other)"
+
+TEXT_CHARS_MAX = 300
+
+_VARYING = re.compile(r"\b(?:[0-9a-f-]{16,}|\d{4,}|[\d.]+ (?:ms|s|min|h|d|bytes))\b")
+"""Ids, sizes and durations: reasons that differ only in these are the same."""
+
+_TWIN = re.compile(r"[1-9][0-9]{0,8}")
+
+
+class LetterGroup(NamedTuple):
+    """Dead letters with the same site, command and reason. The texts are untrusted, and empty if unknown.
+
+    Attributes:
+        letters: their number.
+        reason, id, at_s: those of the newest.
+    """
+
+    letters: int
+    site: str
+    command: str
+    reason: str
+    id: str
+    at_s: float
+
+
+def fields_of(letter: "Letter") -> dict[str, Any]:
+    """Return the fields of a letter's message; none if it is not a JSON object."""
+    try:
+        return json_fields.object_of(letter.raw)
+    except BadRequest:
+        return lenient_json.object_of(letter.raw) or {}
+
+
+def sites_of(letter: "Letter", fields: dict[str, Any]) -> list[str]:
+    """Return the other sites of a letter's message, as names or decimal twin ids: its destinations, or its source."""
+    found = fields.get("dst" if letter.goes_back_to and not letter.list_name else "src")
+    sites = found if isinstance(found, list) else [found]
+    return [str(site).partition(":")[0] for site in sites if isinstance(site, int | str)]
+
+
+def letter_groups(letters: Iterable["Letter"], names: Mapping[int, str]) -> list[LetterGroup]:
+    """Group letters that are given oldest first, and return the largest group first. No letter's content is kept."""
+    counts: Counter[tuple[str, ...]] = Counter()
+    newest = {}
+    for letter in letters:
+        fields = fields_of(letter)
+        sites = ",".join(_named(site, names) for site in sites_of(letter, fields))
+        texts = sites, str(fields.get("cmd", "")), without_wire_prefix(letter.reason)
+        site, command, reason = (text[:TEXT_CHARS_MAX] for text in texts)
+        key = site, command, _VARYING.sub("", reason)
+        if key not in counts and len(counts) >= GROUPS_MAX:
+            key = site, command, reason = OTHER, OTHER, OTHER
+        counts[key] += 1
+        newest[key] = site, command, reason, letter.id, letter.at_s
+    return [LetterGroup(count, *newest[key]) for key, count in counts.most_common()]
+
+
+def selection_text(letter: "Letter", names: Mapping[int, str]) -> str:
+    """Return the arguments of `dead retry` for the letters with this one's site and command, quoted for a shell.
+
+    If those are unknown, or could end the backticks around a command, return only its id.
+    """
+    fields = fields_of(letter)
+    command = fields.get("cmd")
+    match sites_of(letter, fields):
+        case [site] if (names_a_site(site) or _TWIN.fullmatch(site)) and _is_plain(command):
+            name = _named(site, names)
+            return shlex.join(("--all", "--site", name if names_a_site(name) else site, "--command", str(command)))
+    return letter.id
+
+
+def _is_plain(command: object) -> bool:
+    return isinstance(command, str) and re.fullmatch(r"\w[\w ./:@+-]{0,199}", command) is not None
+
+
+def _named(site: str, names: Mapping[int, str]) -> str:
+    return names.get(int(site), site) if _TWIN.fullmatch(site) else site

@@ -1,0 +1,56 @@
+"""The groups of dead letters, and the command that retries one."""
+
+import json
+import shlex
+
+import pytest
+
+from rmb_peer.commands import dead
+from rmb_peer.inspection.dead_groups import GROUPS_MAX, OTHER, letter_groups, selection_text
+from rmb_peer.inspection.store_reader import Letter
+
+NAMES = {7: "lisbon", 8: "8@acme"}
+
+
+def letter(reason="expired", entry="1-0", **fields):
+    return Letter(entry, 1.0, "request", reason, json.dumps(fields).encode(), "", "")
+
+
+def test_a_group_ignores_how_its_site_is_written_and_ids_and_durations_in_its_reason():
+    letters = [
+        letter("error 404", dst=[7], cmd="a"),
+        letter("error 500", dst=[7], cmd="a"),
+        letter("0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11 ended after 3 s", dst=[7], cmd="a"),
+        letter("other: 1c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c12 ended after 5 min", "2-0", dst="lisbon", cmd="a"),
+        letter("error 404", dst=[7], cmd="b"),
+        letter("error 404", dst=[9], cmd="a"),
+        Letter("3-0", 3.0, "record", "damaged", b"\xff", "", ""),
+    ]
+    groups = letter_groups(letters, NAMES)
+    assert [one[:3] for one in groups] == [
+        (2, "lisbon", "a"),
+        *[(1, "lisbon", "a")] * 2,
+        (1, "lisbon", "b"),
+        (1, "9", "a"),
+        (1, "", ""),
+    ]
+    assert groups[0].id == "2-0" and groups[0].reason.endswith("5 min")
+
+
+def test_the_number_of_groups_is_bounded_and_every_letter_is_counted():
+    groups = letter_groups((letter(cmd=f"c{number}") for number in range(GROUPS_MAX + 50)), {})
+    assert (len(groups), groups[0][:2]) == (GROUPS_MAX + 1, (50, OTHER))
+
+
+@pytest.mark.parametrize(("dst", "site"), [(7, "lisbon"), (8, 8), ("porto", "porto")])
+def test_the_selection_is_one_that_retry_accepts(dst, site):
+    words = shlex.split(selection_text(letter(dst=[dst], cmd="new order"), NAMES))
+    arguments = dead.build_parser().parse_args(["retry", *words])
+    assert (arguments.all, arguments.site, arguments.command) == (True, [site], "new order")
+
+
+@pytest.mark.parametrize(
+    "fields", [{"cmd": "a`rmb-peer dead purge --all`"}, {"cmd": "-x"}, {"cmd": "a\n"}, {"dst": "$(x)"}, {"dst": [7, 9]}]
+)
+def test_other_texts_stay_out_of_the_command(fields):
+    assert selection_text(letter(**{"dst": [7], "cmd": "a"} | fields), NAMES) == "1-0"
