@@ -6,7 +6,7 @@ import re
 import shutil
 import urllib.error
 import urllib.request
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -14,11 +14,14 @@ import pytest
 from aiohttp import ClientError, ClientSession
 from prometheus_client.parser import text_string_to_metric_families
 
+from rmb_peer.gateway.monitoring.command_calls import FAILURES_MIN
+from rmb_peer.protocol.problem_reports import END
 from tests.monitoring.status_page.sample import relay_that_waits
+from tests.support.named_network import named_relay
 from tests.support.ports import server_port
 from tests.support.processes import ROOT
 from tests.support.programs import RelayProgram, running, site
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S, until
 
 DASHBOARD: dict[str, Any] = json.loads((ROOT / "deploy/grafana/rmb.json").read_text(encoding="utf-8"))
 PANELS = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]
@@ -30,18 +33,47 @@ ONLY_WITH_OTHER_RELAYS = {"relay"}
 """A lone relay has no samples of these families, and so shows no label."""
 
 
+@asynccontextmanager
+async def programs_with_trouble(folder):
+    """Yield the addresses of a gateway, its relay, and a named relay whose site reports a problem."""
+    relay = RelayProgram(folder / "relay")
+    async with (
+        running(relay),
+        site(folder / "a", [relay.url], "--http", "127.0.0.1:0") as a,
+        named_relay(folder / "named", "--admin-listen", "127.0.0.1:0") as named,
+        named.client(await named.join("porto")) as porto,
+    ):
+        for report in (b"problem disk_low warning", END):
+            await porto.pong(report)
+        async with site(folder / "b", [relay.url]) as closed:
+            pass
+        await a.push(closed.twin, keep=600, ret="durable")
+        for _ in range(FAILURES_MIN):
+            await a.push(a.twin)
+            await a.respond(await a.pop("msgbus.test.echo"), err={"code": 500, "message": "broken"})
+            await a.pop()
+        with pytest.raises(urllib.error.HTTPError):  # refused, so that there is a reason
+            urllib.request.urlopen(relay.url.replace("ws", "http"), b"no envelope", timeout=PATIENCE_S)
+        yield (
+            (await a.gateway.event("http listening"))["address"],
+            relay.url.removeprefix("ws://"),
+            named.app.admin_address,
+        )
+
+
+@pytest.mark.slow
 async def test_every_query_finds_its_metric(tmp_path: Path) -> None:
     """Each expression is PromQL; its metrics exist, with the labels that it selects, groups or shows by."""
     promql = pytest.importorskip("promql_parser")
-    relay = RelayProgram(tmp_path / "relay")
-    async with running(relay), site(tmp_path / "a", [relay.url], "--http", "127.0.0.1:0") as a:
-        a.serve("test.echo")
-        await a.push(a.twin)
-        await a.pop()
-        with pytest.raises(urllib.error.HTTPError):  # refused, so that there is a reason
-            urllib.request.urlopen(relay.url.replace("ws", "http"), b"no envelope", timeout=PATIENCE_S)
-        gateway = (await a.gateway.event("http listening"))["address"]
-        labels, families = _labels(f"http://{gateway}", relay.url.replace("ws", "http"))
+    async with programs_with_trouble(tmp_path) as (gateway, relay, named):
+        urls = f"http://{gateway}/metrics", f"http://{relay}/metrics", f"http://{named}/metrics/sites"
+
+        async def is_sampled():
+            labels, _ = await asyncio.to_thread(_labels, *urls)
+            return {"rmb_problems", "rmb_gateway_durable_messages", "relay_site_problems"} <= set(labels)
+
+        await until(is_sampled)
+        labels, families = await asyncio.to_thread(_labels, *urls)
     for title, target in QUERIES.items():
         expression = target["expr"].replace("$__rate_interval", "5m")
         promql.parse(expression)
@@ -59,20 +91,12 @@ async def test_every_query_finds_its_metric(tmp_path: Path) -> None:
 @pytest.mark.skipif(shutil.which("prometheus") is None, reason="Prometheus is not installed")
 async def test_prometheus_answers_every_query(tmp_path: Path) -> None:
     """It collects from a gateway, its relay, and a relay that waits for another one; no panel stays empty."""
-    relay = RelayProgram(tmp_path / "relay")
-    async with (
-        running(relay),
-        site(tmp_path / "a", [relay.url], "--http", "127.0.0.1:0") as a,
-        relay_that_waits(tmp_path) as (other, _),
-    ):
-        a.serve("test.echo")
-        await a.push(a.twin)
-        await a.pop()
-        with pytest.raises(urllib.error.HTTPError):
-            urllib.request.urlopen(relay.url.replace("ws", "http"), b"no envelope", timeout=PATIENCE_S)
-        targets = [(await a.gateway.event("http listening"))["address"], relay.url.removeprefix("ws://"), other.name]
-        job = {"job_name": "rmb", "scrape_interval": "1s", "static_configs": [{"targets": targets}]}
-        (tmp_path / "prometheus.yml").write_text(json.dumps({"scrape_configs": [job]}))
+    async with programs_with_trouble(tmp_path) as (gateway, relay, named), relay_that_waits(tmp_path) as (other, _):
+        jobs = [
+            {"job_name": path, "metrics_path": path, "scrape_interval": "1s", "static_configs": [{"targets": targets}]}
+            for path, targets in (("/metrics", [gateway, relay, other.name]), ("/metrics/sites", [named]))
+        ]
+        (tmp_path / "prometheus.yml").write_text(json.dumps({"scrape_configs": jobs}))
         address = f"127.0.0.1:{server_port()}"
         process = await asyncio.create_subprocess_exec(
             "prometheus",
@@ -110,7 +134,7 @@ def _labels(*urls: str) -> tuple[dict[str, set[str]], set[str]]:
     labels: dict[str, set[str]] = {}
     families = set()
     for url in urls:
-        with urllib.request.urlopen(f"{url}/metrics", timeout=PATIENCE_S) as answer:
+        with urllib.request.urlopen(url, timeout=PATIENCE_S) as answer:
             text = answer.read().decode()
         families |= set(re.findall(r"(?m)^# TYPE (\S+)", text))
         for family in text_string_to_metric_families(text):

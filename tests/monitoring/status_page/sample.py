@@ -10,6 +10,7 @@ from typing import Any
 
 from rmb_peer.gateway.monitoring.status_tables import Activity
 from rmb_peer.gateway.monitoring.status_view import SERIES, view_of
+from rmb_peer.inspection.dead_groups import letter_groups, selection_text
 from rmb_peer.inspection.recent_messages import RecentMessage
 from rmb_peer.inspection.store_reader import Letter, Queue
 from rmb_peer.monitoring.http import serve_pages
@@ -45,7 +46,7 @@ LIVE: dict[str, Any] = {
         },
     ],
 }
-QUEUES = [Queue("msgbus.calc.add", "service", 14, 95.0), Queue("rmb:outbox", "outbox", 2, 0.4)]
+QUEUES = [Queue("msgbus.calc.add", "service", 14, 2.0), Queue("rmb:outbox", "outbox", 2, 0.4)]
 STEP = {"source": "journal", "details": {"twin": 12}}
 MESSAGE = {
     "uid": "0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11",
@@ -68,8 +69,12 @@ def sample_view(trick: str = "") -> View:
         RecentMessage("u2", NOW_S - 9, "in", (9,), ("lisbon",), "calc.add", "under way", "queued for a service"),
         RecentMessage(trick or "u3", NOW_S - 80, "out", (12,), ("oslo",), trick or "report", "failed", trick or late),
     ]
-    letter = Letter("1799999400000-0", NOW_S - 600, "unfinished", trick or "its worker died 3 times", b"", "u4", "")
-    activity = Activity({7: "porto", 9: "lisbon", 12: "oslo"}, {"calc.add": 0, "stock.order": 4}, recent, [letter])
+    raw = b'{"dst": [9], "cmd": "stock.order"}'
+    letter = Letter("1799999400000-0", NOW_S - 600, "request", trick or "its worker died 3 times", raw, "u4", "")
+    names = {7: "porto", 9: "lisbon", 12: "oslo"}
+    activity = Activity(names, {"calc.add": 4, "stock.count": 2}, recent, [letter], letter_groups([letter], names))
+    latest = "'stock.order' for lisbon (its worker died 3 times)"
+    live = {**live, "failed_durable": {"count": 1, "latest": latest, "selection": selection_text(letter, names)}}
     return view_of(live, 7, (True, {"relay_ms": 19.2}), queues, None, activity)
 
 

@@ -20,6 +20,10 @@ from tests.support.waiting import until
 
 PICTURE = ROOT / "docs" / "status-page.png"
 
+LINES = """[...document.querySelectorAll('.whole')].map(one => [
+    one.textContent, new Set([...one.getClientRects()].map(box => box.top)).size])"""
+"""Each id and time, and the number of lines that it has."""
+
 pytestmark = [needs_chromium, pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
 
@@ -95,6 +99,32 @@ async def test_every_width(tab: Tab, width: int) -> None:
         assert await tab.run("document.querySelector('#ask button').getBoundingClientRect().height") >= 44
 
 
+@pytest.mark.parametrize(("width", "has_clipboard_api"), [(1280, True), (390, False)])
+async def test_the_first_screen_has_the_remedy(tab: Tab, width: int, has_clipboard_api: bool) -> None:
+    """The waking problem is first and red, its command can be copied also over plain HTTP, and no id or time wraps."""
+    command = "rmb-peer dead retry --all --site lisbon --command stock.order"
+    async with sample_page(sample_view()) as address:
+        await tab.resize(width, 720)
+        await tab.open(f"http://{address}/")
+        await tab.until("document.querySelector('.state.bad') !== null && document.getAnimations().length === 0")
+        colours = await tab.run(
+            "[...document.querySelectorAll('#state, #problems b')].map(one => getComputedStyle(one).color)"
+        )
+        assert colours[0] == colours[1] != colours[2]
+        assert await tab.run("document.querySelector('li.wake').getBoundingClientRect().bottom") < 720
+        lines = await tab.run(LINES)
+        assert {"1799999400000-0", "10 min ago", "12 s ago", "twin 12"} <= {text for text, _ in lines}
+        assert {count for _, count in lines} == {1}
+        await tab.do("Browser.grantPermissions", permissions=["clipboardReadWrite", "clipboardSanitizedWrite"])
+        await tab.do("Emulation.setFocusEmulationEnabled", enabled=True)
+        await tab.run("window.board = navigator.clipboard; board.writeText('nothing')")
+        if not has_clipboard_api:
+            await tab.run("delete Navigator.prototype.clipboard")
+        await tab.click(f'button[aria-label="Copy: {command}"]')
+        await tab.until("byId('done').textContent !== ''")
+        assert await tab.run("board.readText()") == command
+
+
 async def test_texts_of_strangers(tab: Tab) -> None:
     """They stay text, and cannot turn the reading direction."""
     async with sample_page(sample_view(trick=TRICK)) as address:
@@ -102,7 +132,7 @@ async def test_texts_of_strangers(tab: Tab) -> None:
         await tab.until("document.querySelector('table') !== null")
         assert await tab.run("document.querySelectorAll('img').length") == 0
         text = await tab.run("document.body.textContent")
-        assert text.count(TRICK.replace("\u202e", "\\u{202e}")) == 6 and "\u202e" not in text
+        assert text.count(TRICK.replace("\u202e", "\\u{202e}")) == 7 and "\u202e" not in text
 
 
 async def test_the_picture_in_the_manual(tab: Tab) -> None:
