@@ -4,6 +4,7 @@ The rules read `/readyz` and the metrics, so they also cover several processes a
 Those of a named network are in `network/status.py` and `network/partners/status.py`.
 """
 
+import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
 from typing import Any, NamedTuple
@@ -167,6 +168,6 @@ def _federation_notices(failing: Iterable[FailingRelay]) -> Iterator[Notice]:
         yield notice(
             "remote_relay_failing",
             f"{remote.name} accepts no messages, and {remote.waiting} are queued: {remote.error}",
-            f"To retry now: rmb-relay federation retry {remote.name}",
+            f"To retry now: `rmb-relay federation retry {shlex.quote(remote.name.replace('`', ''))}`",
             severity=Severity.WARNING,  # any sender can name a relay that does not exist
         )

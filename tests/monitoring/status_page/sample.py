@@ -30,7 +30,7 @@ TRICK = '<img src=x onerror="document.title=1">\u202egnp.exe'
 LIVE: dict[str, Any] = {
     "at_s": NOW_S,
     "started_at_s": NOW_S - 3 * 86_400,
-    "version": "0.5.0",
+    "version": "0.8.0",
     "state": "running",
     "store_trouble": None,
     "last_error": {"at_s": NOW_S - 80, "text": "no answer in time (twin 12)"},

@@ -143,7 +143,7 @@ async def test_the_picture_in_the_manual(tab: Tab) -> None:
     if PICTURE.exists() and PICTURE.read_bytes().endswith(mark):
         return
     async with sample_page(sample_view()) as address:
-        await tab.resize(1000, 816)
+        await tab.resize(1000, 880)
         await tab.open(f"http://{address}/")
         await tab.until("document.querySelector('table') !== null")
         await tab.run("document.fonts.ready.then(() => 1)")

@@ -26,7 +26,8 @@ def test_other_relays() -> None:
     assert {row[0].text for row in queues.rows} == {one.name for one in remotes if one.count or one.paused}
     view = view_of("me.test", GOOD, Totals(), remotes, [], NOW_S)
     assert view.problems == (
-        "b.test accepts no messages, and 12 are queued: answered 503. To retry now: rmb-relay federation retry b.test",
+        "b.test accepts no messages, and 12 are queued: answered 503. "
+        "To retry now: `rmb-relay federation retry b.test`",
     )
     rows = [[cell.text for cell in row] for row in view.tables[1].rows]
     assert rows == [
