@@ -4,15 +4,13 @@ import re
 import shlex
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
+from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.queues.codec import json_fields, lenient_json
 from rmb_peer.runtime.display.error_text import without_wire_prefix
-
-if TYPE_CHECKING:
-    from rmb_peer.inspection.store_reader import Letter
 
 GROUPS_MAX = 200
 """Number of groups after which letters of any further one are counted as `OTHER`."""
@@ -43,7 +41,7 @@ class LetterGroup(NamedTuple):
     at_s: float
 
 
-def fields_of(letter: "Letter") -> dict[str, Any]:
+def fields_of(letter: Letter) -> dict[str, Any]:
     """Return the fields of a letter's message; none if it is not a JSON object."""
     try:
         return json_fields.object_of(letter.raw)
@@ -51,16 +49,16 @@ def fields_of(letter: "Letter") -> dict[str, Any]:
         return lenient_json.object_of(letter.raw) or {}
 
 
-def sites_of(letter: "Letter", fields: dict[str, Any]) -> list[str]:
+def sites_of(letter: Letter, fields: dict[str, Any]) -> list[str]:
     """Return the other sites of a letter's message, as names or decimal twin ids: its destinations, or its source."""
     found = fields.get("dst" if letter.goes_back_to and not letter.list_name else "src")
     sites = found if isinstance(found, list) else [found]
     return [str(site).partition(":")[0] for site in sites if isinstance(site, int | str)]
 
 
-def letter_groups(letters: Iterable["Letter"], names: Mapping[int, str]) -> list[LetterGroup]:
+def letter_groups(letters: Iterable[Letter], names: Mapping[int, str]) -> list[LetterGroup]:
     """Group letters that are given oldest first, and return the largest group first. No letter's content is kept."""
-    counts: Counter[tuple[str, ...]] = Counter()
+    counts: Counter[tuple[str, str, str]] = Counter()
     newest = {}
     for letter in letters:
         fields = fields_of(letter)
@@ -75,7 +73,7 @@ def letter_groups(letters: Iterable["Letter"], names: Mapping[int, str]) -> list
     return [LetterGroup(count, *newest[key]) for key, count in counts.most_common()]
 
 
-def selection_text(letter: "Letter", names: Mapping[int, str]) -> str:
+def selection_text(letter: Letter, names: Mapping[int, str]) -> str:
     """Return the arguments of `dead retry` for the letters with this one's site and command, quoted for a shell.
 
     If those are unknown, or could end the backticks around a command, return only its id.

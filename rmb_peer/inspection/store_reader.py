@@ -14,6 +14,7 @@ from redis.exceptions import ResponseError
 from rmb_peer.durable import keys as durable_keys
 from rmb_peer.durable.backlog import Backlog, WaitingMessage, find_message, read_backlog, read_lifetimes
 from rmb_peer.inspection.dead_groups import selection_text
+from rmb_peer.inspection.dead_letter import Letter as Letter
 from rmb_peer.inspection.dead_stream import NO_TARGET, DeadStream
 from rmb_peer.inspection.durable_messages import failure_text, reason_text, site_text
 from rmb_peer.inspection.persistence import read_persistence
@@ -52,51 +53,6 @@ STALE_TIMES = 3
 """Factor for detecting a stale status: a gateway writes its status to Redis periodically, and a status older than this
 many periods is stale.
 """
-
-
-@dataclass(frozen=True, slots=True)
-class Letter:
-    """A dead letter as stored in Redis.
-
-    Attributes:
-        id: its stream id.
-        at_s: the time at which it was stored, in Unix seconds.
-        kind, reason, raw, uid, list_name: see `queues.DeadLetter`.
-        order: for a durable message, digits that sort like the order in which it was accepted; else empty.
-    """
-
-    id: str
-    at_s: float
-    kind: str
-    reason: str
-    raw: bytes
-    uid: str
-    list_name: str
-    order: str = field(default="", kw_only=True)
-
-    @property
-    def goes_back_to(self) -> str | None:
-        """The Redis list to which the message is pushed if the operator retries this dead letter.
-
-        It is `None` for a message from another gateway that only its sender can resend.
-        """
-        if self.list_name.startswith(keys.OWN_PREFIX):  # an application can write dead letters
-            return None
-        return {"request": keys.LOCAL_REQUESTS, "response": keys.LOCAL_REPLIES}.get(
-            self.kind if not self.list_name else "", self.list_name or None
-        )
-
-    def predates(self, time_s: int) -> bool:
-        """Return whether the message was accepted, or else the letter was stored, by this Unix second."""
-        return int(self.order[:10] if self.order[:10].isdecimal() else self.at_s) <= time_s
-
-    @property
-    def reference(self) -> str | None:
-        """The reference string that the calling program gave the message (its JSON field `ref`), or `None`."""
-        try:
-            return json_fields.optional_text(json_fields.object_of(self.raw), "ref")
-        except BadRequest:
-            return None
 
 
 @dataclass(frozen=True, slots=True)

@@ -59,3 +59,9 @@ def test_a_site_of_a_network_shows_its_groups_and_partners() -> None:
     view = view_of(live(network=network), 7, (True, {"relay_ms": 1.0}), [], None)
     rows = {table.title: [cell.text for row in table.rows for cell in row] for table in view.tables}
     assert (rows["Network"][:3], rows["Partners"]) == (["acme", "porto", "shops"], ["globex", "2", "no"])
+
+
+def test_the_warning_for_a_mistyped_durable_command_says_how_to_cancel_it() -> None:
+    queue = Queue("msgbus.ordr", "service", 1, 60.0).with_lifetimes([(NOW_S - 60, NOW_S + 86_400)], NOW_S)
+    (card,) = view_of(live(), 7, (True, {"relay_ms": 1.0}), [queue], None).cards
+    assert (card.code, card.level) == ("service_waiting", "look") and "`rmb-peer cancel UID`" in card.remedy
