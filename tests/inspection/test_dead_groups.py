@@ -20,7 +20,7 @@ def test_a_group_ignores_how_its_site_is_written_and_ids_and_durations_in_its_re
     letters = [
         letter("error 404", dst=[7], cmd="a"),
         letter("error 500", dst=[7], cmd="a"),
-        letter("0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11 ended after 3 s", dst=[7], cmd="a"),
+        letter("0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11 ended after 3600 s", dst=[7], cmd="a"),
         letter("other: 1c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c12 ended after 5 min", "2-0", dst="lisbon", cmd="a"),
         letter("error 404", dst=[7], cmd="b"),
         letter("error 404", dst=[9], cmd="a"),
