@@ -16,7 +16,7 @@ from relay.directory.store import PAGE
 from relay.directory.takeovers import note_takeover
 from relay.store import keys
 from relay.store.answers import answer_of
-from relay.store.client import Store
+from relay.store.client import Store, is_available
 from rmb_peer.protocol.problem_reports import Reported
 from rmb_peer.protocol.user_agent import follows_keys
 from rmb_peer.registry.errors import RegistryUnavailable
@@ -123,18 +123,20 @@ class ContactBook:
                         del self._unwritten[twin]
             for twin in list(self._displaced):
                 await note_takeover(self._redis, twin, self._displaced.pop(twin), self._now_s())
+        with suppress(RegistryUnavailable):  # on a cluster, their shards may still work
             await self._write_reports()
 
     async def _write_reports(self) -> None:
         if reports := dict(self.reports.unwritten):
             pipe = self._redis.pipeline(transaction=False)
-            before = await read_since(self._redis, list(reports))
-            for twin, problems in reports.items():
-                since = {code: before[twin].get(code, int(self._now_s())) for code, _ in problems}
-                if since and since != before[twin]:
+            has_times = is_available(self._redis, keys.PROBLEMS_SINCE)  # otherwise the next renewal writes them
+            for twin, before in (await read_since(self._redis, list(reports) if has_times else ())).items():
+                since = {code: before.get(code, int(self._now_s())) for code, _ in reports[twin]}
+                if since and since != before:
                     pipe.hset(keys.PROBLEMS_SINCE, twin, orjson.dumps(since))
-                elif before[twin] and not since:
+                elif before and not since:
                     pipe.hdel(keys.PROBLEMS_SINCE, twin)
+            for twin, problems in reports.items():
                 pipe.set(f"{keys.SITE_PROBLEMS}{twin}", orjson.dumps(problems, default=list), ex=REPORT_S)
             await answer_of(pipe.execute())
             for twin, problems in reports.items():
@@ -164,10 +166,12 @@ async def with_problems(store: Store) -> list[int]:
     return [int(twin) for twin in await answer_of(redis.hkeys(keys.PROBLEMS_SINCE))]
 
 
-async def read_contacts(store: Store, twins: Sequence[int], now_s: float) -> dict[int, Contact]:
-    """Return the last contact of those of the sites that have had one."""
+async def read_contacts(
+    store: Store, twins: Sequence[int], now_s: float, *, only_connected: bool = False
+) -> dict[int, Contact]:
+    """Return the last contact of those of the sites that have had one. With `only_connected`, read just sessions."""
     redis: Any = store
-    stored = await answer_of(redis.hmget(keys.CONTACTS, twins)) if twins else []
+    stored = await answer_of(redis.hmget(keys.CONTACTS, twins)) if twins and not only_connected else [None] * len(twins)
     contacts = {twin: _parse(value) for twin, value in zip(twins, stored, strict=True) if value}
     lost = [twin for twin in twins if twin not in contacts]  # an emptied Redis gets sessions back before contacts
     # A process that crashes leaves its sessions in Redis, so only a site with a recent contact can be connected.

@@ -18,7 +18,7 @@ from relay.network.listing import SiteListing
 from relay.network.partners import status as partners
 from relay.network.partners.link_state import LinkStates
 from relay.network.pending_withdrawals import unconfirmed_removals
-from relay.network.site_metrics import site_metrics
+from relay.network.site_metrics import SiteMetrics
 from relay.network.status import RECOVERY_ADVICE, RELAY_HEADS, UNREADABLE, ListedRelay, NetworkStatus, read_status
 from relay.store.client import Store
 from rmb_peer.monitoring.prometheus import Family
@@ -61,6 +61,7 @@ class NetworkMonitor:
         self._unnamed: list[Site] = []
         self._partners: list[partners.PartnerStatus] = []
         self.is_displaced = False
+        self._site_metrics = SiteMetrics(redis, now_s)
         self._live = live
         self._redis = redis
         self._now_s = now_s
@@ -103,7 +104,7 @@ class NetworkMonitor:
 
     async def site_metrics(self) -> bytes:
         """Return the text of `/metrics/sites`, or raise `RegistryUnavailable`."""
-        return await site_metrics(SiteListing(self._redis, self._now_s), self._now_s())
+        return await self._site_metrics.text()
 
     async def _count_sites(self) -> int:
         return await self._live.store.count_sites(self._live.directory.removed)

@@ -1,7 +1,16 @@
 """The series of `/metrics/sites`. Each scrape reads them from Redis, so all processes of a relay give the same."""
 
-from relay.network.listing import SiteListing
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import NamedTuple
+
+from relay.directory.contacts import Contact, read_contacts, read_reports
+from relay.directory.store import DirectoryStore
+from relay.network.listing import facts_in
+from relay.store import keys
+from relay.store.client import Store, is_available
 from rmb_peer.monitoring.prometheus import Sample, family
+from rmb_peer.protocol.directory.facts import SITES, Site
+from rmb_peer.protocol.problem_reports import Reported
 
 SERIES_MAX = 20_000
 """Number of series after which further sites are only counted."""
@@ -10,24 +19,72 @@ PAGE = 100
 """Number of sites that are read at once. Messages wait while a page is parsed."""
 
 
-async def site_metrics(listing: SiteListing, now_s: float) -> bytes:
-    """Return the last contact and the problems of each member that this relay has seen."""
-    contacts: list[Sample] = []
-    problems: list[Sample] = []
-    omitted = 0
-    async for page in listing.current(limit=PAGE):
-        for site in page:
-            if site.contact is None or site.state != "member":
+class _Reading(NamedTuple):
+    twin: int
+    contact: Contact | None
+    problems: Sequence[Reported]
+    is_complete: bool
+
+
+class SiteMetrics:
+    """Reads the last contact and the problems of each member. It leaves out what an unavailable shard holds."""
+
+    def __init__(self, store: Store, now_s: Callable[[], float]) -> None:
+        """Read from `store`, which the caller owns; `now_s` returns Unix seconds."""
+        self._store = store
+        self._now_s = now_s
+        self._names: dict[int, str] = {}
+
+    async def text(self) -> bytes:
+        """Return the series, or raise `RegistryUnavailable`. Without the directory, they have the last known names."""
+        if not self._names or is_available(self._store, keys.DIRECTORY_ENTRIES):
+            self._names = await self._read_names()
+        names = self._names
+        contacts: list[Sample] = []
+        problems: list[Sample] = []
+        omitted = unread = 0
+        async for twin, contact, reported, is_complete in self._readings(sorted(names, key=names.__getitem__)):
+            unread += not is_complete
+            if contact is None:
                 continue
             if len(contacts) + len(problems) >= SERIES_MAX:
                 omitted += 1
                 continue
-            labels = {"site": site.name or str(site.twin)}
-            contacts.append((labels, int(now_s) if site.contact.is_connected else site.contact.at_s))
-            problems += [(labels | problem._asdict(), 1) for problem in site.problems or ()]
-    lines = [
-        *family("relay_site_last_contact_timestamp_seconds", "gauge", "When a site was last connected.", contacts),
-        *family("relay_site_problems", "gauge", "1 for each problem that a connected site reports.", problems),
-        *family("relay_sites_omitted", "gauge", "Sites that are beyond the limit on series.", [({}, omitted)]),
-    ]
-    return "".join(f"{line}\n" for line in lines).encode()
+            labels = {"site": names[twin]}
+            contacts.append((labels, int(self._now_s()) if contact.is_connected else contact.at_s))
+            problems += [(labels | problem._asdict(), 1) for problem in reported]
+        lines = [
+            *family("relay_site_last_contact_timestamp_seconds", "gauge", "When a site was last connected.", contacts),
+            *family("relay_site_problems", "gauge", "1 for each problem that a connected site reports.", problems),
+            *family("relay_sites_omitted", "gauge", "Sites that are beyond the limit on series.", [({}, omitted)]),
+            *family("relay_sites_unread", "gauge", "Sites with data on an unavailable shard.", [({}, unread)]),
+        ]
+        return "".join(f"{line}\n" for line in lines).encode()
+
+    async def _read_names(self) -> dict[int, str]:
+        """Return the name, or else the id, of each site that is neither removed nor suspended."""
+        directory = DirectoryStore(self._store)
+        names = {}
+        async for facts in facts_in(directory, SITES):
+            for twins in _pages([fact.twin_id for fact in facts if isinstance(fact, Site)]):
+                part = await directory.about_site(*twins)
+                members = (twin for twin in twins if twin not in part.removed and twin not in part.suspended)
+                names.update({twin: part.name_of(twin) or str(twin) for twin in members})
+        return names
+
+    async def _readings(self, members: list[int]) -> AsyncIterator[_Reading]:
+        store = self._store
+        for twins in _pages(members):
+            has_earlier = is_available(store, keys.CONTACTS)
+            readable = [twin for twin in twins if is_available(store, keys.presence_key(twin))]
+            contacts = await read_contacts(store, readable, self._now_s(), only_connected=not has_earlier)
+            connected = {twin for twin, contact in contacts.items() if contact.is_connected}
+            reporting = [twin for twin in connected if is_available(store, f"{keys.SITE_PROBLEMS}{twin}")]
+            reports = await read_reports(store, reporting)
+            complete = {*reporting, *(twin for twin in readable if has_earlier and twin not in connected)}
+            for twin in twins:
+                yield _Reading(twin, contacts.get(twin), reports.get(twin, ()), twin in complete)
+
+
+def _pages(twins: list[int]) -> list[list[int]]:
+    return [twins[start : start + PAGE] for start in range(0, len(twins), PAGE)]

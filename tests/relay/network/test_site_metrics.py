@@ -17,6 +17,7 @@ from rmb_peer.gateway.monitoring import problem_reports
 from rmb_peer.protocol.problem_reports import END
 from rmb_peer.transport.client_socket import ClientSocket
 from tests.commands.joining.test_network import gateway, join
+from tests.support.cluster import cluster, shard_of, tolerate_stalls
 from tests.support.named_network import named_relay, relay_on
 from tests.support.ports import server_port
 from tests.support.waiting import until
@@ -117,3 +118,36 @@ async def test_the_public_port_names_sites_only_for_the_token(tmp_path, has_toke
         assert (await get(relay.name))[0] == 401
         assert "porto" not in (await get(relay.name, "/metrics"))[1]
         assert ("porto" in (await get(relay.name, Authorization=f"Bearer {token}"))[1]) == has_token
+
+
+@pytest.mark.slow
+async def test_series_of_the_other_shards_stay_while_one_hangs(tmp_path, monkeypatch):
+    """Each shard hangs in turn, also those of the directory and the contacts. Reports are still written."""
+    tolerate_stalls(monkeypatch)
+    flags = ("--network=acme", "--tls=off", *ADMIN)
+    async with cluster(tmp_path) as (nodes, _), relay_on(None, nodes[0].url, tmp_path, *flags) as relay:
+        sites = {}
+
+        def outside(shard):
+            """Return the sites whose session is on another shard, and those whose report is too."""
+            seen = [name for name, site in sites.items() if shard_of(keys.presence_key(site.id)) != shard]
+            return seen, [name for name in seen if shard_of(f"{keys.SITE_PROBLEMS}{sites[name].id}") != shard]
+
+        while not all(0 < len(outside(shard)[1]) < len(sites) for shard in range(len(nodes))):  # ids are random
+            name = f"s{len(sites):02}"
+            sites[name] = await relay.join(name)
+        async with AsyncExitStack() as stack:
+            clients = [await stack.enter_async_context(relay.client(site)) for site in sites.values()]
+            await until(lambda: series(relay), equals=[(name, "") for name in sites])
+            for shard, node in enumerate(nodes):
+                seen, whole = outside(shard)
+                with node.frozen():
+                    await until(relay.app.metrics.shards_unavailable)
+                    for client in clients:
+                        await client.pong(b"problem c%d error" % shard)
+                        await client.pong(END)
+                    expected = [(name, "") for name in seen] + [(name, f"c{shard}") for name in whole]
+                    await until(lambda: series(relay), equals=expected)
+                    assert f"relay_sites_unread {len(sites) - len(whole)}\n" in (await get(relay.app.admin_address))[1]
+                await until(relay.app.metrics.shards_unavailable, equals=0)
+            assert "relay_sites_unread 0\n" in (await get(relay.app.admin_address))[1]
