@@ -292,7 +292,7 @@ def knows_slots(url: str) -> bool:
     """Return whether the server at `url` knows any slots of a cluster; a removed one does not. This blocks."""
     try:
         with open_synchronous_redis(url, answer_s_max=SILENT_S) as redis:
-            return bool(redis.execute_command("CLUSTER", "SLOTS"))  # type: ignore[no-untyped-call]
+            return bool(redis.execute_command("CLUSTER", "SLOTS"))
     except (*AWAY, exceptions.RedisError, ValueError):
         return False
 
