@@ -413,7 +413,8 @@ class StoreReader:
         names = self.site_names()
         text = failure_text(_object(letter.raw), letter.reason, names)
         if letter.predates(totals.number(RESTORED_FIELD)):
-            text += " (it is from before a restore, and may have run since the backup)"
+            doubt = "it is from before a restore, and may have run since the backup"
+            return {"count": count, "latest": f"{text} ({doubt})"}  # the operator must choose the letters
         return {"count": count, "latest": text, "selection": selection_text(letter, names)}
 
     def gateways(self) -> list[Member]:
