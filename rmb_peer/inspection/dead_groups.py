@@ -22,7 +22,7 @@ TEXT_CHARS_MAX = 300
 _VARYING = re.compile(r"\b(?:[\d.]+ (?:ms|s|min|h|d|bytes)|[0-9a-f-]{16,}|\d{4,})\b")
 """Ids, sizes and durations: reasons that differ only in these are the same."""
 
-_TWIN = re.compile(r"[1-9][0-9]{0,8}")
+_TWIN = re.compile(r"[1-9][0-9]{0,9}")
 
 
 class LetterGroup(NamedTuple):

@@ -144,6 +144,9 @@ def _verdict(
     if not events:
         return "unknown", "nothing is known of it"
     replied = [event for event in events if event.code == "reply-taken"]
+    if replied and (code := str(replied[-1].fields.get("err") or "")):
+        is_own_answer = len(code) == 3 and code.startswith("4")  # such as 404 for an unknown article
+        return "answered" if is_own_answer else "failed", f"a service here answered it with error {code}"
     if replied:
         return "answered", "a service here answered it"
     if asked:

@@ -54,3 +54,9 @@ def test_the_selection_is_one_that_retry_accepts(dst, site):
 )
 def test_other_texts_stay_out_of_the_command(fields):
     assert selection_text(letter(**{"dst": [7], "cmd": "a"} | fields), NAMES) == "1-0"
+
+
+def test_a_site_with_a_long_id_has_its_name_too():
+    one = letter(dst=[2077926231], cmd="a")
+    assert letter_groups([one], {2077926231: "faro"})[0].site == "faro"
+    assert selection_text(one, {2077926231: "faro"}) == "--all --site faro --command a"

@@ -100,3 +100,11 @@ def test_a_copy_that_could_not_be_sent_does_not_undo_an_answer() -> None:
     assert story([TAKEN, not_sent]).verdict == "failed"
     other = Event(3000, "u", "not-sent", {"twin": 8, "why": "it expired"})
     assert story([TAKEN, answered, other]).verdict == "failed"
+
+
+@pytest.mark.parametrize(("code", "verdict"), [(3, "failed"), (500, "failed"), (404, "answered")])
+def test_the_called_site_shows_its_services_error(code, verdict):
+    (event,) = events("reply-taken")
+    event.fields["err"] = code
+    found = story([event])
+    assert (found.verdict, found.summary) == (verdict, f"a service here answered it with error {code}")
