@@ -23,6 +23,9 @@ PAUSE_S_MAX = 3.0
 FIRST_S = 1.0
 """Seconds for which the rest of the status page waits for the first reading."""
 
+CLOSED_S = 5.0
+"""Seconds without a viewer after which the next one waits `FIRST_S` for a new reading."""
+
 IDLE_S = 60.0
 """Seconds without a viewer after which the latest reading is too old to show."""
 
@@ -48,9 +51,10 @@ class FleetReader:
     async def run(self) -> None:
         """Read on demand, until cancelled."""
         while True:
+            if not await is_set_within(self._wanted, CLOSED_S):
+                self._has_read.clear()
             if not await is_set_within(self._wanted, IDLE_S):
                 self._latest = None
-                self._has_read.clear()
                 await self._wanted.wait()
             self._latest = await self._read()
             self._has_read.set()
