@@ -27,13 +27,17 @@ class _Reading(NamedTuple):
 
 
 class SiteMetrics:
-    """Reads the last contact and the problems of each member. It leaves out what an unavailable shard holds."""
+    """Reads the last contact and the problems of each member.
+
+    A site with data on an unavailable shard keeps its last reading, because a missing series would end its alerts.
+    """
 
     def __init__(self, store: Store, now_s: Callable[[], float]) -> None:
         """Read from `store`, which the caller owns; `now_s` returns Unix seconds."""
         self._store = store
         self._now_s = now_s
         self._names: dict[int, str] = {}
+        self._last: dict[int, _Reading] = {}
 
     async def text(self) -> bytes:
         """Return the series, or raise `RegistryUnavailable`. Without the directory, they have the last known names."""
@@ -43,8 +47,11 @@ class SiteMetrics:
         contacts: list[Sample] = []
         problems: list[Sample] = []
         omitted = unread = 0
-        async for twin, contact, reported, is_complete in self._readings(sorted(names, key=names.__getitem__)):
-            unread += not is_complete
+        async for reading in self._readings(sorted(names, key=names.__getitem__)):
+            unread += not reading.is_complete
+            if reading.is_complete:
+                self._last[reading.twin] = reading
+            twin, contact, reported, _ = self._last.get(reading.twin, reading)
             if contact is None:
                 continue
             if len(contacts) + len(problems) >= SERIES_MAX:

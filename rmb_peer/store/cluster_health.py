@@ -96,12 +96,20 @@ def _replication(server: str, info: Mapping[str, str], nodes: bytes, required: i
     seen = Replicas.of_shard(nodes)
     usable = min(seen.online, int(info.get("connected_slaves", seen.online)))
     if usable < seen.known:
-        # Naming the others makes each step of a rolling restart a fault of its own, which does not last.
-        others = sorted(f"{host}:{port}" for host, port in _REPLICA.findall(" ".join(info.values())))
-        cause = f"{server} has only {usable} of its {seen.known} replicas (connected: {', '.join(others) or 'none'})"
+        # Naming them makes each step of a rolling restart a fault of its own, which does not last.
+        connected = {f"{host}:{port}" for host, port in _REPLICA.findall(" ".join(info.values()))}
+        missing = [f"{at} (node {name})" for at, name in sorted(_own_replicas(nodes)) if at not in connected]
+        cause = f"{server} has only {usable} of its {seen.known} replicas; it lacks {', '.join(missing) or 'one'}"
         yield Problem("replicas_missing", Severity.WARNING, cause, _RESTORE_SERVER)
     if required and (warning := shard_warning(usable, required)):  # some hosted clusters need no setting
         yield unsafe_replicas(warning, server)
+
+
+def _own_replicas(nodes: bytes) -> list[tuple[str, str]]:
+    """Return the address and id of each replica of the server that gave this reply to CLUSTER NODES."""
+    rows = [line.split() for line in nodes.decode(errors="replace").splitlines()]
+    own = [words[0] for words in rows if "myself" in words[2]]
+    return [(words[1].partition("@")[0], words[0]) for words in rows if words[3] in own]
 
 
 def _former_primaries(nodes: bytes) -> Iterator[Problem]:

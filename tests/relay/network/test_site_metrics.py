@@ -121,7 +121,7 @@ async def test_the_public_port_names_sites_only_for_the_token(tmp_path, has_toke
 
 
 @pytest.mark.slow
-async def test_series_of_the_other_shards_stay_while_one_hangs(tmp_path, monkeypatch):
+async def test_series_stay_while_a_shard_hangs(tmp_path, monkeypatch):
     """Each shard hangs in turn, also those of the directory and the contacts. Reports are still written."""
     tolerate_stalls(monkeypatch)
     flags = ("--network=acme", "--tls=off", *ADMIN)
@@ -139,14 +139,16 @@ async def test_series_of_the_other_shards_stay_while_one_hangs(tmp_path, monkeyp
         async with AsyncExitStack() as stack:
             clients = [await stack.enter_async_context(relay.client(site)) for site in sites.values()]
             await until(lambda: series(relay), equals=[(name, "") for name in sites])
+            last = {}
             for shard, node in enumerate(nodes):
-                seen, whole = outside(shard)
+                _, whole = outside(shard)
+                last |= dict.fromkeys(whole, f"c{shard}")
                 with node.frozen():
                     await until(relay.app.metrics.shards_unavailable)
                     for client in clients:
                         await client.pong(b"problem c%d error" % shard)
                         await client.pong(END)
-                    expected = [(name, "") for name in seen] + [(name, f"c{shard}") for name in whole]
+                    expected = [(name, "") for name in sites] + sorted(last.items())
                     await until(lambda: series(relay), equals=expected)
                     assert f"relay_sites_unread {len(sites) - len(whole)}\n" in (await get(relay.app.admin_address))[1]
                 await until(relay.app.metrics.shards_unavailable, equals=0)

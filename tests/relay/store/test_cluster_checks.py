@@ -130,8 +130,9 @@ async def test_a_lost_replica_or_former_primary_is_missed(tmp_path):
         for node in nodes:
             await node.client.config_set("appendonly", "yes")
         assert await causes() == []
+        replica = f"127.0.0.1:{nodes[3].port} (node {(await nodes[3].cluster('MYID')).decode()})"
         async with nodes[3].away():
-            lacks = f"The Redis server 127.0.0.1:{nodes[0].port} has only 0 of its 1 replicas (connected: none)"
+            lacks = f"The Redis server 127.0.0.1:{nodes[0].port} has only 0 of its 1 replicas; it lacks {replica}"
             await until(causes, equals=[f"replicas_missing: {lacks}"])
         await nodes[3].client.config_set("appendonly", "yes")
         await until(causes, equals=[])
