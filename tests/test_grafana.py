@@ -14,8 +14,8 @@ import pytest
 from aiohttp import ClientError, ClientSession
 from prometheus_client.parser import text_string_to_metric_families
 
-from rmb_peer.gateway.monitoring.command_calls import FAILURES_MIN
 from rmb_peer.protocol.problem_reports import END
+from rmb_peer.queues.leasing.worker_reports import KILLED_CHILDREN
 from tests.monitoring.status_page.sample import relay_that_waits
 from tests.support.named_network import named_relay
 from tests.support.ports import server_port
@@ -48,10 +48,10 @@ async def programs_with_trouble(folder):
         async with site(folder / "b", [relay.url]) as closed:
             pass
         await a.push(closed.twin, keep=600, ret="durable")
-        for _ in range(FAILURES_MIN):
-            await a.push(a.twin)
-            await a.respond(await a.pop("msgbus.test.echo"), err={"code": 500, "message": "broken"})
-            await a.pop()
+        await a.push(a.twin)
+        await a.respond(await a.pop("msgbus.test.echo"), err={"code": 500, "message": "broken"})
+        await a.pop()
+        await KILLED_CHILDREN.record(a.redis.execute_command, "export")  # so that there is a problem
         with pytest.raises(urllib.error.HTTPError):  # refused, so that there is a reason
             urllib.request.urlopen(relay.url.replace("ws", "http"), b"no envelope", timeout=PATIENCE_S)
         yield (

@@ -7,7 +7,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from rmb_peer.gateway.message_path import _count_denied
-from rmb_peer.gateway.monitoring.command_calls import COMMANDS_MAX, OTHER, REPORTED_S, CommandCalls, failure_of
+from rmb_peer.gateway.monitoring.command_calls import COMMANDS_MAX, OTHER, CommandCalls, failure_of
+from rmb_peer.monitoring.failure_run import REPORTED_S, SPAN_S_MIN
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.runtime.problems import is_healthy
 
@@ -24,8 +25,9 @@ class Site:
         self.calls.began(command, mark := next(_MARKS), life_s)
         return mark
 
-    def respond(self, code=None, command="stock", times=1):
+    def respond(self, code=None, command="stock", times=1, pause_s=SPAN_S_MIN):
         for _ in range(times):
+            self.now_s += pause_s
             mark = self.begin(command)
             self.now_s += 0.25
             self.calls.ended(mark, None if code is None else failure_of(code), by_worker=True)
@@ -68,6 +70,20 @@ def test_an_own_answer_of_the_service_is_a_success(site, code):
     assert (site.failing(), site.metric("failures_total")["stock"]) == ([], 3)
 
 
+def test_a_burst_of_failures_is_reported_only_if_it_continues_even_after_a_restart(site):
+    site.respond(500, times=3)
+    site.respond()
+    site.respond(500, times=10, pause_s=0)
+    site.wait(SPAN_S_MIN)
+    assert site.failing() == []
+    dumped = site.calls.dump()
+    site.calls = CommandCalls(lambda: site.now_s)
+    site.calls.restore(dumped)
+    assert site.failing() == []
+    site.respond(500, pause_s=0)
+    assert site.failing() == ["stock"]
+
+
 def test_rare_timeouts_are_reported_without_a_gap_until_the_calls_stop(site):
     site.respond()
     for number in range(1, 10):
@@ -83,8 +99,10 @@ def test_rare_timeouts_are_reported_without_a_gap_until_the_calls_stop(site):
 
 def test_a_late_response_neither_counts_again_nor_clears(site):
     site.respond()
-    marks = [site.begin() for _ in range(3)]
-    site.wait(21)
+    marks = []
+    for _ in range(3):
+        marks.append(site.begin())
+        site.wait(SPAN_S_MIN)
     site.calls.ended(marks[0], None, by_worker=True)
     assert (site.failing(), site.metric("calls_total")["stock"]) == (["stock"], 4)
 
@@ -92,8 +110,10 @@ def test_a_late_response_neither_counts_again_nor_clears(site):
 def test_timeouts_of_calls_before_a_success_raise_nothing(site):
     for _ in range(3):
         site.begin(life_s=600)
+        site.wait(SPAN_S_MIN)
     site.respond()
-    site.wait(600)
+    for _ in range(10):
+        site.wait(SPAN_S_MIN)
     assert (site.failing(), site.metric("failures_total")["stock"]) == ([], 3)
 
 
@@ -145,5 +165,6 @@ def test_only_the_denied_calls_of_own_sites_count(site, in_network, guests, fail
     gate = SimpleNamespace(in_network=in_network, guests=SimpleNamespace(ids=guests))
     request = Envelope(source={"twin": 7}, request={"command": "stock"})
     for _ in range(3):
+        site.wait(SPAN_S_MIN)
         _count_denied(site.calls, gate, SimpleNamespace(peek_name=lambda _: None), request)
     assert site.failing() == failing

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 import orjson
 
+from rmb_peer.monitoring.failure_run import FAILURES_MIN, FailureRun
 from rmb_peer.monitoring.histogram import Histogram
 from rmb_peer.monitoring.prometheus import family, head
 from rmb_peer.queues.lists.unanswered import REQUESTS_MAX
@@ -20,12 +21,6 @@ COMMANDS_MAX = 200
 
 OTHER = "(other)"
 """The label for all commands that are not known to be served."""
-
-FAILURES_MIN = 3
-"""Number of consecutive failed calls from which a command is reported."""
-
-REPORTED_S = 900
-"""Seconds for which a command is reported after its last failure, so that the problem of a retired one ends."""
 
 NOT_TAKEN = "no worker took it"
 
@@ -39,19 +34,9 @@ def failure_of(code: int) -> str | None:
 
 
 @dataclass(slots=True)
-class _Figures:
-    """What is known about a command's calls. The first three fields survive a restart if it is reported.
+class _Figures(FailureRun):
+    """What is known about a command's calls. The first four fields survive a restart, from `FAILURES_MIN` failures."""
 
-    Attributes:
-        in_a_row: number of failures since the last success.
-        failed_s, why: the time and the description of the last of them.
-        good_s: when the newest successful call arrived.
-    """
-
-    in_a_row: int = 0
-    failed_s: float = 0
-    why: str = ""
-    good_s: float = 0
     calls: int = 0
     failures: int = 0
     durations: Histogram = field(default_factory=Histogram)
@@ -107,9 +92,9 @@ class CommandCalls:
 
     def problems(self) -> Iterator[Problem]:
         """Yield the commands whose calls keep failing."""
-        remedy = "see `rmb-peer where`, and repair the service or the `allow` rule; one successful call ends this"
+        remedy = "see the service's log or a caller's error, and repair it or the `allow` rule; one success ends this"
         for command, one in self._served.items():
-            if one.in_a_row >= FAILURES_MIN and abs(self._wall_clock() - one.failed_s) < REPORTED_S:
+            if one.is_reported(self._wall_clock()):
                 cause = f"The last {one.in_a_row} calls of {command!r} have failed. The latest: {one.why}"
                 yield Problem("calls_failing", Severity.WARNING, cause, remedy, command)
 
@@ -130,7 +115,7 @@ class CommandCalls:
     def dump(self) -> bytes:
         """Return the value of `keys.SERVED`. It stays the same while the same commands work."""
         state = {
-            command: (one.in_a_row, one.failed_s, one.why) if one.in_a_row >= FAILURES_MIN else ()
+            command: (one.in_a_row, one.failed_s, one.why, one.first_s) if one.in_a_row >= FAILURES_MIN else ()
             for command, one in self._served.items()
         }
         return orjson.dumps(state, option=orjson.OPT_SORT_KEYS)
@@ -138,7 +123,7 @@ class CommandCalls:
     def restore(self, dumped: bytes) -> None:
         """Continue with what `dump` has returned in an earlier run."""
         for command, fields in orjson.loads(dumped).items():
-            self._served.put(command, _Figures(*fields[:3]))
+            self._served.put(command, _Figures(*fields[:4]))
 
     def _count(self, command: str, began_s: float, failure: str | None) -> None:
         now_s = self._wall_clock()
@@ -147,12 +132,5 @@ class CommandCalls:
             self.unknown.put(command, True)
         one.calls += 1
         one.durations.add(round(1000 * (now_s - began_s)))
-        if failure is None:
-            one.in_a_row = 0
-            one.good_s = began_s
-            return
-        one.failures += 1
-        if not began_s < one.good_s <= now_s:  # a timeout can come long after a later call has succeeded
-            one.in_a_row += 1
-            one.failed_s = now_s
-            one.why = failure
+        one.failures += failure is not None
+        one.add(began_s, now_s, failure)

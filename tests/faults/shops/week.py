@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from random import Random
 
 from examples.shops.run import SHOPS, SITES
+from rmb_peer.monitoring.failure_run import SPAN_S_MIN
 from tests.benchmarks.wan.profiles import PROFILES
 from tests.faults.shops import checker
 from tests.faults.shops.hub import BRIDGE_PORT, Hub
@@ -165,7 +166,7 @@ class Week:
             file.write_text(code.replace(_COUNTING, "stock.count(article)"))
             with self._event("deployment", shop, has_stock=False):
                 self._restart_web(shop)
-            _wait(lambda: self.pager.query(firing), self.history.wake_s + PATIENCE_S)
+            _wait(lambda: self.pager.query(firing), SPAN_S_MIN + self.history.wake_s + PATIENCE_S)
             file.write_text(code)
             self._deploy_shop(shop)
             self._expect("the alert for the calls ends", lambda: not self.pager.query(firing))

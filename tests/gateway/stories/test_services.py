@@ -9,8 +9,8 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.commands import app, cancel, dead, queues
-from rmb_peer.gateway.monitoring.command_calls import REPORTED_S
 from rmb_peer.inspection.waiting_work import LISTED_MAX
+from rmb_peer.monitoring.failure_run import REPORTED_S, SPAN_S_MIN
 from rmb_peer.queues import keys
 from rmb_peer.queues.leasing.worker_reports import KILLED_CHILDREN, LATE_HANDLERS
 from rmb_peer.queues.lists.held_senders import GAP_S
@@ -93,7 +93,7 @@ async def test_every_call_fails(network):
     await fail("prize", 5, exp=60, tag="need-worker")
     await fail("price", 2, exp=20)
     await healthy(shop)
-    await asyncio.sleep(30)
+    await asyncio.sleep(SPAN_S_MIN)
     await fail("price", 1, exp=20)
     problem = await comes(shop, "calls_failing")
     assert (problem.subject, problem.cause) == (
@@ -116,6 +116,9 @@ async def test_every_call_fails(network):
     reload(shop, allow=("hq:prices",))
     await fail("prize", 3)
     await fail("price", 3)
+    await asyncio.sleep(SPAN_S_MIN)
+    assert shop.listed() == []
+    await fail("price", 1)
     assert "denied it to site hq" in (await comes(shop, "calls_failing")).cause
     assert [one.subject for one in shop.listed()] == ["price"]
     clock().leap(REPORTED_S)
