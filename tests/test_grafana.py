@@ -15,7 +15,7 @@ from aiohttp import ClientError, ClientSession
 from prometheus_client.parser import text_string_to_metric_families
 
 from rmb_peer.protocol.problem_reports import END
-from rmb_peer.queues.leasing.worker_reports import KILLED_CHILDREN
+from rmb_peer.queues.leasing.worker_reports import FAILING_HTTP
 from tests.monitoring.status_page.sample import relay_that_waits
 from tests.support.named_network import named_relay
 from tests.support.ports import server_port
@@ -51,7 +51,7 @@ async def programs_with_trouble(folder):
         await a.push(a.twin)
         await a.respond(await a.pop("msgbus.test.echo"), err={"code": 500, "message": "broken"})
         await a.pop()
-        await KILLED_CHILDREN.record(a.redis.execute_command, "export")  # so that there is a problem
+        await FAILING_HTTP.record(a.redis.execute_command, "web")  # so that there is a problem with a subject
         with pytest.raises(urllib.error.HTTPError):  # refused, so that there is a reason
             urllib.request.urlopen(relay.url.replace("ws", "http"), b"no envelope", timeout=PATIENCE_S)
         yield (

@@ -173,10 +173,12 @@ class ConnectedExchanges:
                 return await stack.enter_async_context(sent)
 
             pending.start(send)
-            async with aclosing(pending), upload.limit():
-                async for data in pending.interim():
-                    await self._write(connection, data)
-                response = await pending.final()
+            with service.failures.awaiting_head(is_upload=has_body) as note_status:
+                async with aclosing(pending), upload.limit():
+                    async for data in pending.interim():
+                        await self._write(connection, data)
+                    response = await pending.final()
+                note_status(response.status)
             head = replace(service.head_of(response, upstream), connections=self.prefers_uploads)
             write_head = partial(self._write, connection, encode_response(head))
             if head.status == 101 and response.connection is not None and response.connection.protocol is not None:

@@ -128,6 +128,7 @@ class HttpService(ConnectionService):
             drain_s: how long exchanges on connections, including WebSockets, may continue after `stop`.
         """
         super().__init__(redis_url, lease_s=lease_s, retries=retries)
+        self._command = command
         self._timeout_s = timeout_s
         self.drain = Drain(drain_s, get_logger("serve"))
         self._workers = workers
@@ -160,6 +161,7 @@ class HttpService(ConnectionService):
         """Serve until `stop` is called, then close the connections to the HTTP server."""
         connected = self._connected
         async with aclosing(self._upstream.pools), self._connections:
+            reporting = asyncio.create_task(self._upstream.failures.report(self._url, self._command))
             try:
                 await super().serve()
                 until_s = time.monotonic() + STOP_S
@@ -172,7 +174,7 @@ class HttpService(ConnectionService):
             finally:
                 self._connections.reset_all(*SERVICE_STOPPED)
                 await asyncio.sleep(0)  # a task that is cancelled before its first step would not clean up
-                await end_tasks(connected.tasks)
+                await end_tasks([reporting, *connected.tasks])
 
     async def _respond(self, request: Request) -> Payload | AsyncIterator[Payload]:
         if request.schema == frames.SCHEMA:
@@ -237,9 +239,11 @@ class HttpService(ConnectionService):
                 AsyncExitStack() as stack,
             ):
                 deadline = asyncio.get_running_loop().time() + self._timeout_s
-                async with asyncio.timeout_at(deadline):
-                    response = await service.send(session, upstream, on_interim=pending.add)
-                    await stack.enter_async_context(response)
+                with service.failures.awaiting_head() as note_status:
+                    async with asyncio.timeout_at(deadline):
+                        response = await service.send(session, upstream, on_interim=pending.add)
+                        await stack.enter_async_context(response)
+                    note_status(response.status)
                 head = service.head_of(response, upstream)
                 content = response.content
                 if response.content_type == "text/event-stream" and not content.is_eof():

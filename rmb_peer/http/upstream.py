@@ -13,6 +13,7 @@ from yarl import URL
 
 from rmb_peer.http.base_url import CALLER, BaseUrl
 from rmb_peer.http.connection_pools import ON_INTERIM, ConnectionPools
+from rmb_peer.http.failing import HttpFailures
 from rmb_peer.http.header_bytes import as_received
 from rmb_peer.http.load import Load
 from rmb_peer.http.messages import (
@@ -57,6 +58,7 @@ class Upstream:
         self.base = base
         self.pools = pools
         self.counts = counts
+        self.failures = HttpFailures()
         self.timeout_s = timeout_s
         self.has_load_limit = load is not None
         self.has_retries = retries > 0

@@ -410,6 +410,7 @@ Every worker's ACL covers its prefix, and no worker's name has a colon.
 """
 
 KILLED_CHILDREN = "rmb:alive:serve:killed-children"
+FAILING_HTTP = "rmb:alive:serve:failing-http"
 LATE_HANDLERS = "rmb:alive:handlers:late"
 """Expiring sorted sets, named like `STOPPING` for the same reason. See `leasing/worker_reports.py`."""
 

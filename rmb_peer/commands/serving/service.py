@@ -1,8 +1,6 @@
 """The service that runs a program, and tells the gateway's status when it has killed that program's children."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import replace
 
 from rmb_peer.commands.serving.handler import ProgramHandler
@@ -11,13 +9,9 @@ from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.sdk.errors import ServiceError
 from rmb_peer.sdk.handling import Command, HandlerResult, Request
 from rmb_peer.sdk.late_handlers import HandlerWatch
+from rmb_peer.sdk.reporting import PAUSE_S, write_report
 from rmb_peer.sdk.service import Service
 from rmb_peer.sdk.stream_handlers import PartSink
-from rmb_peer.store.full import Call
-from rmb_peer.store.library import AWAY, open_redis
-
-PAUSE_S = 10.0
-"""Seconds between two writes of the record, and the time limit for one."""
 
 
 class _ProgramCommand(Command):
@@ -62,17 +56,9 @@ class ProgramService(Service):
             await end_tasks([reporting])
 
     async def _report_kills(self) -> None:
-        await self._write(KILLED_CHILDREN.forget)
+        await write_report(self._url, KILLED_CHILDREN.forget, self._command)
         while True:
             await self._has_cut_off.wait()
             self._has_cut_off.clear()
-            await self._write(KILLED_CHILDREN.record)
-            await asyncio.sleep(PAUSE_S)
-
-    async def _write(self, change: Callable[[Call, str], Awaitable[None]]) -> None:
-        while True:
-            with suppress(*AWAY):  # the heartbeat reports failures of Redis
-                async with asyncio.timeout(PAUSE_S), open_redis(self._url) as redis:
-                    await change(redis.execute_command, self._command)
-                    return
+            await write_report(self._url, KILLED_CHILDREN.record, self._command)
             await asyncio.sleep(PAUSE_S)

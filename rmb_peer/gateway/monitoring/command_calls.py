@@ -47,10 +47,12 @@ class CommandCalls:
 
     Attributes:
         unknown: called commands without own figures. The owner passes the announced ones to `serves`, and clears it.
+        failing_http: the commands that `serve --http` reports as failing. The owner keeps it up to date.
     """
 
     def __init__(self, wall_clock: Callable[[], float]) -> None:
         self.unknown: Lru[str, bool] = Lru(COMMANDS_MAX)
+        self.failing_http: list[str] = []
         self._wall_clock = wall_clock
         self._served: Lru[str, _Figures] = Lru(COMMANDS_MAX)
         self._other = _Figures()
@@ -93,10 +95,14 @@ class CommandCalls:
     def problems(self) -> Iterator[Problem]:
         """Yield the commands whose calls keep failing."""
         remedy = "see the service's log or a caller's error, and repair it or the `allow` rule; one success ends this"
+        causes = {
+            name: f"The HTTP service of {name!r} keeps responding with 5xx, or not at all" for name in self.failing_http
+        }
         for command, one in self._served.items():
             if one.is_reported(self._wall_clock()):
-                cause = f"The last {one.in_a_row} calls of {command!r} have failed. The latest: {one.why}"
-                yield Problem("calls_failing", Severity.WARNING, cause, remedy, command)
+                causes[command] = f"The last {one.in_a_row} calls of {command!r} have failed. The latest: {one.why}"
+        for command, cause in causes.items():
+            yield Problem("calls_failing", Severity.WARNING, cause, remedy, command)
 
     def metrics(self) -> list[str]:
         """Return the lines for `/metrics`."""

@@ -16,6 +16,7 @@ from rmb_peer.queues.base import Delivery
 from rmb_peer.queues.codec.messages import OutgoingResponse
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.leasing.leases import ONE_WAY_SPARE_S, LeaseList
+from rmb_peer.queues.leasing.worker_reports import FAILING_HTTP
 from rmb_peer.queues.lists.cancel_search import mark_of, twin_of
 from rmb_peer.queues.lists.overdue_search import OverdueSearch
 from rmb_peer.queues.lists.service_lists import ServiceLists
@@ -124,6 +125,7 @@ class WaitingRequests:
         """Read which commands were served, and which had unanswered requests, when the last run ended."""
         self._stored_calls = await self._store.call(("GET", keys.SERVED)) or self._stored_calls
         self.calls.restore(self._stored_calls)
+        await self._read_failing_http()
         flat = await self._store.call(("ZRANGE", keys.BUSY, 0, -1, "WITHSCORES"))
         for name, score in zip(flat[::2], map(float, flat[1::2]), strict=True):
             command = name.decode(errors="replace")
@@ -175,10 +177,14 @@ class WaitingRequests:
             self.calls.unknown.clear()
             for command in compress(names, await self._store.call(("SMISMEMBER", keys.COMMANDS, *names))):
                 self.calls.serves(command)
+        await self._read_failing_http()
         self.calls.expire()
         if (dumped := self.calls.dump()) != self._stored_calls:
             self._stored_calls = dumped
             await self._store.call(("SET", keys.SERVED, dumped))
+
+    async def _read_failing_http(self) -> None:
+        self.calls.failing_http = await FAILING_HTTP.recent(lambda *words: self._store.call(words))
 
     def _note_progress(self, waiting: dict[str, int], leased: set[str], now_s: float) -> None:
         """Update `serving`. Taking a request counts too, because a worker need not respond to a one-way message."""

@@ -41,5 +41,8 @@ class ReportedCommands(NamedTuple):
 KILLED_CHILDREN = ReportedCommands(keys.KILLED_CHILDREN, 24 * 3600)
 """The commands for which `serve` has killed a program's children. A day lets an operator see that of a nightly job."""
 
+FAILING_HTTP = ReportedCommands(keys.FAILING_HTTP, 900)
+"""The commands whose server behind `serve --http` keeps failing. A report lasts as long as `calls_failing`."""
+
 LATE_HANDLERS = ReportedCommands(keys.LATE_HANDLERS, keys.LATE_KEPT_S)
 """The commands with a handler that still runs `keys.LATE_S` after its deadline, timeout or cancellation."""

@@ -12,7 +12,7 @@ from rmb_peer.commands import app, cancel, dead, queues
 from rmb_peer.inspection.waiting_work import LISTED_MAX
 from rmb_peer.monitoring.failure_run import REPORTED_S, SPAN_S_MIN
 from rmb_peer.queues import keys
-from rmb_peer.queues.leasing.worker_reports import KILLED_CHILDREN, LATE_HANDLERS
+from rmb_peer.queues.leasing.worker_reports import FAILING_HTTP, KILLED_CHILDREN, LATE_HANDLERS
 from rmb_peer.queues.lists.held_senders import GAP_S
 from tests.gateway.stories.steps import (
     WEEK_S,
@@ -121,6 +121,11 @@ async def test_every_call_fails(network):
     await fail("price", 1)
     assert "denied it to site hq" in (await comes(shop, "calls_failing")).cause
     assert [one.subject for one in shop.listed()] == ["price"]
+    for command in ("price", "web"):
+        await FAILING_HTTP.record(shop.redis.execute_command, command)
+    await asyncio.sleep(30)
+    await restart(shop)
+    assert sorted(one.subject for one in shop.listed()) == ["price", "web"]
     clock().leap(REPORTED_S)
     await healthy(hq, shop)
 
