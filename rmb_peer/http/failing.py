@@ -12,7 +12,7 @@ from rmb_peer.monitoring.failure_run import FailureRun
 from rmb_peer.queues.leasing.worker_reports import FAILING_HTTP
 from rmb_peer.sdk.reporting import PAUSE_S, write_report
 
-UNANSWERED_S = 10.0
+UNANSWERED_S = 2.0
 """A request has failed if its caller gives up after waiting this long for the head. An earlier end does not count."""
 
 
