@@ -12,6 +12,7 @@ from rmb_peer.bridges.state.backup_files import mark_restored, names_in, restore
 from rmb_peer.commands.app import acl_command
 from rmb_peer.commands.backup import GATEWAY, add_place_flags, bridge_data, last_status, place_of
 from rmb_peer.commands.shared.command_line import make_parser
+from rmb_peer.durable.keys import AWAITED_DEADLINES, DEADLINES
 from rmb_peer.embedded.backup_commands import EXIT_OK, add_check_flag, check_command, reporting_errors, restore_command
 from rmb_peer.queues.dead.dead_totals import RESTORED_FIELD
 from rmb_peer.queues.keys import DEAD, DEAD_TOTALS, ORDERED
@@ -95,7 +96,8 @@ def _restore_site(arguments: argparse.Namespace) -> int:
     def work(redis: Any) -> tuple[CopyResult, list[str]]:
         done, notes = _restore(arguments.file, redis, url, restore_bridge)
         mark_restored(redis)
-        redis.hset(DEAD_TOTALS, RESTORED_FIELD, redis.time()[0])
+        if redis.exists(DEAD, DEADLINES, AWAITED_DEADLINES):  # dead letters, or messages that can become ones
+            redis.hset(DEAD_TOTALS, RESTORED_FIELD, redis.time()[0])
         if count := redis.xlen(DEAD):
             notes.append(f"warning: dead letters in this backup: {count}. {_RETRIED_SINCE}")
         return done, [*lines, *notes]
