@@ -32,7 +32,7 @@ from tests.benchmarks.wan.profiles import CHOICES, parse_profile
 
 EXAMPLES = """examples:
   python -m tests.benchmarks
-      the main rows, in about three minutes
+      the main rows, in about five minutes
   python -m tests.benchmarks --baseline ../old/.venv/bin/python --baseline-examples ../old/examples
       the same, with ratios to that installation (0.5.0 or later) with its own examples
   python -m tests.benchmarks --all --quick

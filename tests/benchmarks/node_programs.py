@@ -17,7 +17,7 @@ from tests.support.ports import server_port
 from tests.support.processes import environment
 
 WORKERS = 16
-NATS_PACKAGE = "@nats-io/transport-node@3.4.0"
+NATS_PACKAGES = ("@nats-io/transport-node@3.4.0", "@nats-io/jetstream@3.4.0")
 _NPM_FLAGS = ("--no-audit", "--ignore-scripts", "--prefer-offline")
 _BUILD_OUTPUT = shutil.ignore_patterns("node_modules", "dist")
 WORKER_CHANGES = {
@@ -48,7 +48,7 @@ class NodePrograms:
         if not shutil.which("npm"):
             raise BenchmarkFailed("install Node and npm, or choose --parts python")
         shutil.copytree(Path(__file__).with_name("node"), self._folder)
-        packages = [NATS_PACKAGE]
+        packages = [*NATS_PACKAGES]
         if (library := examples / "../clients/node").exists():
             packages.append(await self._use_library(library))
         else:
@@ -80,22 +80,37 @@ class NodePrograms:
         workers = await self._run(self._workers, str(count), RMB_REDIS=worker_url, COMMAND=command)
         return workers, await self._run("load.mjs", self._client, caller_url, RECEIVER, command)
 
-    async def start_nats(self) -> Helper:
-        """Start a hub and two leaf nodes with TLS between them, a worker at one, and the caller at the other."""
-        certificate, key = issue(1).write(self._folder)
-        authority = self._folder / "authority.pem"
-        authority.write_bytes(authority_pem())
-        address = f"127.0.0.1:{server_port()}"
-        leaf = f'remotes: [{{ url: "tls://{address}", tls {{ ca_file: "{authority}" }} }}]'
-        await self._nats("hub", f'listen: "{address}", tls {{ cert_file: "{certificate}", key_file: "{key}" }}')
-        near, far = [await self._nats(name, leaf) for name in ("near", "far")]
+    @property
+    def has_library(self) -> bool:
+        return self._client == "rmb-peer"
+
+    async def start_stored(self, way: str, near: str, far: str) -> Helper:
+        """Start one program that sends at the first address and handles at the second: see `stored.mjs`."""
+        return await self._run("stored.mjs", way, near, far, RECEIVER)
+
+    async def start_nats(self, near: str, far: str) -> Helper:
+        """Start a worker at one leaf node, and the caller at the other."""
         worker = await self._run("nats-worker.mjs", far, near, "echo")
         await worker.line()
         return await self._run("load.mjs", "./nats-client.mjs", near, RECEIVER, "echo")
 
-    async def _nats(self, name: str, leafnodes: str) -> str:
-        server = nats_server(self._folder / name, f"leafnodes {{ {leafnodes} }}", domain=name)
-        return (await self._stack.enter_async_context(server)).url
+    async def start_leaf_nodes(self, sync_interval: str) -> list[str]:
+        """Start a hub and two leaf nodes with TLS between them, and return the URLs of the latter."""
+        folder = self._folder / f"nats-{sync_interval}"
+        folder.mkdir()
+        certificate, key = issue(1).write(folder)
+        authority = folder / "authority.pem"
+        authority.write_bytes(authority_pem())
+        address = f"127.0.0.1:{server_port()}"
+
+        async def start(name: str, leafnodes: str) -> str:
+            store = f'store_dir: "{folder / name / "jetstream"}", domain: {name}, sync_interval: "{sync_interval}"'
+            server = nats_server(folder / name, f"leafnodes {{ {leafnodes} }}\njetstream {{ {store} }}")
+            return (await self._stack.enter_async_context(server)).url
+
+        await start("hub", f'listen: "{address}", tls {{ cert_file: "{certificate}", key_file: "{key}" }}')
+        leaf = f'remotes: [{{ url: "tls://{address}", tls {{ ca_file: "{authority}" }} }}]'
+        return [await start(name, leaf) for name in ("near", "far")]
 
     async def _run(self, file: str, *words: str, **variables: str) -> Helper:
         program = helper_command(file, "node", str(self._folder / file), *words, env=environment(**variables))

@@ -76,6 +76,20 @@ SHAPES = {
         "call. x port: the rate, relative to that of the same programs on Redis's own port. NATS: two leaf nodes and a "
         "hub with TLS, which neither store messages nor encrypt them end to end.",
     ),
+    "stored": Shape(
+        "The Node library beside JetStream",
+        "messages of 100 B",
+        (
+            *REQUESTS[:2],
+            *REQUESTS[3:6],
+            ("all µs", "cpu_us"),
+            ("JetStream per s", "jetstream_per_s"),
+            ("synced per s", "synced_per_s"),
+        ),
+        "One program sends at one site and has 16 handlers at the other. A run ends when all its messages are handled. "
+        "JetStream stores a message at both leaf nodes, and a call at the far one, without its response. Synced: with "
+        "`sync_interval: always`.",
+    ),
     "main": Shape(
         "Requests in the README's setup",
         "requests",

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -23,6 +23,15 @@ SMALL = "x" * 98
 ROWS = [{"id": 100_000 + number, "item": "washer", "price": 0.25, "shelves": [4, 17]} for number in range(1000)]
 LOADS = {"single": (LONE, SMALL), "256 in flight": (MANY, SMALL), "60 kB of JSON, 16 in flight": (SOME, ROWS)}
 NODE_LOADS = {"single": (LONE, SMALL), "64 at once": (64, SMALL), "60 kB of JSON, 16 at once": (SOME, ROWS)}
+STORED_LOADS = {
+    "durable, single, until accepted": (LONE, "accepted"),
+    "durable, single, until handled": (LONE, "handled"),
+    "durable, 64 at once": (64, "accepted"),
+    "calls, single": (LONE, "response"),
+    "calls, 64 at once": (64, "response"),
+}
+SYNC_INTERVALS = {"jetstream": "2m", "synced": "always"}
+"""The first is JetStream's default."""
 
 SETTLE_S = 1.1
 """After the last response, so that postponed work counts too."""
@@ -45,12 +54,20 @@ async def start_main(stack: AsyncExitStack, folder: Path, settings: Settings) ->
         for network, node, urls in zip(networks, nodes, logins, strict=True)
     ]
     _, port = await nodes[0].start("bench.port", *await networks[0].open_ports())
-    nats = await nodes[0].start_nats()
+    leaf_nodes = {name: await nodes[0].start_leaf_nodes(interval) for name, interval in SYNC_INTERVALS.items()}
+    nats = await nodes[0].start_nats(*leaf_nodes["jetstream"])
     for name, load in NODE_LOADS.items():
         for client in (port, nats):
             await _run_load(client, *load, min(WARM_S, settings.seconds))
         measure = await _warmed_up(routes, load, settings.seconds / 2)
         cases.append(Case("node", name, partial(_beside_others, measure, port, nats, load, settings.seconds / 2)))
+    stored = [
+        (network, *2 * [await node.start_stored("rmb-peer", *urls)])
+        for network, node, urls in zip(networks, nodes, logins, strict=True)
+        if node.has_library
+    ]
+    others = {name: await nodes[0].start_stored("jetstream", *urls) for name, urls in leaf_nodes.items()}
+    cases += [await _stored_case(name, stored, others, settings.seconds / 3) for name in STORED_LOADS]
     raw = [(network, *await _short_form(stack, network)) for network in networks]
     return [*cases, Case("main", "raw lists, 16 in flight", await _warmed_up(raw, (SOME, SMALL), settings.seconds / 2))]
 
@@ -91,6 +108,21 @@ async def _beside_others(measure: Measure, port: Helper, nats: Helper, load: Loa
         "per_s_by_port": figures["per_s"] / on_port["per_s"],
         **{f"nats_{name}": value for name, value in with_nats.items()},
     }
+
+
+async def _stored_case(name: str, routes: Sequence[Route], others: Mapping[str, Helper], seconds: float) -> Case:
+    load = STORED_LOADS[name]
+    measure = await _warmed_up(routes, load, seconds)
+    for other in others.values():
+        await _run_load(other, *load, min(WARM_S, seconds))
+
+    async def beside_jetstream() -> Figures:
+        figures = dict(await measure())
+        for kind, other in others.items():
+            figures[f"{kind}_per_s"] = _speed(*await _run_load(other, *load, seconds))["per_s"]
+        return figures
+
+    return Case("stored", name, beside_jetstream)
 
 
 async def _short_form(stack: AsyncExitStack, network: ReadmeNetwork) -> list[Helper]:
@@ -151,7 +183,7 @@ async def _totals(network: ReadmeNetwork, *programs: int) -> Figures:
         "gateways_us": caller.program_pids | receiver.program_pids,
         "relay_us": (relay.program.pid,),
         "valkeys_us": [one.redis_pid for one in machines],
-        "programs_us": programs,
+        "programs_us": set(programs),
     }
     used = {role: 1e6 * sum(map(cpu_s, pids)) for role, pids in roles.items()}
     return {
@@ -192,7 +224,8 @@ async def _idle(machine: Machine, seconds: float) -> Figures:
 def _main_estimate_s(settings: Settings) -> float:
     networks = 2 if settings.baseline else 1
     runs = settings.rounds * (len(NODE_LOADS) * (networks + 1) + networks)
-    return networks * 2 * NETWORK_S + 1.25 * settings.idle_s + runs * (settings.seconds / 2 + SETTLE_S)
+    stored_s = settings.rounds * len(STORED_LOADS) * ((networks + 2) * settings.seconds / 3 + networks * SETTLE_S)
+    return networks * 2 * NETWORK_S + 1.25 * settings.idle_s + runs * (settings.seconds / 2 + SETTLE_S) + stored_s
 
 
 def _python_estimate_s(settings: Settings) -> float:
@@ -202,7 +235,7 @@ def _python_estimate_s(settings: Settings) -> float:
 
 PARTS = (
     Part(
-        "main", "the README's setup: the Node library beside NATS; raw lists; idle cost", [start_main], _main_estimate_s
+        "main", "the README's setup: calls and durable messages beside NATS; idle cost", [start_main], _main_estimate_s
     ),
     Part("python", "the same setup: raw lists and the SDK", [start_python], _python_estimate_s),
 )
