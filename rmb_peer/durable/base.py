@@ -75,6 +75,7 @@ class Push(NamedTuple):
         is_stray: it is a report that nothing awaits. Any twin can send one, so it must not create a position.
         stays: the list must have no expiry.
         waits: its batch must wait, as if the list were full.
+        due_s: the Unix time until which the entry waits among the retries; 0 to push it at once.
     """
 
     list_name: str
@@ -84,6 +85,7 @@ class Push(NamedTuple):
     is_stray: bool = False
     stays: bool = False
     waits: bool = False
+    due_s: int = 0
 
 
 NO_PUSH = Push("", b"")

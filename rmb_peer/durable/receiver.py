@@ -25,7 +25,7 @@ from rmb_peer.queues.base import Delivery
 from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX
 from rmb_peer.queues.codec.plain_json import PAYLOAD_BYTES_MAX, with_large_json
 from rmb_peer.queues.database.retrying_store import RetryingStore
-from rmb_peer.queues.keys import LIST_ENTRIES_MAX, PROBE
+from rmb_peer.queues.keys import LATER, LIST_ENTRIES_MAX, PROBE
 from rmb_peer.queues.lists.held_senders import Filling
 from rmb_peer.queues.lists.service_lists import DURABLE_FRACTION, ServiceLists
 from rmb_peer.queues.records.journal import Journal
@@ -125,7 +125,8 @@ class Receiver:
         self._warned: set[int] = set()
         settings = (int(LIST_ENTRIES_MAX * DURABLE_FRACTION), *limits, STATE_S, SIGNER_BYTES)
         prefixes = (keys.POSITIONS_PREFIX, keys.RESULTS_PREFIX, keys.KEYS_PREFIX, keys.KEY_USES_PREFIX)
-        self._script = Script(lua_source("receiving.lua"), [PROBE, keys.SENDERS], (*settings, *prefixes))
+        own_keys = PROBE, keys.SENDERS, LATER, keys.SCHEDULED_COUNT
+        self._script = Script(lua_source("receiving.lua"), own_keys, (*settings, *prefixes))
 
     async def receive(self, source: int, payload: bytes, sealed: bool, *, signers: Signers | None = None) -> bytes:
         """Process the payload of a request from the twin `source`, and return that of the response.
@@ -225,8 +226,10 @@ class Receiver:
             elif len(push.value) > PAYLOAD_BYTES_MAX:
                 value = await with_large_json(push.value, messages[index].payload, self._has_spare_room)
                 pushes[index] = push._replace(value=value)
+        ack.has_scheduled = any(message.not_before_s for message in messages)
         deliveries = [
-            Delivery(p.list_name, p.value, (), p.life_s, None, source if p.life_s else 0, p.stays) for p in pushes
+            Delivery(p.list_name, p.value, (), p.life_s, None, source if p.life_s and not p.due_s else 0, p.stays)
+            for p in pushes
         ]
         kept_out = next((push.list_name for push in pushes if push.waits), None)
         if kept_out is not None:
@@ -283,7 +286,8 @@ class Receiver:
     def _note(self, source: int, message: Message, push: Push, result: int, length: int) -> None:
         if length:
             self._counts["delivered"] += 1
-            self._journal.note(message.uid, "queued", source=str(source), list=push.list_name)
+            schedule = {"not_before": push.due_s} if push.due_s else {}
+            self._journal.note(message.uid, "queued", source=str(source), list=push.list_name, **schedule)
         elif result not in (wire.STORED, wire.KNOWN_KEY, wire.KNOWN_KEY_OTHER_PAYLOAD):
             self._counts["durable rejected"] += 1
             why = wire.rejection_text(result, message.command)
@@ -304,7 +308,8 @@ class Receiver:
 
 def _is_valid(message: Message) -> bool:
     fits = 0 < len(message.uid) <= UID_CHARS_MAX and len(message.key or message.former_key) <= KEY_BYTES_MAX
-    return fits and message.kind in Message.Kind.values()
+    is_timely = message.one_way and message.not_before_s <= time.time() + wire.KEEP_S_MAX + KEY_S_MIN
+    return fits and (is_timely or not message.not_before_s) and message.kind in Message.Kind.values()
 
 
 def _arguments(
@@ -330,9 +335,10 @@ def _arguments(
             push.list_name,
             push.value,
             life_s,
+            push.due_s,
         )
         arguments += (wire.key_digest(message.key) if has_key else b"",)
-        arguments += (now_s + min(max(message.keep_s, KEY_S_MIN), wire.KEEP_S_MAX),)
+        arguments += (max(now_s + min(message.keep_s, wire.KEEP_S_MAX), max(now_s, push.due_s) + KEY_S_MIN),)
         arguments += (signers.use_of(message) if signers and has_key else b"", len(push.then))
         for command in push.then:
             arguments += (len(command), *command)
