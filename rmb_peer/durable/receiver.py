@@ -237,6 +237,11 @@ class Receiver:
             self._lists.held.turned_away(share, source, kept_out, Filling.FAILED_COPIES, time.monotonic())
         waits = self.is_held(source) or kept_out is not None
         lives_s = [] if waits else await self._lists.admit_in_order(deliveries, self._store)
+        scheduled = [index for index, push in enumerate(pushes[: len(lives_s)]) if push.due_s]
+        for index in scheduled:
+            push = pushes[index]
+            if not await self._lists.admit_scheduled(source, push.list_name, len(push.value), self._store):
+                rejections[index] = wire.TOO_MANY_SCHEDULED
         arguments = _arguments(source, batch, rejections, pushes, lives_s, signers, self.is_cancelling(source))
         large = any(len(push.value) >= LARGE_BYTES for push in pushes)
         ack.stop, evicted, *reply = await self._store.run(self._script, arguments, large)
@@ -247,6 +252,10 @@ class Receiver:
         for index, delivery in enumerate(deliveries[: len(lives_s)]):
             if delivery.sender:
                 self._lists.pushed(delivery, lengths[index] if index < len(lengths) else 0)
+        for index in scheduled:
+            if not rejections[index] and not any(lengths[index : index + 1]):  # a repeat, or it has to wait
+                push = pushes[index]
+                self._lists.scheduled.charge(self._lists.share(source), push.list_name, -1, -len(push.value))
         for message, push, result, length in zip(messages, pushes, results, lengths, strict=False):
             self._note(source, message, push, result, length)
         if ack.stop == Ack.FULL:

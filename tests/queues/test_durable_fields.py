@@ -26,6 +26,15 @@ LONG = {"ver": 1, "cmd": "order.new", "dst": [7], "dat": "", "exp": 300, "now": 
         ({"keep": 9, "former_key": "k"}, Durability(9, one_way=True, former_key="k")),
         ({"keep": 9, "former_key": "k", "key": "new"}, Durability(9, "new", one_way=True)),
         ({"keep": 9, "former_key": []}, Durability(9, one_way=True)),
+        *(
+            ({"one_way": {"not_before": text}, "ret": "r"}, Durability(300, one_way=True, not_before_s=at_s))
+            for text, at_s in {
+                "1970-01-01T01:01:00+01:00": 60,
+                "1970-01-01t00:01:00.000z": 60,
+                "1970-01-01 00:01:00.000000001Z": 61,
+                "0001-01-01T00:00:00+01:00": 1,
+            }.items()
+        ),
         ({"keep": 9, "exp": 0}, Durability(9, one_way=True)),
         ({"receipt": "delivered", "ret": "r"}, Durability(300, receipt="delivered")),
     ],
@@ -41,6 +50,11 @@ def test_valid_fields(form: dict[str, Any], fields: dict[str, Any], expected: Du
         *(({"keep": keep}, "`keep` must be a number of seconds") for keep in (0, -1, KEEP_S_MAX + 1, "soon", True)),
         *(({"key": key}, "`key` must be a string of 1 to 256 bytes") for key in ("", "é" * 129, [1])),
         ({"one_way": "yes"}, "`one_way` must be true or false"),
+        *(({"one_way": one}, "and no other key") for one in ({}, {"not_before": "2027-01-02T06:00:00Z", "at": 1})),
+        *(
+            ({"one_way": {"not_before": value}}, "with a zone")
+            for value in ("2027-01-02T06:00:00", "2027-01-02", "2027-02-30T06:00:00Z", 1798866000, None)
+        ),
         ({"keep": 9, "one_way": False}, "`ret` must name the list"),
         ({"receipt": ["accepted"], "ret": "r"}, "`receipt` must be"),
         ({"receipt": "accepted"}, "`receipt` needs `ret`"),

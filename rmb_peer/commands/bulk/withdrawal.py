@@ -12,6 +12,7 @@ from google.protobuf.message import DecodeError
 from rmb_peer.commands.bulk.selection import Selection
 from rmb_peer.durable import keys
 from rmb_peer.durable.lanes import site_of
+from rmb_peer.durable.wire import command_of
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.keys import PROBE
@@ -113,4 +114,4 @@ class Withdrawal:
             return False
         has_kind = record.HasField("message") and (record.message.kind != Message.REQUEST) == self._responses
         has_key = self._ordering_key in (None, record.ordering_key)
-        return has_kind and has_key and self._selection.has_command(record.message.command)
+        return has_kind and has_key and self._selection.has_command(command_of(record.message))
