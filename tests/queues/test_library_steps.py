@@ -74,6 +74,20 @@ async def test_mistakes_and_a_stopping_gateway_lose_nothing(redis):
     assert await redis.rpop("msgbus.x", 9) == REQUESTS[1:]
 
 
+async def test_a_batch_that_fails_keeps_each_request_or_its_response(redis):
+    await step(redis, SLOTS, "work", 600, 1)
+    finish = (SLOTS, "work", 600, 1, "other", "a", digest(REQUESTS[1]), "b", digest(REQUESTS[2]), "c")
+    await redis.set(keys.LOCAL_REPLIES, "text")
+    with pytest.raises(ResponseError, match="WRONGTYPE"):
+        await step(redis, *finish)
+    assert [await redis.lindex(slot, 0) for slot in SLOTS] == REQUESTS[:3]
+    await redis.delete(keys.LOCAL_REPLIES)
+    await redis.set(SLOTS[2], "text")
+    with pytest.raises(ResponseError, match="WRONGTYPE"):
+        await step(redis, *finish)
+    assert [await redis.lrange(name, 0, -1) for name in (*SLOTS[:2], keys.LOCAL_REPLIES)] == [REQUESTS[:1], [], [b"b"]]
+
+
 async def test_a_caller_repeats_each_step_on_a_full_redis(redis):
     assert await step(redis, [RET], "clock") == 0
     await redis.set(keys.EXPIRY_CLOCK, 5000)

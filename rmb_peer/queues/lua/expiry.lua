@@ -2,18 +2,24 @@
 local OVERDUE, OWED = "rmb:overdue", "rmb:durable:owed:" -- `keys.py`, `durable/keys.py`
 local HEAD = '^{"ver":1,"ref":("[^"]*"),"src":("[^"]*"),"cmd":("[^"]*"),"exp":(%d+),"dat":"()'
 
+-- Returns the Unix time from which an entry's lifetime counts, and the position after its field `sealed`.
+local function beginning(entry, from)
+  local sent, rest = entry:match('^,"now":(%d+),"sealed":%l+()', (entry:find(',"now":', from, true)))
+  return tonumber(entry:match('^,"received":(%d+)', rest) or sent), rest
+end
+
 -- Reads an entry without parsing its payload. Raises an error unless it is a gateway's request.
 local function read(entry, from)
   local uid, source, command, life, at = entry:match(HEAD, from)
   local one = { uid = cjson.decode(uid), source = cjson.decode(source), command = cjson.decode(command) }
   at = entry:find(',"tag":', at, true) -- a JSON string cannot contain this
   one.tags = tostring(cjson.decode(entry:sub(at + 7, entry:find(',"ret":', at, true) - 1)))
-  local sent, rest = entry:match('^,"now":(%d+),"sealed":%l+()', (entry:find(',"now":', at, true)))
+  local began, rest = beginning(entry, at)
   local after_name = entry:match('^,"src_name":"[^"]*"()', rest) or rest
   local is_one_way = entry:find('^,"one_way"', entry:match('^,"allowed_as":%b[]()', after_name) or after_name)
   one.list, one.name = "msgbus." .. one.command, one.source .. " " .. one.uid
   one.is_durable = redis.call("EXISTS", OWED .. one.name) == 1
-  one.began = tonumber(entry:match('^,"received":(%d+)', rest) or sent)
+  one.began = began
   -- Nobody would report the removal of a one-way message that is owed no report, such as a retried dead letter.
   one.ends = is_one_way and not one.is_durable and math.huge or one.began + life
   return one
