@@ -7,6 +7,7 @@ import uuid
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Self
 
 from rmb_peer.protocol.groups import is_marked_group
@@ -174,6 +175,7 @@ class Caller(ABC):
         tag: str | None = None,
         ordering_key: str | None = None,
         traceparent: str | None = None,
+        not_before: datetime | None = None,
     ) -> Receipt:
         """Send a durable one-way message, which waits for an offline site (docs/guides/durable-messages.md).
 
@@ -184,6 +186,8 @@ class Caller(ABC):
             keep_s: how long the message may wait, at most 30 days. After that it becomes a dead letter.
             key: an idempotency key; the site gets one message per key, so that sending again is safe.
             ordering_key: the message keeps its order only with those that have the same one, and waits only for them.
+            not_before: a time with a zone, within `keep_s`. The message travels at once, and waits at the site until
+                the site's clock has reached this time.
             wait: the stage to wait for; see `Receipt`.
             timeout_s: how long to wait for that stage.
 
@@ -195,7 +199,9 @@ class Caller(ABC):
             ValueError: an argument is invalid, or this is a `DirectClient`, which cannot store messages.
         """
         call = Call(twin, command, payload, tag=tag, traceparent=traceparent)
-        message = DurableMessage(call, keep_s=keep_s, key=key, wait=wait, ordering_key=ordering_key)
+        message = DurableMessage(
+            call, keep_s=keep_s, key=key, wait=wait, ordering_key=ordering_key, not_before=not_before
+        )
         return await self.send_message(message, timeout_s=timeout_s)
 
     async def send_message(self, message: DurableMessage, *, timeout_s: float = TIMEOUT_S_DEFAULT) -> Receipt:

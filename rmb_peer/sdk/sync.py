@@ -12,6 +12,7 @@ import contextlib
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Generator, Sequence
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar
@@ -134,6 +135,7 @@ class SyncClient:
         tag: str | None = None,
         ordering_key: str | None = None,
         traceparent: str | None = None,
+        not_before: datetime | None = None,
     ) -> Receipt:
         """Send a durable one-way message and block until its receipt. Arguments and errors are as in `Client.send`."""
         return self._wait(
@@ -147,6 +149,7 @@ class SyncClient:
                 timeout_s=timeout_s,
                 tag=tag,
                 ordering_key=ordering_key,
+                not_before=not_before,
                 traceparent=traceparent,
             ),
             timeout_s,

@@ -4,6 +4,7 @@ import asyncio
 import json
 import signal
 import sys
+from datetime import UTC, date, datetime, timedelta, timezone
 from typing import Any
 
 import pytest
@@ -12,8 +13,9 @@ from redis.asyncio import Redis
 from rmb_peer.cli import main
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.durable_fields import STAGES
-from rmb_peer.sdk import Client, DirectClient, NoAnswer, Receipt, SyncClient
+from rmb_peer.sdk import Call, Client, DirectClient, GatewayError, NoAnswer, Receipt, SyncClient
 from rmb_peer.sdk.client import _LoopClient
+from rmb_peer.sdk.durable import DurableMessage
 from rmb_peer.sdk.pushing import push
 from tests.support.gateway_script import Script, response, scripted_gateway
 from tests.support.ports import CLOSED
@@ -49,6 +51,68 @@ async def test_an_older_gateway_is_named_and_the_message_is_reported_as_not_sent
         ended = await _send(redis_url)
     assert (ended.code, ended.out) == (1, b"")
     assert "was not sent: the gateway on this Redis does not support durable messages" in ended.err
+
+
+async def test_a_time_is_sent_in_utc_and_shown_as_given(redis_url: str, redis: Redis) -> None:
+    async with scripted_gateway(redis, _receipts("accepted")) as seen:
+        ended = await _send(redis_url, "--at", "2030-01-02T06:00+01:00")
+        as_json = await _send(redis_url, "--at", "2030-01-02 06:00:00.5z", "--json")
+    assert (ended.code, ended.out) == (0, b"u-1\n")
+    assert "scheduled for 2030-01-02T06:00:00+01:00" in ended.err
+    assert json.loads(as_json.out)["not_before"] == "2030-01-02T06:00:00.500000+00:00"
+    times = ["2030-01-02T05:00:00+00:00", "2030-01-02T06:00:00.500000+00:00"]
+    assert [request["one_way"] for request in seen] == [{"not_before": time} for time in times]
+
+
+async def test_a_delay_counts_from_now(redis_url: str, redis: Redis) -> None:
+    began = datetime.now(UTC)
+    async with scripted_gateway(redis, _receipts("accepted")) as seen:
+        assert (await _send(redis_url, "--delay", "90min")).code == 0
+    time = datetime.fromisoformat(seen[0]["one_way"]["not_before"])
+    assert began <= time - timedelta(minutes=90) <= datetime.now(UTC)
+
+
+def test_a_timeout_names_the_time_of_a_scheduled_message() -> None:
+    time = datetime(2030, 1, 2, 6, tzinfo=UTC)
+    message = DurableMessage(Call("lisbon", "order.new"), keep_s=60, key=None, wait="finished", not_before=time)
+    message.receipt = Receipt("u-1", "delivered")
+    assert "site has stored the message, which is scheduled for 2030-01-02T06:00:00+00:00" in str(message.overdue(1))
+
+
+@pytest.mark.parametrize(
+    ("flags", "advice"),
+    [
+        ("--at 2030-01-02T06:00", "has no zone: add Z for UTC, or write 2030-01-02T06:00:00"),
+        ("--at 06:00", "such as 2030-01-02T06:00+01:00"),
+        ("--at 0001-01-01T00:00+05:00", "such as 2030-01-02T06:00+01:00"),
+        ("--delay soon", "such as 90s"),
+        ("--delay 1h --at 2030-01-02T06:00Z", "not allowed with"),
+    ],
+)
+async def test_an_unusable_time_is_explained(flags: str, advice: str) -> None:
+    ended = await _send(f"redis://127.0.0.1:{CLOSED}", *flags.split())
+    assert ended.code == 2
+    assert advice in ended.err
+
+
+@pytest.mark.parametrize(
+    "time", [datetime(2030, 1, 2), date(2030, 1, 2), 0, "2030-01-02T06:00Z", datetime.min.replace(tzinfo=timezone.max)]
+)
+def test_the_sdk_rejects_what_is_no_time_with_a_zone(time: Any) -> None:
+    with SyncClient(f"redis://127.0.0.1:{CLOSED}") as client, pytest.raises(ValueError, match="not_before"):
+        client.send("lisbon", "order.new", not_before=time)
+
+
+async def test_a_gateway_that_cannot_schedule_is_named(redis_url: str, redis: Redis) -> None:
+    error = {"code": 400, "message": "malformed request: `one_way` must be true or false"}
+    async with scripted_gateway(redis, lambda request: [response(request, source="", err=error)]):
+        ended = await _send(redis_url, "--delay", "1h")
+        async with Client(redis_url) as client:
+            with pytest.raises(GatewayError) as raised:
+                await client.send("lisbon", "order.new", not_before=datetime.now(UTC))
+    assert (raised.value.code, raised.value.may_have_run) == (501, False)
+    assert (ended.code, ended.out) == (1, b"")
+    assert "was not sent: the local gateway cannot schedule messages; upgrade it to 0.8.0" in ended.err
 
 
 async def test_a_plain_response_is_not_taken_for_a_receipt(redis_url: str, redis: Redis) -> None:
