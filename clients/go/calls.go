@@ -6,6 +6,9 @@ import (
 	"sync"
 )
 
+// noScheduling is how a gateway before 0.8.0 rejects a scheduled message.
+const noScheduling = "malformed request: `one_way` must be true or false"
+
 // Outcome is the result or the error of one site.
 type Outcome struct {
 	Site   string
@@ -88,6 +91,9 @@ func (c *Client) Send(ctx context.Context, site, command string, payload any, op
 		return Receipt{}, err
 	}
 	for _, one := range responses {
+		if one.Err != nil && one.Err.Message == noScheduling {
+			return Receipt{}, &Error{Code: 501, Message: "the message was not sent: the local gateway cannot schedule messages; upgrade it to 0.8.0"}
+		}
 		if one.Err != nil && len(responses) > 1 {
 			one.NotRun = false // other members may have the message
 			return Receipt{}, fmt.Errorf("%s: %w", one.Member, one.failure())

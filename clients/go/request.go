@@ -40,6 +40,8 @@ type SendOptions struct {
 	OrderingKey string
 	// Traceparent is the W3C trace context for the handler.
 	Traceparent string
+	// NotBefore makes the message wait at the site until this time, which must be within Keep. Zero means at once.
+	NotBefore time.Time
 }
 
 // request is a message for a site or a group.
@@ -136,6 +138,9 @@ func newDurable(ctx context.Context, site, command string, payload any, options 
 	}
 	if options.OrderingKey != "" {
 		durable.fields["ordering_key"] = options.OrderingKey
+	}
+	if !options.NotBefore.IsZero() {
+		durable.fields["one_way"] = map[string]string{"not_before": options.NotBefore.UTC().Format(time.RFC3339Nano)}
 	}
 	return durable, nil
 }

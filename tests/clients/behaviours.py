@@ -17,6 +17,8 @@ BEHAVIOURS = (
     # send
     calling.send_returns_the_receipt,
     calling.repeated_key_is_delivered_once,
+    calling.scheduled_message_waits_for_its_time,
+    calling.time_beyond_keep_is_rejected,
     # errors
     calling.unknown_site_has_not_run,
     calling.missing_worker_has_not_run,

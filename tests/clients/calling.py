@@ -3,6 +3,7 @@
 import asyncio
 import json
 from base64 import b64encode
+from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 
@@ -145,6 +146,32 @@ async def repeated_key_is_delivered_once(bench):
         request = await bench.request()
         assert request["json"] == key
         await bench.respond(request)
+
+
+def time_in(seconds):
+    """Return a time with a fraction of a second, in a zone that is neither UTC nor likely to be this machine's."""
+    now = datetime.now(timezone(-timedelta(hours=9, minutes=30)))
+    return now.replace(microsecond=750_000) + timedelta(seconds=seconds)
+
+
+async def scheduled_message_waits_for_its_time(bench):
+    """One with a past time runs at once, and overtakes one that is due in an hour."""
+    times = {"later": time_in(3600), "past": time_in(-60), "soon": time_in(2)}
+    for name, time in times.items():
+        assert "uid" in await bench.ask("send", json=name, keep=7200, not_before=time.isoformat())
+    for name in ("past", "soon"):
+        request = await bench.request()
+        assert request["json"] == name
+        assert datetime.now(UTC) >= times[name]
+        await bench.respond(request)
+    assert 0 <= request["not_before"] - times["soon"].timestamp() < 1
+    await bench.round_trip()
+
+
+async def time_beyond_keep_is_rejected(bench):
+    outcome = await bench.ask("send", json=1, keep=3600, not_before=time_in(7200).isoformat())
+    assert failure(outcome) == (400, False)
+    assert "keep" in outcome["error"]["message"]
 
 
 async def unknown_site_has_not_run(bench):

@@ -110,6 +110,13 @@ async def test_a_payload_that_json_would_empty_is_rejected(bench):
     assert await terminal.end() == 0, str(terminal)
 
 
+@pytest.mark.parametrize(("method", "time"), [("send", "new Date('six')"), ("send", "1e12"), ("call", "new Date()")])
+async def test_an_unusable_time_is_not_ignored(bench, method, time):
+    send = f"new (require('rmb-peer').Client)().{method}('porto', 'unserved', 1, {{ notBefore: {time} }})"
+    terminal = await bench.start(f'node -e "assert.rejects({send}, /notBefore/)"')
+    assert await terminal.end() == 0, str(terminal)
+
+
 async def test_an_invalid_keep_is_named(bench):
     send = "new (require('rmb-peer').Client)().send('porto', 'unserved', 1, { keepSeconds: NaN })"
     terminal = await bench.start(f'node -e "assert.rejects({send}, /keepSeconds/)"')

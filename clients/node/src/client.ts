@@ -1,10 +1,14 @@
 import { setMaxListeners } from "node:events";
+import { types } from "node:util";
 import { parseUrl } from "./address.js";
 import { inRange, RmbError } from "./errors.js";
 import { Exchanges, isGroup, type WaitOptions } from "./exchanges.js";
 import { recogniseAcrossBundles } from "./marks.js";
 import { decode, type Format } from "./payload.js";
 import type { Response } from "./receiver.js";
+
+/** How a gateway before 0.8.0 rejects a scheduled message. */
+const NO_SCHEDULING = "malformed request: `one_way` must be true or false";
 
 /** A site's name or twin id. */
 export type Site = string | number;
@@ -27,6 +31,8 @@ export interface SendOptions extends WaitOptions {
   key?: string;
   /** The message keeps its order only with those that have the same one. */
   orderingKey?: string;
+  /** The message travels at once, and waits at its receiver until this time, which must be within `keepSeconds`. */
+  notBefore?: Date;
 }
 
 export type Outcome<T> = { site: Site; result: T; error?: undefined } | { site: Site; result?: undefined; error: RmbError };
@@ -75,13 +81,16 @@ export class Client {
   /** Sends a durable one-way message to a site or a group. Resolves when your gateway has stored it. */
   async send(site: Site, command: string, payload?: unknown, options: SendOptions = {}): Promise<Receipt> {
     if (Array.isArray(site)) throw new RmbError(400, "send takes one site or one group");
-    const { keepSeconds = 7 * 86_400, key, orderingKey } = options;
+    const { keepSeconds = 7 * 86_400, key, orderingKey, notBefore } = options;
     const keep = inRange("keepSeconds", keepSeconds, 1, 30 * 86_400);
-    const durability = { keep, key, ordering_key: orderingKey, one_way: true, receipt: "accepted" };
+    const durability = { keep, key, ordering_key: orderingKey, one_way: oneWay(notBefore), receipt: "accepted" };
     const receipts = await this.#exchanges.run({ dst: site, cmd: command, ...durability }, payload, options);
     const failed = receipts.filter((receipt) => receipt.err);
     if (!failed.length) return { uid: receipts[0].uid!, stage: "accepted" };
     const error = errorOf(failed[0]);
+    if (error.message === NO_SCHEDULING) {
+      throw new RmbError(501, "the message was not sent: the local gateway cannot schedule messages; upgrade it to 0.8.0");
+    }
     if (receipts.length === 1) throw error;
     throw new RmbError(error.code, `failed for ${failed.map(({ member }) => member).join(", ")}: ${error.message}`, true);
   }
@@ -92,10 +101,17 @@ export class Client {
   }
 
   #request(dst: Site, cmd: string, payload: unknown, options: CallOptions): Promise<Response[]> {
+    if ((options as SendOptions).notBefore != null) throw new RmbError(400, "a call cannot be scheduled: use send for notBefore");
     const tags = [options.failFast && "fail-fast", options.needWorker && "need-worker"].filter(Boolean);
     const waitsForReport = isGroup(dst) || options.explainTimeout;
     return this.#exchanges.run({ dst, cmd, tag: tags.join() || undefined }, payload, options, waitsForReport);
   }
+}
+
+function oneWay(notBefore?: Date): true | { not_before: string } {
+  if (notBefore == null) return true;
+  if (!types.isDate(notBefore) || Number.isNaN(notBefore.getTime())) throw new RmbError(400, "notBefore must be a valid Date");
+  return { not_before: notBefore.toISOString() };
 }
 
 function errorOf({ err, explanation, not_run, uid }: Response): RmbError {

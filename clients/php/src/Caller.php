@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace RmbPeer;
 
 use Closure;
+use DateTimeInterface;
 
 /** The methods of `Client` that send. Code that takes this type can get a `FakeClient` in a test. */
 interface Caller
@@ -43,5 +44,6 @@ interface Caller
         ?string $orderingKey = null,
         float $timeout = 30,
         ?string $traceparent = null,
+        ?DateTimeInterface $notBefore = null,
     ): Receipt;
 }

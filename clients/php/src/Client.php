@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace RmbPeer;
 
 use Closure;
+use DateTimeInterface;
 use InvalidArgumentException;
 use Redis;
 use RmbPeer\Internal\Connection;
@@ -17,6 +18,9 @@ use SensitiveParameter;
 /** Calls commands at other sites. A payload is a `Payload`, or any value for `json_encode`. Times are in seconds. */
 final class Client implements Caller
 {
+    /** How a gateway before 0.8.0 rejects a scheduled message. */
+    private const NO_SCHEDULING = 'malformed request: `one_way` must be true or false';
+
     private readonly Connection $connection;
 
     /** The URL is from `rmb-peer app add`, by default in RMB_REDIS. The first call connects. */
@@ -96,6 +100,7 @@ final class Client implements Caller
      * @param int $keep how long it may wait for its receiver
      * @param ?string $key an idempotency key: the receiver delivers only the first message that has it
      * @param ?string $orderingKey the message keeps its order only with those that have the same one
+     * @param ?DateTimeInterface $notBefore it waits at its receiver until this time, which must be within `$keep`
      * @throws RmbError
      */
     public function send(
@@ -107,14 +112,20 @@ final class Client implements Caller
         ?string $orderingKey = null,
         float $timeout = 30,
         ?string $traceparent = null,
+        ?DateTimeInterface $notBefore = null,
     ): Receipt {
-        $fields = ['cmd' => $command, 'exp' => 0, 'keep' => $keep, 'one_way' => true, 'receipt' => 'accepted'];
+        $oneWay = $notBefore ? ['not_before' => self::utcText($notBefore)] : true;
+        $fields = ['cmd' => $command, 'exp' => 0, 'keep' => $keep, 'one_way' => $oneWay, 'receipt' => 'accepted'];
         $fields += array_filter(['key' => $key, 'ordering_key' => $orderingKey], 'is_string');
         $fields += array_filter(['traceparent' => $traceparent]);
         $exchange = new Exchange($this->connection, $timeout);
         $responses = $exchange->run([$site], $fields, $payload);
         foreach ($responses as $response) {
             $error = Entry::error($response);
+            if ($error?->getMessage() === self::NO_SCHEDULING) {
+                $reason = 'the local gateway cannot schedule messages; upgrade it to 0.8.0';
+                throw new RmbError(501, "the message was not sent: $reason", mayHaveRun: false);
+            }
             if ($error) {
                 $mayHaveRun = $error->mayHaveRun || isset($responses[1]);
                 throw new RmbError($error->getCode(), $error->getMessage(), $mayHaveRun, $error->uid);
@@ -137,5 +148,10 @@ final class Client implements Caller
     public function close(): void
     {
         $this->connection->close();
+    }
+
+    private static function utcText(DateTimeInterface $time): string
+    {
+        return gmdate('Y-m-d\TH:i:s', $time->getTimestamp()) . $time->format('.u\Z');
     }
 }

@@ -41,6 +41,7 @@ function optionsOf(order) {
     key: order.key,
     traceparent: order.traceparent,
     orderingKey: order.ordering_key,
+    notBefore: order.not_before && new Date(order.not_before),
   };
 }
 

@@ -71,6 +71,7 @@ function send(Client $client, object $order): array
 {
     $options = array_intersect_key((array) $order, array_flip(['keep', 'key', 'timeout', 'traceparent']));
     $options['orderingKey'] = $order->ordering_key ?? null;
+    $options['notBefore'] = isset($order->not_before) ? new DateTimeImmutable($order->not_before) : null;
     return ['uid' => $client->send($order->site, $order->command, payload($order), ...$options)->uid];
 }
 

@@ -85,6 +85,8 @@ class Operations:
 
     async def send(self, site, command, timeout, keep=3600, **fields):
         options = {name: fields.get(name) for name in ("key", "ordering_key", "traceparent")}
+        if "not_before" in fields:
+            options["not_before"] = datetime.fromisoformat(fields["not_before"])
         receipt = await self.client.send(site, command, fields["json"], keep_s=keep, timeout_s=timeout, **options)
         return {"uid": receipt.uid}
 

@@ -7,6 +7,7 @@ import (
 	"log"
 	"os"
 	"sync"
+	"time"
 
 	"rmb-peer/rmb"
 )
@@ -20,10 +21,11 @@ type operation struct {
 	Text                                                *string
 	Bytes                                               []byte
 	Timeout, Keep                                       float64
-	FailFast                                            bool   `json:"fail_fast"`
-	NeedWorker                                          bool   `json:"need_worker"`
-	CancelWhen                                          string `json:"cancel_when"`
-	OrderingKey                                         string `json:"ordering_key"`
+	FailFast                                            bool      `json:"fail_fast"`
+	NeedWorker                                          bool      `json:"need_worker"`
+	CancelWhen                                          string    `json:"cancel_when"`
+	OrderingKey                                         string    `json:"ordering_key"`
+	NotBefore                                           time.Time `json:"not_before"`
 }
 
 var client *rmb.Client
@@ -68,7 +70,7 @@ func (o operation) run() object {
 	case "many":
 		return o.callMany(ctx)
 	case "send":
-		options := rmb.SendOptions{Timeout: duration(o.Timeout), Keep: duration(o.Keep), Key: o.Key, OrderingKey: o.OrderingKey, Traceparent: o.Traceparent}
+		options := rmb.SendOptions{Timeout: duration(o.Timeout), Keep: duration(o.Keep), Key: o.Key, OrderingKey: o.OrderingKey, Traceparent: o.Traceparent, NotBefore: o.NotBefore}
 		receipt, err := client.Send(ctx, o.Site, o.Command, o.payload(), &options)
 		return report(object{"uid": receipt.UID}, err)
 	}

@@ -30,6 +30,10 @@ public final class RmbClient implements AutoCloseable {
   /** Only the gateway's own timeout errors name the cause, and the silent members of a group. */
   private static final int REPORT_MS_MAX = 10_000;
 
+  /** How a gateway before 0.8.0 rejects a scheduled message. */
+  private static final String NO_SCHEDULING =
+      "malformed request: `one_way` must be true or false";
+
   private final Set<Call> open = ConcurrentHashMap.newKeySet();
   // Runs the application's callbacks, which may block. Idle threads end by themselves.
   private final Executor callbacks =
@@ -134,6 +138,10 @@ public final class RmbClient implements AutoCloseable {
     var responses = await(start(site, command, payload, options.fields(), options.timeout, 0));
     for (var response : responses) {
       RmbException error = Outcome.from(response).error();
+      if (error != null && error.getMessage().equals(NO_SCHEDULING)) {
+        String reason = "the local gateway cannot schedule messages; upgrade it to 0.8.0";
+        throw new RmbException(501, "the message was not sent: " + reason, false);
+      }
       if (error != null) {
         boolean mayHaveRun = error.mayHaveRun() || responses.size() > 1;
         throw new RmbException(error.code(), error.getMessage(), mayHaveRun, error.uid());

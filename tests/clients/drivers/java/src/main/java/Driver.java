@@ -130,6 +130,9 @@ public class Driver {
         .withTraceparent(order.optString("traceparent", null))
         .withKey(order.optString("key", null))
         .withOrderingKey(order.optString("ordering_key", null));
+    if (order.has("not_before")) {
+      options = options.withNotBefore(OffsetDateTime.parse(order.getString("not_before")).toInstant());
+    }
     if (order.has("keep")) {
       options = options.withKeep(Duration.ofSeconds(order.getLong("keep")));
     }
