@@ -6,8 +6,16 @@ const SUBSCRIPTION = { ver: 1, top: "prices", ret: "shop.prices", from: ["office
 
 export const prices = new Map();
 
-function update({ id, article, cents }) {
-  if (id > (prices.get(article)?.id ?? 0)) prices.set(article, { id, cents });
+function update({ id, article, cents, starts }) {
+  const old = prices.get(article);
+  const isNewer = !old || (Date.parse(starts) - Date.parse(old.starts) || id - old.id) > 0;
+  if (isNewer) prices.set(article, { id, cents, starts });
+}
+
+// The shop's gateway holds a scheduled price until it starts.
+export function startPrice(price) {
+  console.log(`${Date.now() / 1000} price ${price.id} starts`);
+  update(price);
 }
 
 export async function followPrices(client) {

@@ -2,7 +2,7 @@
 import { once } from "node:events";
 import express from "express";
 import { Client, RmbError, serve } from "rmb-peer";
-import { followPrices, prices } from "./prices.mjs";
+import { followPrices, prices, startPrice } from "./prices.mjs";
 
 const stock = new Map([["tea", 12], ["coffee", 30]]);
 const client = new Client();
@@ -29,6 +29,9 @@ const server = app.listen(process.env.PORT, "127.0.0.1");
 await once(server, "listening");
 console.log("Listening at", server.address());
 followPrices(client);
-await serve("stock", (article) => ({ shop: process.env.SHOP, article, count: stock.get(article) ?? 0 }), { signal: stop.signal });
+await Promise.all([
+  serve("stock", (article) => ({ shop: process.env.SHOP, article, count: stock.get(article) ?? 0 }), { signal: stop.signal }),
+  serve("price.set", startPrice, { signal: stop.signal }),
+]);
 server.close(() => process.exit());
 setInterval(() => server.closeIdleConnections(), 100); // Node would keep serving a keep-alive connection

@@ -8,6 +8,9 @@ from math import inf
 RUNNING_S = 20
 """A crash can repeat only a handler that began at most this long before it."""
 
+LATE_S = 5
+"""A scheduled price may start this late. The product's two seconds hold for an idle site."""
+
 _MAY_WAKE = {
     "bug": {"durable_failed"},
     "disk": {"disk_exhausted", "store_failing", "store_unsuitable"},
@@ -55,6 +58,7 @@ class History:
         accepted, rows: the key and digest of each order and photo that a shop accepted, and that PostgreSQL has.
         runs: the time, key and attempt of each start of a handler.
         prices: a shop, its prices and those in PostgreSQL, at each comparison.
+        scheduled, price_starts: when each scheduled price is due, by id; for each shop, the ids it ran, and when.
         receipts, hub: for each shop, the numbers that its NATS server confirmed, and those in the hub's stream.
         closings, reports: when the last shop of each night began to signal, and when the nightly job ran.
         repairs: what did not recover by itself.
@@ -67,6 +71,8 @@ class History:
     rows: dict[str, str] = field(default_factory=dict)
     runs: list[tuple[float, str, int]] = field(default_factory=list)
     prices: list[tuple[str, dict | None, dict]] = field(default_factory=list)
+    scheduled: dict[int, float] = field(default_factory=dict)
+    price_starts: dict[str, list[tuple[int, float]]] = field(default_factory=dict)
     calls: list[Call] = field(default_factory=list)
     receipts: dict[str, list[int]] = field(default_factory=dict)
     hub: dict[str, list[int]] = field(default_factory=dict)
@@ -110,6 +116,13 @@ def prices(history):
             yield f"{shop} has the prices {seen}, and the office {expected}"
     for shop in set(history.shops) - {shop for shop, _, expected in history.prices if expected}:
         yield f"no price of {shop} was compared"
+    for number, due in history.scheduled.items():
+        if not any(event.kind == "line" and event.start < due < event.end for event in history.events):
+            yield f"no line was down when price {number} was due"
+        for shop in history.shops:
+            delays = [time - due for started, time in history.price_starts[shop] if started == number]
+            if len(delays) != 1 or not 0 <= delays[0] <= LATE_S:
+                yield f"{shop} started price {number} not once and on time, but with the delays {delays}"
 
 
 def calls(history):

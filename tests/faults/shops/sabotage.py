@@ -16,7 +16,7 @@ class SabotagedWeek(Week):
         world.sql("DELETE FROM sales_order WHERE id LIKE '%-2'")  # orders
         # The gateway deduplicates for each sender, so another shop can make the handler see a key again.
         world.run(SMALL_DISK, f"rmb-peer send office order.new 1 --key order-{CLOSING}-1 --wait finished")  # handlers
-        world.sql("INSERT INTO sales_price (article, cents) VALUES ('tea', 1)")  # prices
+        world.sql("INSERT INTO sales_price (article, cents, starts) VALUES ('tea', 1, now())")  # prices
         self.hub.use("office", lambda stream: stream.delete_msg("RECEIPTS", 2))  # bridge
         job = world.folder / "office/nightly.sh"
         job.write_text(job.read_text().replace("--name report", ""))

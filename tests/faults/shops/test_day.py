@@ -50,7 +50,7 @@ async def test_the_commands_of_the_readme():
     port = random.SystemRandom().randrange(500, 600) * 10
     readme = (ROOT / "examples/shops/README.md").read_text().replace("localhost:800", f"localhost:{port // 10}")
     examples = re.findall(r'(?m)^(curl .*?) +# [^"\n]*(.*)', readme)
-    assert len(examples) == 6
+    assert len(examples) == 7
     command = [sys.executable, "examples/shops/run.py", "--port", str(port)]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as company:
         try:

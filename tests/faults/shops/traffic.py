@@ -94,9 +94,14 @@ class Traffic:
         found = re.findall(r"(\d+\.\d+) saving '\d+/(\S+)', attempt (\d+)", log)
         return [(float(when), key, int(attempt)) for when, key, attempt in found]
 
+    def price_starts(self, shop):
+        """Return the id and time of each scheduled price that a shop's handler has run."""
+        log = (self._world.folder / shop / "web.log").read_text()
+        return [(int(number), float(when)) for when, number in re.findall(r"([\d.]+) price (\d+) starts", log)]
+
     def prices(self, site):
         """Return the cents of each article at a site, or `None` if a shop does not respond."""
         if site == "office":
-            return dict(self._world.sql("SELECT article, cents FROM sales_price ORDER BY id"))
+            return dict(self._world.sql("SELECT article, cents FROM sales_price WHERE starts <= now() ORDER BY starts"))
         with suppress(OSError):
             return {name: price["cents"] for name, price in self._world.http(site, "/prices")["prices"].items()}

@@ -20,6 +20,8 @@ from tests.support.waiting import PATIENCE_S
 _SAVING = "    model.objects.get_or_create("
 _BUG = '    share = model is Order and 1 / content["count"]\n'
 _COUNTING = "stock.get(article)"
+_NOTICE_S = 30
+"""How long before its start a price is scheduled."""
 
 
 class Week:
@@ -149,10 +151,12 @@ class Week:
 
     def _line(self):
         shop = self.random.choice(SHOPS)
+        cents = self._schedule_price(shop)
         with self._event("line", shop):
             with self._lasting(1.25):
                 self.world.disconnect(shop)
                 self._set_price()
+                _wait(lambda: (self.traffic.prices(shop) or {}).get("tea") == cents, _NOTICE_S + checker.LATE_S)
             self.world.connect(shop)
 
     def _stock(self):
@@ -217,6 +221,7 @@ class Week:
         history.rows, history.runs = self.traffic.rows(), self.traffic.runs()
         history.hub, history.reports = self.hub.receipts(), self.hub.reports()
         history.pages = self.pager.pages()
+        history.price_starts = {shop: self.traffic.price_starts(shop) for shop in SHOPS}
         self._compare_prices()
         for machine, name in self.world.running:
             if name != "web" and "Traceback" in (self.world.folder / machine / f"{name}.log").read_text():
@@ -253,6 +258,14 @@ class Week:
     def _set_price(self):
         article, cents = self.random.choice(("tea", "coffee", "cocoa")), self.random.randrange(100, 10_000)
         self.world.http("office", f"/prices/{article}/{cents}", b"")
+
+    def _schedule_price(self, shop):
+        """Schedule a price for tea, and return it once the gateway of this shop has it."""
+        due, cents = int(time.time()) + _NOTICE_S, self.random.randrange(10_000, 20_000)
+        price = self.world.http("office", f"/prices/tea/{cents}/at/{time.strftime('%T', time.gmtime(due))}", b"")
+        self.history.scheduled[price["id"]] = due
+        self.world.run("office", f"rmb-peer send {shop} stock 1 --wait delivered")  # it travels behind the price
+        return cents
 
     def _await_prices(self):
         last = self.traffic.prices("office")

@@ -1,4 +1,5 @@
 from django.db import models
+from django.utils import timezone
 
 
 class Order(models.Model):
@@ -12,7 +13,8 @@ class Photo(models.Model):
 
 
 class Price(models.Model):
-    """A change of a price. The one with the highest id applies."""
+    """A change of a price. The one that has started last applies."""
 
     article = models.TextField()
     cents = models.PositiveIntegerField()
+    starts = models.DateTimeField(default=timezone.now)

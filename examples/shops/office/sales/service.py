@@ -2,6 +2,7 @@
 import logging
 
 from django.db import InterfaceError, OperationalError
+from django.utils import timezone
 
 from rmb_peer.sdk import Request, Service
 
@@ -25,7 +26,8 @@ def save_photo(request: Request) -> None:
 
 @service.command("prices.list", retry_on=DATABASE_DOWN)
 def list_prices(request: Request) -> list[dict]:
-    return list(Price.objects.order_by("article", "-id").distinct("article").values())
+    started = Price.objects.filter(starts__lte=timezone.now())
+    return list(started.order_by("article", "-starts", "-id").distinct("article").values())
 
 
 def save_once(model, request: Request, content) -> None:

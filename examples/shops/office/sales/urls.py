@@ -1,7 +1,10 @@
 # The head office's web API.
+from datetime import datetime, time, timedelta
+
 from django.forms import model_to_dict
 from django.http import JsonResponse
 from django.urls import path
+from django.utils import timezone
 from django.views.decorators.http import require_http_methods
 
 from rmb_peer.sdk import Client, RmbSdkError, SyncClient
@@ -35,8 +38,26 @@ async def set_price(request, article, cents):
     return JsonResponse(price)
 
 
+@require_http_methods(["PUT"])
+def schedule_price(request, article, cents, at):
+    """Change a price at the next such time of day. The shops get it now, so they need no line then."""
+    try:
+        starts = datetime.combine(timezone.localdate(), time.fromisoformat(at), timezone.get_current_timezone())
+    except ValueError:
+        return JsonResponse({"error": "expected a time of day, such as 06:00"}, status=400)
+    if starts <= timezone.now():
+        starts += timedelta(days=1)
+    price = model_to_dict(Price.objects.create(article=article, cents=cents, starts=starts))
+    try:
+        shops.send("@shops", "price.set", price, not_before=starts)
+    except RmbSdkError as error:
+        return JsonResponse({"error": f"the shops may lack this price, so set it again: {error}"}, status=503)
+    return JsonResponse(price)
+
+
 urlpatterns = [
     path("", totals),
     path("stock/<shop>/<article>", stock),
     path("prices/<article>/<int:cents>", set_price),
+    path("prices/<article>/<int:cents>/at/<at>", schedule_price),
 ]
