@@ -112,7 +112,7 @@ class Pause:
         began_s: the Unix time at which it was added.
         command: the request's command.
         entry_at: the offset of the request in the member.
-        is_given_back: whether its worker asked for the retry; otherwise the worker died.
+        is_given_back: whether its worker asked for the retry, or it is scheduled; otherwise the worker died.
     """
 
     began_s: float
@@ -174,7 +174,16 @@ def life_s(entry: bytes, now_s: int, earlier_s: int = 0) -> int:
     is returned if `entry` is not a valid request, or if its timestamp is before the Unix time `earlier_s`.
     A one-way message also gets 0: only its entry shows that no service has finished it.
     """
+    return _life_s(_read(entry)[0], now_s, earlier_s)
+
+
+def life_unless_expired(entry: bytes, now_s: int, earlier_s: int) -> int | None:
+    """Return `life_s`, or `None` if the request is `overdue`. It parses the entry only once."""
     request, _ = _read(entry)
+    return None if request and request.expired(now_s) else _life_s(request, now_s, earlier_s)
+
+
+def _life_s(request: Request | None, now_s: int, earlier_s: int) -> int:
     if request is None or request.one_way or request.timestamp_s < earlier_s:
         return 0
     left_s = request.timestamp_s + request.expiration_s - now_s
@@ -190,6 +199,8 @@ def overdue(entry: bytes, now_s: int) -> GiveUp | None:
     if request is None or not request.expired(now_s):
         return None
     text = EXPIRED_TEXT if request.attempt == 1 else "request expired before its next attempt"
+    if request.is_scheduled:
+        text = "the scheduled message expired before a worker finished it"
     return _give_up(return_to, request.timestamp_s, now_s, EXPIRED, with_last_error(text, request.last_error))
 
 

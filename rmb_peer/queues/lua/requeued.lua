@@ -16,11 +16,12 @@ local function withdraw_waiting(command, request)
   if (redis.call("GET", tries_key(request)) or "0") == "0" then return false end -- no janitor has moved it
   if redis.call("LREM", "msgbus." .. command, -1, request) == 1 then return true end
   local ending = ":" .. #command .. ":" .. command .. request
-  for index = 0, math.huge do
+  local far = redis.call("TIME")[1] + 120 -- beyond any pause of `leases.py`; many messages may be scheduled for later
+  for index = 0, redis.call("ZCOUNT", LATER, "-inf", far) - 1 do
     local member = redis.call("ZRANGE", LATER, index, index)[1]
-    if not member then return false end
     if member:sub(-#ending) == ending then return redis.call("ZREM", LATER, member) == 1 end
   end
+  return false
 end
 
 -- Removes the request, wherever it is now.
