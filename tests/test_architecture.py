@@ -371,6 +371,7 @@ DIRECT_PARSERS = {
     "rmb_peer.durable.queue": ["Record"],
     "rmb_peer.durable.reports": ["Message"],
     "rmb_peer.endpoint.sealing.format_pins": ["FormatPin"],
+    "rmb_peer.inspection.sent_schedules": ["Record"],
     "rmb_peer.queues.records.backlog": ["Backlog"],
     # The journal, and parts of a message that has been counted.
     "rmb_peer.px.codec": ["kind"],

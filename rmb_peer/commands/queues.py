@@ -24,11 +24,13 @@ examples:
 service: requests queued for a service, aged from when they were sent. answers: reply lists that programs named in
 `ret`; one without a reader is not deleted. The gateway never trims a list; at 10,000 entries it returns error 429.
 Durable messages (`rmb-peer send`) are listed by the site for which they wait, with the reason. Requests
-that wait for a retry are listed by command, with the time and the last error of the next one.
+that wait for a retry are listed by command, with the time and the last error of the next one. Scheduled
+messages are listed with their times: by command, or by the site that has stored them. --limit ignores them.
 
 --json: one object per queue: name, what, entries, oldest_s, left_s (until the next deadline) and used_ratio (of a
 message's lifetime); null if unknown. If `what` is "durable", also site, twin, size_bytes, reason and has_error.
-If it is "retries", also next_at_s and reason.
+If it is "retries", also next_at_s and reason. If it is "scheduled", also next_at_s and last_at_s;
+if "scheduled at site", these and site and twin.
 
 exit codes:
   0  success
@@ -91,17 +93,19 @@ def _queues(store: "StoreReader", arguments: argparse.Namespace) -> int:
     from dataclasses import asdict
 
     from rmb_peer.inspection.durable_messages import queue_label
-    from rmb_peer.inspection.retries import retry_queues
+    from rmb_peer.inspection.retries import RetryQueue, ScheduledQueue, with_later
+    from rmb_peer.inspection.sent_schedules import SentQueue, sent_queues, sent_schedules
     from rmb_peer.inspection.store_reader import DurableQueue, clock_text, span_text
 
-    queues = store.queues()
-    retries = retry_queues(store)
+    queues = [*with_later(store.queues(), store), *sent_queues(sent_schedules(store), store.site_names())]
     if arguments.json:
-        for queue in (*queues, *retries):
+        for queue in queues:
             print_json(asdict(queue))
     else:
         durable = [queue for queue in queues if isinstance(queue, DurableQueue)]
-        others = [queue for queue in queues if not isinstance(queue, DurableQueue)]
+        retries = [queue for queue in queues if isinstance(queue, RetryQueue)]
+        scheduled = [queue for queue in queues if isinstance(queue, ScheduledQueue)]
+        others = [queue for queue in queues if not isinstance(queue, DurableQueue | RetryQueue | ScheduledQueue)]
         rows = [(printable(q.name), q.what, str(q.entries), span_text(q.oldest_s)) for q in others]
         print_table(("queue", "what", "entries", "oldest"), rows, numbers={2, 3})
         if durable:
@@ -124,5 +128,14 @@ def _queues(store: "StoreReader", arguments: argparse.Namespace) -> int:
                 for q in retries
             ]
             print_table(("retries for", "entries", "oldest", "next", "last error"), commands, numbers={1, 2})
-    over = arguments.limit is not None and any(queue.entries > arguments.limit for queue in queues)
+        if scheduled:
+            print()
+            labels = [queue_label(q.site, q.twin) if isinstance(q, SentQueue) else q.name for q in scheduled]
+            times = [
+                (printable(label), str(q.entries), clock_text(q.next_at_s), clock_text(q.last_at_s))
+                for label, q in zip(labels, scheduled, strict=True)
+            ]
+            print_table(("scheduled for", "entries", "next", "last"), times, numbers={1})
+    longest = max(queue.entries for queue in queues if not isinstance(queue, ScheduledQueue))
+    over = arguments.limit is not None and longest > arguments.limit
     return EXIT_FAILED if over else EXIT_OK

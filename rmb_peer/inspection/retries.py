@@ -1,10 +1,9 @@
-"""The requests that wait for another attempt, for `where` and `queues`."""
+"""The requests that wait for another attempt or for their scheduled time, for `where` and `queues`."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
-from itertools import islice
+from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
 from redis.exceptions import ResponseError
@@ -18,7 +17,7 @@ _PAGE = 16
 """Requests per Redis command. Each may be a large message."""
 
 SAMPLE_MAX = 1000
-"""Number of retries that a health check reads."""
+"""Number of retries and scheduled messages that a health check reads: those that are due first."""
 
 
 class _Store(Protocol):
@@ -29,7 +28,10 @@ class _Store(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class WaitingRetry:
-    """A request whose attempt number `attempt` is due at `due_s`. Times are Unix seconds."""
+    """A request whose attempt number `attempt` is due at `due_s`. Times are Unix seconds.
+
+    If it `is_scheduled`, that is its first attempt, and it has no `reason`.
+    """
 
     uid: str
     command: str
@@ -38,6 +40,7 @@ class WaitingRetry:
     due_s: float
     reason: str
     expires_s: int
+    is_scheduled: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,9 +51,17 @@ class RetryQueue(Queue):
     reason: str = ""
 
 
-def waiting_retries(store: _Store) -> Iterator[WaitingRetry]:
-    """Yield the requests that wait for another attempt."""
-    for member, due_s in members(store):
+@dataclass(frozen=True, slots=True)
+class ScheduledQueue(Queue):
+    """The scheduled messages of one command, with the Unix times of the next and the last one. They have no age."""
+
+    next_at_s: float = 0
+    last_at_s: float = 0
+
+
+def waiting_retries(store: _Store, count_max: int | None = None) -> Iterator[WaitingRetry]:
+    """Yield the requests that wait for their time: all, or at most `count_max` that are due first."""
+    for member, due_s in members(store) if count_max is None else _first_members(store, count_max):
         if (pause := parse_pause(member)) is None or not 0 <= due_s < 2**35:
             continue
         try:
@@ -67,22 +78,52 @@ def waiting_retries(store: _Store) -> Iterator[WaitingRetry]:
             due_s,
             reason or "no reason",
             request.timestamp_s + request.expiration_s,
+            pause.is_given_back and request.is_scheduled,
         )
 
 
-def retry_queues(store: _Store, count_max: int | None = None) -> list[RetryQueue]:
-    """Return a summary for each command that has waiting retries, of which it reads at most `count_max`."""
-    by_command = defaultdict(set)  # a scan can repeat a member
-    for retry in islice(waiting_retries(store), count_max):
-        by_command[retry.command].add(retry)
+def with_later(queues: Iterable[Queue], store: _Store, count_max: int | None = None) -> list[Queue]:
+    """Return `queues` and `later_queues`. Scheduled messages do not count in the row of the whole retry set."""
+    later = later_queues(store, count_max)
+    scheduled = sum(queue.entries for queue in later if isinstance(queue, ScheduledQueue))
     found = []
+    for queue in queues:
+        if queue.name != keys.LATER or not scheduled:
+            found.append(queue)
+        elif count_max is not None and queue.entries > count_max:
+            found.append(replace(queue, what="scheduled, or waiting for a retry"))
+        elif queue.entries > scheduled:
+            found.append(replace(queue, entries=queue.entries - scheduled))
+    return [*found, *later]
+
+
+def later_queues(store: _Store, count_max: int | None = None) -> list[Queue]:
+    """Return a summary of each command's retries and of its scheduled messages, as `waiting_retries` finds them."""
+    groups = defaultdict(set)  # a scan can repeat a member
+    for retry in waiting_retries(store, count_max):
+        groups[retry.is_scheduled, keys.command_list(retry.command)].add(retry)
+    found = list[Queue]()
     now_s = store.now_s()
-    for command, retries in sorted(by_command.items()):
+    for (is_scheduled, name), retries in sorted(groups.items()):
         first = min(retries, key=lambda retry: retry.due_s)
+        if is_scheduled:
+            last_s = max(retry.due_s for retry in retries)
+            found.append(ScheduledQueue(name, "scheduled", len(retries), None, first.due_s, last_s))
+            continue
         age_s = max(0.0, round(now_s - min(retry.sent_s for retry in retries), 1))
-        queue = RetryQueue(keys.command_list(command), "retries", len(retries), age_s, first.due_s, first.reason)
+        queue = RetryQueue(name, "retries", len(retries), age_s, first.due_s, first.reason)
         found.append(queue.with_lifetimes([(retry.sent_s, retry.expires_s) for retry in retries], now_s))
     return found
+
+
+def _first_members(store: _Store, count_max: int) -> Iterator[tuple[bytes, float]]:
+    """Unlike a random sample, these include the retries even among many messages for tomorrow."""
+    with suppress(ResponseError):  # the key is not a sorted set; the gateway logs that
+        for at in range(0, count_max, _PAGE):
+            if not (rows := store.call("ZRANGE", keys.LATER, at, min(at + _PAGE, count_max) - 1, "WITHSCORES")):
+                return
+            is_flat = isinstance(rows[0], bytes)  # RESP 2
+            yield from zip(rows[::2], map(float, rows[1::2]), strict=True) if is_flat else rows
 
 
 def members(store: _Store) -> Iterator[tuple[bytes, float]]:

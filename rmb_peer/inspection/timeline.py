@@ -93,7 +93,12 @@ def timeline(trace: Trace, now_s: float) -> Timeline:
         since_s = max([place.accepted_s, *(event.at_ms / 1000 for event in events[:1])])  # `accepted_s` is rounded down
         steps.append(TimelineStep(since_s, "waiting", summary, facts, "store", ""))
         steps.append(TimelineStep(place.deadline_s, "deadline", "its `keep` ends at this time", {}, "store", ""))
-    for retry in trace.retries:
+    if due_s := _scheduled_s(trace, verdict, now_s):
+        scheduled = f"scheduled for {clock_text(due_s)}"
+        summary = f"{scheduled}; {summary}" if trace.waiting or verdict == "failed" else scheduled
+        verdict = "failed" if verdict == "failed" else "under way"
+        steps.append(TimelineStep(due_s, "scheduled", "it does not run before this time", {}, "store", ""))
+    for retry in (one for one in trace.retries if not one.is_scheduled):
         verdict = "under way"
         summary = f"it waits until {clock_text(retry.due_s)} for attempt {retry.attempt}: {retry.reason}"
         facts = {"command": retry.command, "attempt": retry.attempt, "why": retry.reason}
@@ -102,6 +107,14 @@ def timeline(trace: Trace, now_s: float) -> Timeline:
         verdict = "under way"
         summary = "a service is processing it"
     return Timeline(trace.uid, tuple(sorted(steps, key=lambda step: step.at_s)), verdict, summary)
+
+
+def _scheduled_s(trace: Trace, verdict: Verdict, now_s: float) -> float:
+    """Return the Unix time for which a scheduled message still waits, at this site or another; otherwise 0."""
+    stored = [retry.due_s for retry in trace.retries if retry.is_scheduled] + [one.due_s for one in trace.schedules]
+    has_ended = verdict == "failed" or any(event.code in _ENDINGS or "cancel" in event.code for event in trace.events)
+    noted = [] if has_ended else [event.fields.get("not_before") for event in trace.events]  # for the list of messages
+    return max(trace.not_before_s, *stored, *(due_s for due_s in noted if type(due_s) is int and due_s > now_s), 0)
 
 
 def as_json(message: Timeline) -> dict[str, Any]:
@@ -118,6 +131,8 @@ def _step(event: Event) -> TimelineStep:
 
 
 def _label(event: Event) -> str:
+    if event.fields.get("not_before"):
+        return "stored at the receiver until its scheduled time"
     return (
         "rejected here" if event.code == "refused" and "source" in event.fields else CODES.get(event.code, event.code)
     )

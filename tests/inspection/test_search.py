@@ -6,6 +6,7 @@ from typing import Any
 from rmb_peer.inspection.search import in_order, traces_of, uids_of
 from rmb_peer.inspection.store_reader import Letter, OutboxEntry, PendingState
 from rmb_peer.queues.base import PendingRequest
+from rmb_peer.queues.keys import LATER
 from rmb_peer.queues.records.journal_chunks import Event
 
 
@@ -33,8 +34,11 @@ class Store:
         return iter(())
 
     def call(self, *words: object) -> tuple[int, list[object]]:
-        self.read.append("retries")
+        self.read.append("retries" if words[1] == LATER else "awaited")
         return 0, []
+
+    def now_s(self) -> float:
+        return 0
 
     def waiting(self, uid: str) -> list[object]:
         return []
@@ -56,7 +60,7 @@ def test_each_part_is_read_once() -> None:
     assert [event.at_ms for event in first.events] == [1, 3]
     assert [event.at_ms for event in second.events] == [0, 2]
     assert [entry.id for entry in first.outbox] == ["1-0"]
-    assert sorted(store.read) == ["journal", "leased", "letters", "outbox", "retries"]
+    assert sorted(store.read) == ["awaited", "journal", "leased", "letters", "outbox", "retries"]
 
 
 def test_what_only_one_part_knows() -> None:

@@ -14,7 +14,7 @@ from rmb_peer.gateway.monitoring.status_tables import Activity
 from rmb_peer.gateway.monitoring.status_view import SERIES, numbers_of, view_of
 from rmb_peer.inspection.dead_groups import letter_groups
 from rmb_peer.inspection.recent_messages import recent_messages
-from rmb_peer.inspection.retries import SAMPLE_MAX, retry_queues
+from rmb_peer.inspection.retries import SAMPLE_MAX, with_later
 from rmb_peer.inspection.search import traces_of, uids_of
 from rmb_peer.inspection.store_reader import Queue, StoreReader
 from rmb_peer.inspection.timeline import as_json, timeline
@@ -98,7 +98,7 @@ class GatewaySource:
             store = StoreReader(redis)
             try:
                 facts = store.site_facts()
-                queues = [*store.queues(), *retry_queues(store, SAMPLE_MAX)]
+                queues = with_later(store.queues(), store, SAMPLE_MAX)
                 problem = store.problem()
             except RedisError as error:
                 return {"store_trouble": reason_of(error)}, None, None, None
