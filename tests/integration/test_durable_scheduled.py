@@ -66,7 +66,7 @@ async def test_a_waiting_message_holds_up_nothing_and_its_cancellation_frees_its
     fields = {"key": "once", "ordering_key": "k", "keep": 3 * 86400, "exp": 600}
     uid = (await delivered(a, at_s, **fields))["uid"]
     assert await b.redis.zscore(durable_keys.OWED_DEADLINES, f"{a.twin} {uid}") > at_s + 600
-    assert await a.redis.zscore(durable_keys.AWAITED_DEADLINES, f"{b.twin} {uid}") > at_s + 600
+    assert await a.redis.zscore(durable_keys.AWAITED_DEADLINES, f"{b.twin} {uid}") > at_s + 600 + fields["keep"]
     assert await b.redis.zcount(f"{durable_keys.KEYS_PREFIX}{a.twin}", at_s + 86400, "+inf") == 1
     await send(a, None, json="now", ordering_key="k")
     await b.respond(received := await b.pop("msgbus.prices"))
