@@ -1,10 +1,13 @@
 """Which reports gather, and the calls to Redis that a message no longer needs."""
 
+import asyncio
+
 import pytest
 
-from rmb_peer.durable import queue
+from rmb_peer.durable import keys, queue
 from rmb_peer.durable.reports import Reply
 from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.pb.durable_pb2 import Message
 from rmb_peer.queues.codec.messages import OutgoingResponse
 from tests.durable.test_local_programs import Site
 from tests.durable.test_local_programs import site as site
@@ -76,3 +79,15 @@ async def test_a_selection_is_last_only_at_the_end_of_its_queue(site: Site) -> N
     assert await select(count_max=2) == (2, False)
     assert await select(bytes_max=1) == (1, False)
     assert await select(aliases=["8"]) == (2, False)
+
+
+async def test_overtaken_requests_are_read_in_limited_pages(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queue, "STOP_BYTES_MAX", 1500)
+    uids = [await site.send(json="x" * 1000) for _ in range(5)]
+    ids = await site.local.queue.first("7")
+    await site.redis.set(keys.MESSAGE_PREFIX + str(ids[0]), "damaged")
+    page, rest = await site.local.queue.first_records(ids)
+    assert ([one for one, _ in page], rest) == (ids[1:3], ids[3:])
+    reports = [Message(kind=Message.RESPONSE, uid=uid, payload=b"%d" % at) for at, uid in enumerate(uids)]
+    await asyncio.gather(*(site.local.pushes(7, reports, True) for _ in range(2)))
+    assert (await site.told(), await site.local.queue.first("7")) == ([1, 2, 3, 4], ids[:1])
