@@ -29,6 +29,7 @@ from rmb_peer.queues.keys import LATER, LIST_ENTRIES_MAX, PROBE
 from rmb_peer.queues.lists.held_senders import Filling
 from rmb_peer.queues.lists.service_lists import DURABLE_FRACTION, ServiceLists
 from rmb_peer.queues.records.journal import Journal
+from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.connection import LARGE_BYTES
 from rmb_peer.store.script import Script
@@ -41,6 +42,9 @@ STATE_S = 3 * wire.KEEP_S_MAX
 
 PARDON_BYTES = 128 * 1024
 """The progress of an awaited report that restores an outsider's budget, which its pieces would otherwise exhaust."""
+
+COUNT_S_MAX = 2.0
+"""The longest that a batch with scheduled messages waits for their first count. Its sender then offers it again."""
 
 _LOG = get_logger("durable")
 
@@ -235,7 +239,8 @@ class Receiver:
         if kept_out is not None:
             share = self._lists.share(source)
             self._lists.held.turned_away(share, source, kept_out, Filling.FAILED_COPIES, time.monotonic())
-        waits = self.is_held(source) or kept_out is not None
+        is_early = ack.has_scheduled and not await is_set_within(self._lists.is_counted, COUNT_S_MAX)
+        waits = is_early or self.is_held(source) or kept_out is not None
         lives_s = [] if waits else await self._lists.admit_in_order(deliveries, self._store)
         scheduled = [index for index, push in enumerate(pushes[: len(lives_s)]) if push.due_s]
         for index in scheduled:
