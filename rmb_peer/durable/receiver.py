@@ -247,7 +247,8 @@ class Receiver:
             push = pushes[index]
             if not await self._lists.admit_scheduled(source, push.list_name, len(push.value), self._store):
                 rejections[index] = wire.TOO_MANY_SCHEDULED
-        arguments = _arguments(source, batch, rejections, pushes, lives_s, signers, self.is_cancelling(source))
+        exempt = self._lists.scheduled.exempt
+        arguments = _arguments(source, batch, rejections, pushes, lives_s, signers, self.is_cancelling(source), exempt)
         large = any(len(push.value) >= LARGE_BYTES for push in pushes)
         ack.stop, evicted, *reply = await self._store.run(self._script, arguments, large)
         results = reply[::2]
@@ -334,6 +335,7 @@ def _arguments(
     lives_s: Sequence[int],
     signers: Signers | None,
     repeats_wait: bool,
+    exempt: Callable[[str], int],
 ) -> tuple[bytes | str | int, ...]:
     """Return the arguments of `receiving.lua`. Messages beyond `lives_s` exceed a quota."""
     now_s = int(time.time())
@@ -353,7 +355,7 @@ def _arguments(
         )
         arguments += (wire.key_digest(message.key) if has_key else b"",)
         arguments += (max(now_s + min(message.keep_s, wire.KEEP_S_MAX), max(now_s, push.due_s) + KEY_S_MIN),)
-        arguments += (signers.use_of(message) if signers and has_key else b"", len(push.then))
+        arguments += (signers.use_of(message) if signers and has_key else b"", exempt(push.list_name), len(push.then))
         for command in push.then:
             arguments += (len(command), *command)
     return tuple(arguments)

@@ -1,7 +1,7 @@
 """The script `deliver.lua`: its arguments and results. No I/O."""
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import orjson
 
@@ -39,6 +39,8 @@ def deliver_arguments(
     letters: Sequence[DeadLetter] = (),
     entries: Sequence[str] = (),
     large_entries: Collection[str] = (),
+    *,
+    exempt: Mapping[str, int] | None = None,
 ) -> tuple[bytes, ...]:
     """Return the script's arguments. The value of each delivery is at its index plus one.
 
@@ -50,6 +52,7 @@ def deliver_arguments(
         letters: the dead letters to add.
         entries: the outbox entries to delete.
         large_entries: those among them whose content has its own key.
+        exempt: by list, the entries that do not count against its length limit.
     """
     words: list[str | int] = []
     all_marks: list[str] = []
@@ -65,7 +68,7 @@ def deliver_arguments(
         marks_s = min(ttl_s, (kept_s if alone else 2 * kept_s) + MARKS_SPARE_S)
         how = "e" if ours else "a"
         words += name, len(marks), marks_s, mode, life_s, how, uid, "" if alone else str(twin), str(kept_s)
-    plan: list[object] = [words, *digests_and_names(all_marks), is_compact]
+    plan: list[object] = [words, *digests_and_names(all_marks), is_compact, exempt or {}]
     if letters or entries:
         described = [(letter.kind, letter.reason, letter.uid, letter.list_name) for letter in letters]
         plan += described, list(entries), [keys.OUTBOX_LARGE_PREFIX + entry for entry in large_entries]

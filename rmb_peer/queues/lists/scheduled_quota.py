@@ -34,6 +34,7 @@ class ScheduledQuota:
         self._waiting: dict[tuple[int, str], Retries] = {}
         self._counts = Counter[int]()
         self._sizes = Counter[int]()
+        self._of_list = Counter[str]()
         self._bytes = 0
         self.count = 0
 
@@ -55,6 +56,7 @@ class ScheduledQuota:
         self._waiting.setdefault((twin, name), Retries()).add(count, size_bytes)
         size_bytes += count * OVERHEAD_BYTES
         self._counts[twin] += count
+        self._of_list[name] += count
         self._sizes[twin] += size_bytes
         self._bytes += size_bytes
         self.count += count
@@ -71,4 +73,10 @@ class ScheduledQuota:
             if gone > 0:
                 self._quotas.add_all(name, twin, [max(0, gone_bytes) // gone] * gone, math.inf, now_s, False)
                 self._quotas.pushed(name, sys.maxsize, gone - 1)  # the length is unknown
+                self._quotas.note_released(name, self._quotas.released(name) + gone)
         self._waiting = dict(found)
+        self._of_list = +self._of_list
+
+    def exempt(self, name: str) -> int:
+        """Return by how much the list `name` may exceed its length limit. Those that wait may be in it by now."""
+        return max(0, self._of_list[name]) + self._quotas.released(name)
