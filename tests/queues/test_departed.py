@@ -1,12 +1,16 @@
 """The requests of departed sites in a real Redis."""
 
 import json
+import time
 
 import pytest
 
+from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys
+from rmb_peer.queues.codec.messages import incoming_request
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.dead.departed import DepartedRequests
+from rmb_peer.queues.dead.withheld import WithheldLetters
 from rmb_peer.queues.leasing.leases import LeaseList
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
@@ -60,3 +64,19 @@ async def test_a_retry_needs_a_flag_and_keeps_the_order(site, store_of_worker):
     assert refused.code == 1 and "--any-sender" in refused.err and not await redis.exists(LIST)
     assert (await run_peer(*retry, "--any-sender")).code == 0
     assert [json.loads(one)["ref"] for one in await redis.rpop(LIST, 300)] == [f'"{number}' for number in range(300)]
+
+
+async def test_a_scheduled_message_counts_as_untaken_and_returns_to_its_time(site):
+    redis, requests = site
+    await requests.store({7: "was removed"}, {7: "note"})
+    due_s = int(time.time()) + 3000
+    fields = {"payload": b"", "tags": None, "schema": None, "sealed": False, "one_way": True, "not_before_s": due_s}
+    raw = incoming_request(uid="u", source=Address(7), command="work", expiration_s=60, timestamp_s=due_s, **fields)
+    await redis.zadd(keys.LATER, {b"00000000000000001:4:work" + raw: due_s})
+    await redis.hset("rmb:durable:owed:7 u", "request", "")
+    assert await requests.move() == 1
+    ((_, stored),) = await redis.xrange(keys.DEAD)
+    assert (stored[b"reason"], stored[b"sender"]) == (b"was removed", b"note")
+    (letter,) = await (letters := WithheldLetters(requests._store)).read()
+    assert await letters.requeue(letter, "")
+    assert (await redis.zcount(keys.LATER, due_s, due_s), await redis.exists(LIST)) == (1, 0)

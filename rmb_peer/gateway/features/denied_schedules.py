@@ -1,0 +1,62 @@
+"""Fails the scheduled messages that the access rules have come to deny while they wait."""
+
+import asyncio
+import json
+import time
+from contextlib import suppress
+
+from rmb_peer.durable.keys import OWED_DEADLINES
+from rmb_peer.endpoint.gate import Gate
+from rmb_peer.gateway.features.durable_setup import Queues
+from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.queues.lists.cancel_search import pause_after, search_script
+from rmb_peer.queues.lists.retry_census import REST_FACTOR
+from rmb_peer.registry.network_view import NetworkView
+from rmb_peer.runtime.concurrency.tasks import is_set_within
+from rmb_peer.store.exceptions import ResponseError
+
+REST_S_MIN = 2.0
+"""Least seconds between two searches, unless the rules change. A denial may become certain without any event."""
+
+
+class DeniedSchedules:
+    """Searches the retry set in paced steps, while it has scheduled messages."""
+
+    def __init__(self, gate: Gate, view: NetworkView | None, queues: Queues) -> None:
+        self._gate = gate
+        self._view = view
+        self._queues = queues
+        self._script = search_script("denied_search.lua", OWED_DEADLINES)
+        self._is_due = asyncio.Event()
+        gate.watch(lambda twin: None, self._is_due.set)
+
+    async def run(self) -> None:
+        """Follow the rules until cancelled."""
+        await self._queues.service_lists.is_counted.wait()
+        while True:
+            self._is_due.clear()
+            began_s = time.monotonic()
+            at = 0
+            with suppress(ResponseError):  # the key has another type, which the janitor reports
+                while at >= 0 and self._queues.service_lists.scheduled.count:
+                    at = await self._step(at)
+            await is_set_within(self._is_due, max(REST_S_MIN, REST_FACTOR * (time.monotonic() - began_s)))
+
+    async def _step(self, at: int) -> int:
+        """Read one part of the set, remove what is denied there, and return the index to continue at."""
+        began_s = time.monotonic()
+        following, *calls = await self._queues.store.run(self._script, (at, "later", "{}"))
+        if denied := {call: True for raw in calls if self._is_denied(call := raw.decode(errors="replace"))}:
+            following, *_ = await self._queues.store.run(self._script, (at, "later", json.dumps(denied)))
+        await pause_after(began_s)
+        return int(following)
+
+    def _is_denied(self, call: str) -> bool:
+        """Return whether a denial is certain. A suspension is none, and a removal is left to `DepartedSites`."""
+        sender, _, command = call.partition(" ")
+        twin = int(sender)
+        view = self._view
+        if view is not None and (view.pending is not None or COMMON not in view.loaded):
+            return False  # the twin may be a guest
+        gate = self._gate
+        return not (gate.why_unreachable(twin) or gate.allows(twin, command) or gate.policy.is_undecided(twin, command))
