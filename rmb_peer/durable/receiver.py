@@ -354,7 +354,8 @@ def _arguments(
             push.due_s,
         )
         arguments += (wire.key_digest(message.key) if has_key else b"",)
-        arguments += (max(now_s + min(message.keep_s, wire.KEEP_S_MAX), max(now_s, push.due_s) + KEY_S_MIN),)
+        ends_s = now_s + min(message.keep_s, wire.KEEP_S_MAX), push.due_s + min(message.report_keep_s, wire.KEEP_S_MAX)
+        arguments += (max(*ends_s, max(now_s, push.due_s) + KEY_S_MIN),)
         arguments += (signers.use_of(message) if signers and has_key else b"", exempt(push.list_name), len(push.then))
         for command in push.then:
             arguments += (len(command), *command)

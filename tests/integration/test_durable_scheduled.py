@@ -100,6 +100,44 @@ async def test_the_receiver_cancels_it_and_dead_retry_keeps_its_time(net: Networ
     assert (await a.pop())["err"]["code"] == 499
 
 
+@pytest.mark.parametrize("is_running", [True, False])
+async def test_a_cancellation_at_the_receiver_frees_the_key(net: Network, is_running: bool) -> None:
+    a, b = net.sites
+    await a.redis.delete(keys.DEAD)
+    at_s = int(time.time()) + 3000
+    key = f"corrected-{is_running}"
+    uid = (await delivered(a, at_s, key=key, json="wrong"))["uid"]
+    if not is_running:
+        await b.gateway.kill()
+    assert await cancelled(b, *([uid] if is_running else ["--scheduled", "--site", str(a.twin)])) == 0
+    await send(a, at_s, key=key, json="right", receipt="delivered")
+    if not is_running:
+        await b.gateway.start()
+    entries = await a.pop_all(3)
+    assert [entry["err"]["code"] for entry in entries if entry["err"]] == [499]
+    assert not any("duplicate" in entry for entry in entries)
+    assert (await run_here(dead.main, "retry", "--all", "--redis", a.store.url)).code == 0
+    assert (await a.pop_all(2))[1].get("duplicate")  # the corrected message has the key now
+    (member,) = await b.redis.zrange(keys.LATER, 0, -1)
+    assert b'"right"' in member
+    await b.redis.zadd(keys.LATER, {member: 1})
+    await b.respond(await b.pop("msgbus.prices"))
+
+
+async def test_a_worker_has_the_whole_keep_from_the_scheduled_time(net: Network) -> None:
+    a, b = net.sites
+    keep_s = 7 * 86400
+    at_s = int(time.time()) + keep_s
+    uid = (await delivered(a, at_s, key="week", keep=keep_s))["uid"]
+    (member,) = await b.redis.zrange(keys.LATER, 0, -1)
+    entry = json.loads(member[member.index(b"{") :])
+    assert (entry["now"], entry["exp"]) in ((at_s, keep_s), (at_s, keep_s + 1))  # the sender rounds up
+    assert await b.redis.zcount(f"{durable_keys.KEYS_PREFIX}{a.twin}", at_s + keep_s, at_s + keep_s) == 1
+    assert await a.redis.zscore(durable_keys.AWAITED_DEADLINES, f"{b.twin} {uid}") > at_s + 2 * keep_s
+    assert await cancelled(a, uid) == 0
+    await a.pop()
+
+
 async def test_it_is_cancelled_before_it_travels(net: Network) -> None:
     a, b = net.sites
     await b.gateway.kill()
