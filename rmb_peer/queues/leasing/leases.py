@@ -207,7 +207,8 @@ def overdue(entry: bytes, now_s: int) -> GiveUp | None:
 def cancellation(entry: bytes, now_s: int) -> tuple[str, GiveUp]:
     """Return the source of a request that waits for a retry, and its end if the operator cancels it."""
     request, return_to = _read(entry)
-    text = with_last_error("the receiver's operator cancelled the retry", request.last_error if request else "")
+    what = "scheduled message" if request and request.is_scheduled else "retry"
+    text = with_last_error(f"the receiver's operator cancelled the {what}", request.last_error if request else "")
     return return_to.source if return_to else "", _give_up(return_to, 0, now_s, CANCELLED, text)
 
 
