@@ -1,7 +1,11 @@
 """Measure an allowed caller's rate while a denied twin floods the gateway: `python -m tests.benchmarks.denied_flood`.
 
 The relay has its default limits. Each round measures without and with the flood, which comes from a process of its own
-and starts within the measured time. The exit code is 1 if a median ratio is below `TARGET`.
+and starts within the measured time. The exit code is 1 if a median ratio is below its target.
+
+Floods of responses and errors have a lower target. The relay reads 5,000 of those a second from a blocked twin, but only
+100 requests, so that nobody can slow a twin by calling and then blocking it (`relay/delivery/blocks.py`). Rejecting
+them takes a fifth of a core in the process that also routes the caller's messages.
 """
 
 import argparse
@@ -30,6 +34,7 @@ from rmb_peer.sdk import DirectClient
 from tests.support.programs import network, new_secret
 
 TARGET = 0.8
+LOWER_TARGETS = {"responses": 0.7, "errors": 0.7}
 FLOODS = ("requests", "responses", "errors", "large", "rmb.1", "connections", "compressed")
 IN_FLIGHT, FLOOD_S_MAX = 16, 120
 
@@ -134,7 +139,8 @@ def main():
                 ratios.append(asyncio.run(ratio(Path(name), kind, options.seconds)))
         medians.append(statistics.median(ratios))
         print(f"{kind:12} {medians[-1]:.2f} of the rate ({min(ratios):.2f} to {max(ratios):.2f})", flush=True)
-    return int(min(medians) < TARGET)
+    targets = (LOWER_TARGETS.get(kind, TARGET) for kind in options.kinds)
+    return int(any(median < target for median, target in zip(medians, targets, strict=True)))
 
 
 if __name__ == "__main__":

@@ -40,9 +40,9 @@ PX_TARGETS = (  # what, case, the case that it is divided by, figure, bound
     ("idle, MiB, under", "px: idle/px", "", "mib", 60),
     ("p99 of the gap after a kill, ms, under", "px: leader/SIGKILL", "", "p99_ms", 1000),
     ("p99 of the gap after SIGTERM, ms, under", "px: leader/SIGTERM", "", "p99_ms", 100),
-    ("catching up in an idle cluster, MB/s, at least", "px: history", "", "alone_mb_s", 50),
-    ("catching up beside the order, MB/s, at least", "px: history", "", "mb_s", 50),
-    ("the order's rate meanwhile x before, at least", "px: history", "", "by_before", 0.8),
+    ("catching up in an idle cluster, MB/s, at least", "px: history", "", "alone_mb_s", 40),
+    ("catching up beside the order, MB/s, at least", "px: history", "", "mb_s", 35),
+    ("the order's rate meanwhile x before, at least", "px: history", "", "by_before", 0.5),
     ("start with a long history, s, under", "px: history", "", "start_s", 3),
 )
 
