@@ -3,9 +3,9 @@
 The relay has its default limits. Each round measures without and with the flood, which comes from a process of its own
 and starts within the measured time. The exit code is 1 if a median ratio is below its target.
 
-Floods of responses and errors have a lower target. The relay reads 5,000 of those a second from a blocked twin, but only
-100 requests, so that nobody can slow a twin by calling and then blocking it (`relay/delivery/blocks.py`). Rejecting
-them takes a fifth of a core in the process that also routes the caller's messages.
+Floods of responses and errors have a lower target. The relay reads 5,000 of those a second from a blocked twin, but
+only 100 requests, so that nobody can slow a twin by calling and then blocking it (`relay/delivery/blocks.py`).
+Rejecting them takes a fifth of a core in the process that also routes the caller's messages.
 """
 
 import argparse
