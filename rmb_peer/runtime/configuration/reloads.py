@@ -67,12 +67,14 @@ class Reloads(Generic[Config]):
     Attributes:
         config: the effective configuration: the initial one plus all changes applied since.
         failure: why the last reload was rejected, as a whole or in part; empty if it was not.
+        on_result: called after each reload, also after a rejected one.
     """
 
     def __init__(self, config: Config, log_name: str = "relay") -> None:
         """Start from the initial configuration, a frozen dataclass. Changes are logged to the logger `log_name`."""
         self.config = config
         self.failure = ""
+        self.on_result: Callable[[], None] = lambda: None
         self._log = get_logger(log_name)
         self._appliers: dict[str, Apply] = {}
         self._groups: list[tuple[frozenset[str], Callable[[Config], None]]] = []
@@ -120,6 +122,7 @@ class Reloads(Generic[Config]):
         except LocalError as error:
             event(self._log, logging.ERROR, "configuration not reloaded, the old one stays", reason=str(error))
             self.failure = str(error)
+            self.on_result()
             return None
         done = ReloadResult()
         known = self._appliers.keys() | {name for names, _ in self._groups for name in names}
@@ -140,6 +143,7 @@ class Reloads(Generic[Config]):
         if done.restart:
             event(self._log, logging.WARNING, "settings changed that need a restart", settings=done.restart)
         event(self._log, logging.INFO, "configuration reloaded", settings=done.applied)
+        self.on_result()
         return done
 
     def rejection(self) -> ReloadResult:

@@ -8,6 +8,8 @@ import pytest
 from rmb_peer.commands import topic
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.configuration.settings import NoRules
+from rmb_peer.gateway.monitoring.status import PUBLISH_EVERY_S
+from rmb_peer.protocol.errors import BadRequest
 from tests.gateway.stories.steps import (
     comes,
     healthy,
@@ -22,6 +24,22 @@ from tests.support.processes import run_here
 from tests.support.stepped.stories import story
 
 pytestmark = pytest.mark.slow
+
+
+@story
+async def test_the_stored_status_follows_a_reload_at_once(network):
+    def unreadable():
+        raise BadRequest("invalid TOML")
+
+    async def is_rejected():
+        await asyncio.sleep(PUBLISH_EVERY_S / 10)
+        return "reload_rejected" in hq.codes()
+
+    [hq] = await sites(network, "hq")
+    hq.gateway.reloads.reload(unreadable)
+    assert await is_rejected()
+    reload(hq)
+    assert not await is_rejected()
 
 
 @story
