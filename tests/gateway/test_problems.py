@@ -218,7 +218,7 @@ async def test_a_failed_scan_is_a_problem(site, tmp_path):
 
 
 async def test_every_code_is_tested_and_documented():
-    packages = ("gateway", "inspection", "endpoint", "registry", "embedded")
+    packages = ("gateway", "inspection", "endpoint", "registry", "embedded", "durable")
     paths = [path for name in packages for path in ROOT.glob(f"rmb_peer/{name}/**/*.py")]
     paths.append(ROOT / "rmb_peer/store/redundancy.py")
     arguments = re.findall(r'\bProblem\(\s*("[^,]+),', "".join(path.read_text() for path in paths))
