@@ -3,6 +3,8 @@
 import ast
 import re
 import shlex
+import sqlite3
+from contextlib import closing
 from fnmatch import fnmatch
 from importlib.util import find_spec
 
@@ -15,6 +17,7 @@ from relay.network.status import NetworkStatus
 from rmb_peer.commands import COMMANDS
 from rmb_peer.protocol import errors
 from rmb_peer.queues import keys
+from rmb_peer.sdk import Request
 from tests.manual.examples import TUTORIAL, in_page
 from tests.support.command_lines import PROGRAMS, check_command_line, flags_of, has_command
 from tests.support.processes import ROOT
@@ -26,6 +29,7 @@ PAGES = {
 LIBRARY_PAGES = sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("clients/*/README.md"))
 README = PAGES["README.md"]
 LINES_MAX = 119
+WAY_IN = ("README.md", "docs/concepts.md", "docs/tutorial.md", "docs/operations/production-checklist.md")
 
 
 def prose(text: str) -> str:
@@ -45,6 +49,33 @@ INLINE = [(page, code) for page, text in PAGES.items() for code in re.findall(r"
 def test_the_readme_fits_two_screens() -> None:
     """What is longer belongs on a page of docs/."""
     assert len(README.splitlines()) <= LINES_MAX
+
+
+@pytest.mark.parametrize("language_page", LIBRARY_PAGES)
+def test_the_way_in_is_short_and_has_one_pair_of_sites(language_page: str) -> None:
+    """A newcomer reads these pages, and the one for their language. Words count as in `wc -w`."""
+    text = "\n".join((ROOT / page).read_text() for page in (*WAY_IN, language_page))
+    assert len(text.split()) <= 4000
+    assert re.findall(r"\b(?:ghent|lisbon|porto|faro|braga)\b", text) == []
+
+
+def test_the_handler_that_is_safe_to_repeat_works_once() -> None:
+    """Once for each sender and key, or else uid. A run that fails leaves no id behind."""
+    [example] = in_page("docs/concepts.md", PAGES["docs/concepts.md"])
+    names: dict = {}
+    exec(example.code, names)
+    with closing(sqlite3.connect(":memory:")) as db:
+
+        def stock_after(source: str, uid: str, key: str | None = None) -> int:
+            names["sell"](Request(source, "sell", b'"tea"', None, None, uid, 0, key=key), db)
+            return db.execute("SELECT amount FROM stock").fetchone()[0]
+
+        db.execute(re.search("CREATE TABLE .*", example.code)[0])
+        with pytest.raises(sqlite3.OperationalError, match="stock"):
+            stock_after("7", "a")
+        db.execute("CREATE TABLE stock AS SELECT 'tea' AS article, 10 AS amount")
+        runs = [("7", "a"), ("7", "a"), ("7", "b", "order-1"), ("7", "c", "order-1"), ("8", "d", "order-1")]
+        assert [stock_after(*run) for run in runs] == [9, 9, 8, 8, 7]
 
 
 def test_the_first_screen_has_exactly_two_commands() -> None:

@@ -74,7 +74,7 @@ async def test_the_readme_works_and_a_closed_worker_lets_the_program_end(project
     readme = (ROOT / "clients/java/README.md").read_text(encoding="utf-8")
     (dependency,) = re.findall(r"```xml\n(.*?)```", readme, re.S)
     assert dependency in (project.directory / "pom.xml").read_text()
-    call, serve, offline = re.findall(r"```java\n(.*?)```", readme.replace("porto", "lisbon"), re.S)
+    call, serve, offline = re.findall(r"```java\n(.*?)```", readme.replace("office", "lisbon"), re.S)
     body = f"{{ {offline} }} {serve} {call} worker.close();"
     main = f"public static void main(String[] args) throws Exception {{ {body} }}"
     (project.directory / "App.java").write_text(f"import java.util.*; import rmbpeer.*; class App {{ {main} }}")

@@ -51,7 +51,7 @@ async def test_a_web_request_uses_the_package_and_the_example(bench, project):
 
 
 async def test_the_programs_of_the_readme_work(bench, project):
-    (project.directory / "call.php").write_text(CALL)
+    (project.directory / "call.php").write_text(CALL.replace("office", "lisbon"))
     (project.directory / "serve.php").write_text(SERVE)
     worker = await bench.start("php serve.php")
     caller = await bench.start("php call.php")
@@ -61,7 +61,7 @@ async def test_the_programs_of_the_readme_work(bench, project):
 
 async def test_the_readme_tests_without_a_network(project):
     (project.directory / "test.php").write_text(TEST)
-    assert await project.run("php test.php") == "HI, porto\nHI, test"
+    assert await project.run("php test.php") == "HI, shop\nHI, test"
 
 
 async def test_a_fake_client_lists_requests_and_returns_errors(project):

@@ -24,6 +24,7 @@ _PYTHON = "venv/bin/python -I"  # ignores PYTHONPATH, which leads to the whole c
 _PIP = f"env -u PYTHONPATH PIP_COMPILE=0 {_OUR_PYTHON} -m pip -q --disable-pip-version-check --python venv/bin/python"
 _README = (ROOT / "clients/python/README.md").read_text(encoding="utf-8")
 (_INSTALL,) = re.findall(r"(?m)^pip (install .*)", _README)
+_SERVE, _CALL, _TEST = re.findall(r"(?s)```python\n(.*?)```", _README)
 _SOURCES = shlex.join(str(ROOT / name) for name in ("rmb_peer", "pyproject.toml", "setup.py", "README.md", "LICENSE"))
 _NEEDS_FULL = "need the full package, rmb-peer"
 
@@ -74,9 +75,17 @@ async def test_the_rest_says_what_it_needs(project, arguments):
     assert _NEEDS_FULL in await project.run(f"! {_PYTHON} {arguments}")
 
 
+async def test_the_programs_of_the_readme_work(bench, project):
+    (project.directory / "serve.py").write_text(_SERVE)
+    (project.directory / "call.py").write_text(_CALL.replace("office", "lisbon"))
+    worker = await bench.start(f"{_PYTHON} serve.py")
+    caller = await bench.start(f"{_PYTHON} call.py")
+    assert await caller.end() == 0 and caller.output == "3\n", str(caller)
+    assert await worker.stop(), str(worker)
+
+
 async def test_the_readmes_test_needs_no_network(project):
-    (example,) = re.findall(r"(?s)```python\n(.*?)```", _README)
-    await project.run(f"env -u PYTHONPATH venv/bin/python -W error -c {shlex.quote(example)}")
+    await project.run(f"env -u PYTHONPATH venv/bin/python -W error -c {shlex.quote(_TEST)}")
 
 
 async def test_an_applications_tests_run_with_one_package_and_with_both(project):

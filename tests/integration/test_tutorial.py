@@ -1,5 +1,6 @@
 """Runs every command of docs/tutorial.md, in order, and checks the output that the page promises.
 
+It then follows the guides on the same network, with the script in guides_after_the_tutorial.md.
 Each machine of the tutorial is a directory. The test adds only flags that keep servers on loopback and on free ports.
 """
 
@@ -8,6 +9,7 @@ import re
 import shutil
 import sysconfig
 from contextlib import suppress
+from pathlib import Path
 from string import Template
 
 import pytest
@@ -113,8 +115,10 @@ async def s3(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-async def test_the_tutorial(tmp_path, s3):
+async def test_the_tutorial_and_then_the_guides(tmp_path, s3):
     page = (ROOT / "docs/tutorial.md").read_text(encoding="utf-8")
+    page = re.sub(r"(?s)<!-- not run: systemd -->\n```sh\n.*?```", "", page)  # tests/deployment installs services
+    page += Path(__file__).with_name("guides_after_the_tutorial.md").read_text(encoding="utf-8")
     for port in (8000, 7000):
         page = re.sub(rf"\b{port}\b", str(server_port()), page)
     for name, script in re.findall(r"Save this as `(.*?)`.*?```(?:bash|toml)\n(.*?)```", page, re.S):

@@ -40,7 +40,7 @@ def test_an_example_with_a_mark_is_parsed():
             assert example.reason == "copy of an example"
         elif example.language == "sh":
             subprocess.run(["bash", "-n", "-c", example.code], check=True)
-            for command in example.code.split(" && "):
+            for command in re.sub(r'"\$\(command -v (\S+)\)"', r"\1", example.code).split(" && "):
                 words = shlex.split(command.removeprefix("sudo ").removeprefix(".venv/bin/"))
                 if words[0] in MODULES:
                     check_command_line(words)
