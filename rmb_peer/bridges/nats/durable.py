@@ -54,6 +54,7 @@ PASSED_MAX = 100_000
 """Maximum number of passed-over messages behind which a queue still drains. Each takes memory here and in NATS."""
 
 _REDELIVERIES_MAX = 5000  # per `ACK_WAIT_S`
+_SLOWDOWN_WHILE_ABSENT = 10
 _NOT_UNIQUE = 10100
 _PULL_MESSAGES = 1000
 _PULL_BYTES = 256 * 1024
@@ -243,11 +244,17 @@ class Durable:
             client.on_denied.discard(on_denied)
 
     async def _make_room(self) -> None:
-        """Let NATS deliver as many messages as if none was passed over, and redeliver a large number less often."""
+        """Let NATS deliver as many messages as if none was passed over.
+
+        It redelivers them less often if they are many or wait for an absent reader, which spares the disk.
+        """
         room = len(self._passed)
-        slowdown = 1 + (room + len(self._held)) // _REDELIVERIES_MAX
+        least = _SLOWDOWN_WHILE_ABSENT if self.absent_readers else 1
+        slowdown = max(least, 1 + (room + len(self._held)) // _REDELIVERIES_MAX)
         if (room, slowdown) == (self._room, self._slowdown):
             return
+        if slowdown < self._slowdown:  # the messages have not had time to come again at the new pace
+            self._forgot_s = asyncio.get_running_loop().time()
         self._room = room
         self._slowdown = slowdown
         window = self._config["max_ack_pending"]

@@ -69,6 +69,32 @@ async def test_messages_stay_until_the_slowest_reader_has_confirmed_them(connect
         assert durable.last_error == ""
 
 
+@pytest.mark.slow
+async def test_jobs_are_redelivered_rarely_while_their_reader_is_offline(connection, monkeypatch):
+    """Each redelivery is a write to the server's disk."""
+    monkeypatch.setattr("rmb_peer.bridges.nats.durable.ACK_WAIT_S", 1)
+    await make_stream(connection, "S", "s.>", retention="workqueue")
+    async with running(connection) as durable:
+
+        async def ack_wait_s():
+            return (await connection.api(f"CONSUMER.INFO.S.{durable.name}"))["config"]["ack_wait"] / 10**9
+
+        for _ in range(2):
+            await connection.request("s.a", b"")
+        await until(ack_wait_s, equals=10)
+        cursor = await opened(connection, "S", ALL)
+        await read_all(cursor)
+        # As after a long wait: the jobs' last redelivery is further back than the usual interval allows.
+        durable._forgot_s = asyncio.get_running_loop().time() - 5
+        durable._not_redelivered = {1, 2}
+        durable.confirm(7, ALL, 0, cursor)
+        await until(ack_wait_s, equals=1)
+        await until(lambda: 2 not in durable._not_redelivered)
+        assert durable.has_kept(ALL, 0, 1), "no job counts as lost"
+        durable.confirm(7, ALL, 2, cursor)
+        await until_left(connection, 0)
+
+
 async def test_a_subject_that_a_reader_does_not_subscribe_to_stays_and_is_reported(connection):
     await make_stream(connection, "S", "s.>", retention="workqueue")
     async with running(connection) as durable:
