@@ -60,14 +60,14 @@ def test_the_way_in_is_short_and_has_one_pair_of_sites(language_page: str) -> No
 
 
 def test_the_handler_that_is_safe_to_repeat_works_once() -> None:
-    """Once for each sender and key, or else uid. A run that fails leaves no id behind."""
+    """Once for each sender, command and key, or else uid. A run that fails leaves no id behind."""
     [example] = in_page("docs/concepts.md", PAGES["docs/concepts.md"])
     names: dict = {}
     exec(example.code, names)
     with closing(sqlite3.connect(":memory:")) as db:
 
-        def stock_after(source: str, uid: str, key: str | None = None) -> int:
-            names["sell"](Request(source, "sell", b'"tea"', None, None, uid, 0, key=key), db)
+        def stock_after(source: str, uid: str, key: str | None = None, command: str = "sell") -> int:
+            names["sell"](Request(source, command, b'"tea"', None, None, uid, 0, key=key), db)
             return db.execute("SELECT amount FROM stock").fetchone()[0]
 
         db.execute(re.search("CREATE TABLE .*", example.code)[0])
@@ -76,6 +76,7 @@ def test_the_handler_that_is_safe_to_repeat_works_once() -> None:
         db.execute("CREATE TABLE stock AS SELECT 'tea' AS article, 10 AS amount")
         runs = [("7", "a"), ("7", "a"), ("7", "b", "order-1"), ("7", "c", "order-1"), ("8", "d", "order-1")]
         assert [stock_after(*run) for run in runs] == [9, 9, 8, 8, 7]
+        assert stock_after("7", "e", "order-1", "refund") == 6
 
 
 def test_the_first_screen_has_exactly_two_commands() -> None:

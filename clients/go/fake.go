@@ -48,7 +48,7 @@ func (f Fake) run(ctx context.Context, command string, payload any, oneWay bool)
 	}
 	w := &worker{handler: f[command], ServeOptions: ServeOptions{OnError: func(err error) { log.Print(err) }}}
 	deadline, _ := ctx.Deadline()
-	request := Request{Payload: sent.Payload, Caller: "test", UID: randomName(), Attempt: 1, Deadline: deadline, signal: ctx}
+	request := Request{Payload: sent.Payload, Caller: "test", Source: "test", UID: randomName(), Attempt: 1, Deadline: deadline, signal: ctx}
 	handled := w.handle(ctx, request, oneWay)
 	return handled.result.Payload, response{Err: handled.failure}.failure()
 }

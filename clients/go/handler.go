@@ -18,6 +18,8 @@ type Request struct {
 	Payload
 	// Caller is the verified name of the calling site, or its id if no name is known.
 	Caller string `json:"src_name"`
+	// Source is the caller's twin id, with ":session" if it has one. Unlike a name, it never passes to another site.
+	Source string `json:"src"`
 	// UID is the same in each attempt.
 	UID string `json:"ref"`
 	// Attempt counts from 1.
@@ -63,7 +65,7 @@ func (o outcome) response(to *job) []byte {
 		fields = o.result.message()
 	}
 	fields["ref"] = to.UID
-	fields["dst"] = to.Src
+	fields["dst"] = to.Source
 	return fields.encode()
 }
 

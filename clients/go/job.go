@@ -9,7 +9,6 @@ import (
 // job is a request whose handler runs in a goroutine of its own, so that the slot can give up on it.
 type job struct {
 	Request
-	Src                string
 	OneWay             bool `json:"one_way"`
 	Now, Received, Exp int64
 	began              time.Time
@@ -23,7 +22,7 @@ func (w *worker) start(running context.Context, entry string) *job {
 	j := &job{Request: Request{Attempt: 1}, began: time.Now(), done: make(chan struct{})}
 	err := json.Unmarshal([]byte(entry), j)
 	if j.Caller == "" {
-		j.Caller = j.Src
+		j.Caller = j.Source
 	}
 	if j.Received == 0 {
 		j.Received = j.Now

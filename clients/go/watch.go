@@ -38,7 +38,7 @@ func (w *worker) watch(ctx context.Context, leases []string) error {
 		one := running.(*job)
 		held = append(held, lease.(string))
 		jobs = append(jobs, one)
-		step = append(step, one.Src, one.UID, one.late())
+		step = append(step, one.Source, one.UID, one.late())
 		return true
 	})
 	if jobs == nil {

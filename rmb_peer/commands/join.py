@@ -5,6 +5,7 @@ The command is idempotent, so running it again resumes a failed attempt. Its ste
 
 import argparse
 import json
+import os
 import sys
 from functools import partial
 from pathlib import Path
@@ -157,6 +158,8 @@ def main(argv: list[str]) -> int:
     try:
         with explained(folder):
             text = _read_input() if arguments.invitation == ["-"] else " ".join(arguments.invitation)
+            if [text] == arguments.invitation and os.path.isfile(text):  # noqa: PTH113 - never raises
+                raise BadRequest(f"no invitation found: to read it from a file, run `{PROG} - < FILE`")
             invitation = read_invitation(text)
             site_for = partial(
                 SiteDirectory, folder, redis=arguments.redis, saved=arguments.mnemonic_file,

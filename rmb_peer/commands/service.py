@@ -53,6 +53,8 @@ from rmb_peer.runtime.processes.installed_units import (
 
 PROG = "rmb-peer service"
 
+_LAUNCHERS = ("npm", "npx", "pnpm", "yarn")
+
 _EPILOG = """\
 examples:
   sudo rmb-peer service install                         the gateway of the site in this directory
@@ -240,6 +242,12 @@ def _program(arguments: argparse.Namespace) -> tuple[Program, list[str]]:
         if len(words) < 2 or words[0] != "--":
             raise ValueError("give the program after --, as in: worker --name orders -- node worker.mjs")
         del words[0]
+        if (launcher := Path(words[0]).name) in _LAUNCHERS or [launcher, *words[1:2]] == ["go", "run"]:
+            complain(
+                PROG,
+                f"warning: {launcher} may not pass SIGTERM on, so a stop can kill running handlers. "
+                "After --, name the program itself, such as `node worker.mjs` or the file that `go build` makes",
+            )
     elif kind is PX:
         if len(words) != (0 if config else 1):
             raise ValueError("give only the member's configuration file, as in: px cluster/alpha.json")

@@ -49,6 +49,8 @@ async def one_way_handler_can_return_anything_but_unfinished_work(bench):
 
 async def handler_knows_the_caller(bench):
     assert await bench.work("caller") == {"result": "lisbon"}
+    twin = int(await until(lambda: bench.lisbon.redis.hget("rmb:status", "twin")))
+    assert await bench.work("source") == {"result": str(twin)}
 
 
 async def handler_knows_the_deadline_and_the_trace(bench):

@@ -123,6 +123,8 @@ async def test_mistakes(tmp_path: Path) -> None:
     folder = ("--folder", str(tmp_path / "x"), "--redis", "embedded:0")
     ended = await run_here(join.main, "hello", *folder)
     assert ended.code == 2 and "no invitation found" in ended.err
+    ended = await run_here(join.main, __file__, *folder)
+    assert ended.code == 2 and "join - < FILE" in ended.err
     ended = await run_here(join.main, Invitation(f"ws://127.0.0.1:{CLOSED}", bytes(32)).text(), *folder)
     assert ended.code == 3 and "the relay does not respond" in ended.err
     assert not (tmp_path / "x").exists()

@@ -55,6 +55,16 @@ def test_a_password_stays_out_of_the_unit_and_goes_with_it(machine):
     assert url_of(machine) == ("redis://redis.test", True)
 
 
+@pytest.mark.parametrize(
+    ("command", "warns"), [("npm start", True), ("yarn", True), ("go run .", True), ("go", False), ("node npm", False)]
+)
+def test_a_launcher_is_installed_with_a_warning(machine, command, warns):
+    name, *words = command.split()
+    (program := machine.directory("bin") / name).symlink_to("/bin/cat")
+    output = machine.install("worker", "--name", "orders", "--", program, *words)
+    assert ("SIGTERM" in output) == warns and (machine.units / "orders.service").exists()
+
+
 def test_the_operators_own_url_stays(machine):
     (drop_ins := machine.units / "orders.service.d").mkdir(parents=True)
     (drop_ins / "override.conf").write_text('[Service]\nEnvironment="RMB_REDIS=redis://mine.test"\n')

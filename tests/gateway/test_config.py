@@ -157,3 +157,12 @@ def test_any_settings(settings: dict[str, Any]) -> None:
         assert str(error).startswith("file: ")
         return
     assert config_of([("file", asdict(config))]) == config
+
+
+def test_a_site_in_the_default_subdirectory_is_suggested(tmp_path: Path) -> None:
+    (site := tmp_path / "rmb-gateway").mkdir()
+    with pytest.raises(BadRequest, match=r"directory$"):
+        read_config_file(tmp_path)
+    (site / "gateway.toml").touch()
+    with pytest.raises(BadRequest, match=r"did you mean .*/rmb-gateway\?"):
+        read_config_file(tmp_path)

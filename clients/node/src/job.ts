@@ -18,6 +18,8 @@ export interface Request {
 
 /** What `serve` gives its handler. */
 export interface ServedRequest extends Request {
+  /** The caller's twin id, with `:session` if it has one. Unlike a name, it never passes to another site. */
+  source: string;
   /** When the caller stops waiting, by this machine's clock. */
   deadline: Date;
   /** Aborts when the caller cancels, the deadline passes while the handler runs, or the command's timeout ends. */
@@ -60,6 +62,7 @@ export class Job {
     this.deadlineMs = Date.now() < deadlineMs ? deadlineMs : Date.now() + 1000 * (fields.exp + 1); // a retried dead letter
     return {
       caller: src_name ?? src,
+      source: src,
       uid: ref,
       attempt,
       key,

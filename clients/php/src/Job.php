@@ -10,6 +10,9 @@ use DateTimeImmutable;
 /** What a handler knows about its request. */
 final class Job
 {
+    /** The caller's twin id, with `:session` if it has one. Unlike a name, it never passes to another site. */
+    public readonly string $source;
+
     /**
      * @param string $caller the verified name of the caller's site, or its id if no name is known
      * @param int $attempt 1, or more after a retry
@@ -26,7 +29,9 @@ final class Job
         public readonly DateTimeImmutable $deadline = new DateTimeImmutable('+30 seconds'),
         public readonly ?string $traceparent = null,
         private readonly ?Closure $cancellation = null,
+        ?string $source = null,
     ) {
+        $this->source = $source ?? $caller;
     }
 
     /** Make a job for a test of a handler. */
@@ -36,8 +41,9 @@ final class Job
         ?string $key = null,
         ?string $traceparent = null,
         bool $cancelled = false,
+        ?string $source = null,
     ): self {
-        $options = ['traceparent' => $traceparent, 'cancellation' => fn () => $cancelled];
+        $options = ['traceparent' => $traceparent, 'cancellation' => fn () => $cancelled, 'source' => $source];
         return new self($caller, bin2hex(random_bytes(16)), $attempt, $key, fn () => null, ...$options);
     }
 

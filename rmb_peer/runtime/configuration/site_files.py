@@ -123,7 +123,9 @@ def read_config_file(path: Path) -> dict[str, Any]:
     try:
         settings = {name.strip().lower(): value for name, value in read_toml(path).items()}
     except OSError as error:
-        raise BadRequest(f"cannot read the configuration {path}: {error.strerror}") from None
+        site = path.parent / DIRECTORY_DEFAULT
+        hint = f"; did you mean {site}?" if os.path.isfile(site / path.name) else ""  # noqa: PTH113 - never raises
+        raise BadRequest(f"cannot read the configuration {path}: {error.strerror}{hint}") from None
     except ValueError as error:
         raise BadRequest(f"the configuration {path} {error}") from None
     if "mnemonic" in settings:

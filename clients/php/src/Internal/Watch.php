@@ -50,6 +50,7 @@ final class Watch
             new DateTimeImmutable(sprintf('@%.3F', $this->deadline)),
             $this->fields['traceparent'] ?? null,
             $this->isCancelled(...),
+            $this->fields['src'],
         );
     }
 

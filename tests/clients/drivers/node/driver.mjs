@@ -76,7 +76,7 @@ async function carryOut(order) {
   }
 }
 
-async function work(job, { caller, attempt, deadline, signal, traceparent }) {
+async function work(job, { caller, source, attempt, deadline, signal, traceparent }) {
   console.log("job", job.id);
   if (job.until) await created(job.until);
   if (job.block) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1000 * job.block);
@@ -111,6 +111,8 @@ async function work(job, { caller, attempt, deadline, signal, traceparent }) {
       return { subscribe() {} };
     case "caller":
       return caller;
+    case "source":
+      return source;
     case "fail":
       throw new ServiceError(job.code ?? 422, job.value);
     case "crash":

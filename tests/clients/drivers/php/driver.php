@@ -103,6 +103,7 @@ function work(Payload $payload, Job $job): mixed
         'unencodable' => "\xff",
         'unfinished' => (fn () => yield)(),
         'caller' => $job->caller,
+        'source' => $job->source,
         'fail' => throw new ServiceError($task->code ?? 422, $task->value),
         'crash' => throw new LogicException('crashed'),
         'retry' => $job->attempt > 1 ? $job->attempt : throw new RetryLater('not yet', $task->value),

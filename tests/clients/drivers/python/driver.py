@@ -148,6 +148,8 @@ async def work(request):
             return (part for part in "ab")
         case "caller":
             return request.source_name
+        case "source":
+            return request.source
         case "fail":
             raise ServiceError(job.get("code", 422), job["value"])
         case "retry" if request.attempt == 1:

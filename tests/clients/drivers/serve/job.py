@@ -40,6 +40,8 @@ def result():
             return bytes(17 * 2**20)
         case "caller":
             return os.environ["RMB_SRC_NAME"]
+        case "source":
+            return os.environ["RMB_SRC"]
         case "deadline":
             return deadline_s
         case "trace":

@@ -86,6 +86,8 @@ func work(ctx context.Context, request *rmb.Request) (any, error) {
 		return func() {}, nil
 	case "caller":
 		return request.Caller, nil
+	case "source":
+		return request.Source, nil
 	case "fail":
 		return nil, fmt.Errorf("wrapped: %w", &rmb.ServiceError{Code: job.Code, Message: job.Value.(string)})
 	case "retry":

@@ -44,7 +44,8 @@ final class Job {
         message.optString("key", null),
         deadline,
         message.optString("traceparent", null),
-        signal);
+        signal,
+        message.getString("src"));
   }
 
   /** This job's arguments of the step {@code watch}. */

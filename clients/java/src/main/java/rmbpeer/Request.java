@@ -17,10 +17,19 @@ import java.util.concurrent.CompletableFuture;
  * @param deadline when the request expires, or null
  * @param traceparent the caller's W3C trace context, or null
  * @param signal completes when the caller cancels, the deadline passes or the timeout ends
+ * @param source the caller's twin id, with ":session" if it has one. Unlike a name, it never
+ *     passes to another site
  */
 public record Request(
     Payload payload, String caller, String uid, int attempt, String key,
-    Instant deadline, String traceparent, CompletableFuture<Void> signal) {
+    Instant deadline, String traceparent, CompletableFuture<Void> signal, String source) {
+  /** A request whose source is its caller. */
+  public Request(
+      Payload payload, String caller, String uid, int attempt, String key,
+      Instant deadline, String traceparent, CompletableFuture<Void> signal) {
+    this(payload, caller, uid, attempt, key, deadline, traceparent, signal, caller);
+  }
+
   /** A request without a deadline and a trace context. */
   public Request(Payload payload, String caller, String uid, int attempt, String key) {
     this(payload, caller, uid, attempt, key, null, null, new CompletableFuture<>());
@@ -48,6 +57,6 @@ public record Request(
   }
 
   private List<Object> values() {
-    return Arrays.asList(payload, caller, uid, attempt, key, deadline, traceparent);
+    return Arrays.asList(payload, caller, uid, attempt, key, deadline, traceparent, source);
   }
 }

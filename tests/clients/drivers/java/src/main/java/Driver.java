@@ -172,6 +172,7 @@ public class Driver {
       case "unencodable" -> new Object();
       case "unfinished" -> new java.util.concurrent.CompletableFuture<>();
       case "caller" -> request.caller();
+      case "source" -> request.source();
       case "fail" -> throw new ServiceException(job.optInt("code", 422), job.getString("value"));
       case "deadline" -> request.deadline().getEpochSecond();
       case "trace" -> request.traceparent();
