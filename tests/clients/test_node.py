@@ -122,7 +122,8 @@ async def test_a_misspelt_time_is_not_ignored_but_other_unknown_options_are(benc
     call = "client.call('porto', 'misspelt', 1, { [name]: new Date() })"
     rejected = f"[{send}, {call}].map((one) => assert.rejects(one, /write notBefore/))"
     program = f"client = new (require('rmb-peer').Client)(); for (name of ['notbefore', 'not_before']) {rejected}"
-    terminal = await bench.start(f'''node -e "{program}; name = 'before'; {send}"''')
+    other = "assert.rejects(client.send('porto', 'misspelt', 1, { before: 1, keepSeconds: NaN }), /keepSeconds/)"
+    terminal = await bench.start(f'node -e "{program}; {other}"')
     assert await terminal.end() == 0, str(terminal)
 
 
