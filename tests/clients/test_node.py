@@ -117,16 +117,6 @@ async def test_an_unusable_time_is_not_ignored(bench, method, time):
     assert await terminal.end() == 0, str(terminal)
 
 
-async def test_a_misspelt_time_is_not_ignored_but_other_unknown_options_are(bench):
-    send = "client.send('porto', 'misspelt', 1, { [name]: new Date() })"
-    call = "client.call('porto', 'misspelt', 1, { [name]: new Date() })"
-    rejected = f"[{send}, {call}].map((one) => assert.rejects(one, /write notBefore/))"
-    program = f"client = new (require('rmb-peer').Client)(); for (name of ['notbefore', 'not_before']) {rejected}"
-    other = "assert.rejects(client.send('porto', 'misspelt', 1, { before: 1, keepSeconds: NaN }), /keepSeconds/)"
-    terminal = await bench.start(f'node -e "{program}; {other}"')
-    assert await terminal.end() == 0, str(terminal)
-
-
 async def test_an_invalid_keep_is_named(bench):
     send = "new (require('rmb-peer').Client)().send('porto', 'unserved', 1, { keepSeconds: NaN })"
     terminal = await bench.start(f'node -e "assert.rejects({send}, /keepSeconds/)"')

@@ -81,7 +81,6 @@ export class Client {
   /** Sends a durable one-way message to a site or a group. Resolves when your gateway has stored it. */
   async send(site: Site, command: string, payload?: unknown, options: SendOptions = {}): Promise<Receipt> {
     if (Array.isArray(site)) throw new RmbError(400, "send takes one site or one group");
-    rejectMisspeltTime(options);
     const { keepSeconds = 7 * 86_400, key, orderingKey, notBefore } = options;
     const keep = inRange("keepSeconds", keepSeconds, 1, 30 * 86_400);
     const durability = { keep, key, ordering_key: orderingKey, one_way: oneWay(notBefore), receipt: "accepted" };
@@ -102,18 +101,11 @@ export class Client {
   }
 
   #request(dst: Site, cmd: string, payload: unknown, options: CallOptions): Promise<Response[]> {
-    rejectMisspeltTime(options);
     if ((options as SendOptions).notBefore != null) throw new RmbError(400, "a call cannot be scheduled: use send for notBefore");
     const tags = [options.failFast && "fail-fast", options.needWorker && "need-worker"].filter(Boolean);
     const waitsForReport = isGroup(dst) || options.explainTimeout;
     return this.#exchanges.run({ dst, cmd, tag: tags.join() || undefined }, payload, options, waitsForReport);
   }
-}
-
-/** Other unknown options are ignored, but without this one the message would run at once. */
-function rejectMisspeltTime(options: object): void {
-  const name = Object.keys(options).find((key) => key !== "notBefore" && key.replaceAll("_", "").toLowerCase() === "notbefore");
-  if (name) throw new RmbError(400, `unknown option ${name}: write notBefore`);
 }
 
 function oneWay(notBefore?: Date): true | { not_before: string } {
