@@ -73,6 +73,46 @@ async def test_rejections_unusable_results_and_timeouts_are_final(code):
     assert (result.error[0], result.retry) == (code, None)
 
 
+@pytest.mark.parametrize("raised", [OSError("unlock"), KeyError("unlock"), ExceptionGroup("unlock", [OSError()])])
+async def test_a_timeout_is_final_although_the_cleanup_fails(raised, caplog):
+    async def handle(_):
+        try:
+            await asyncio.sleep(NEVER_S)
+        finally:
+            raise raised
+
+    request = replace(REQUEST)
+    result = await Command("x", handle, timeout_s=0.01, retry_on=OSError).answer(request)
+    assert (result.error[0], result.retry, request.cancelled) == (504, None, True)
+    assert any(record.exc_info for record in caplog.records)
+
+
+async def test_a_timeout_is_final_although_the_thread_then_fails():
+    released = threading.Event()
+
+    def handle(_):
+        released.wait(NEVER_S)
+        raise OSError
+
+    command = Command("x", handle, timeout_s=0.01, retry_on=OSError)
+    result = await command.answer(replace(REQUEST))
+    released.set()
+    command.close()
+    assert (result.error[0], result.retry) == (504, None)
+
+
+@pytest.mark.parametrize(("raised", "code"), [(RetryLater(), 503), (ServiceError(422, "too hard"), 422)])
+async def test_a_handler_can_choose_the_outcome_of_its_timeout(raised, code):
+    async def handle(_):
+        try:
+            await asyncio.sleep(NEVER_S)
+        except asyncio.CancelledError:
+            raise raised from None
+
+    result = await Command("x", handle, timeout_s=0.01).answer(replace(REQUEST))
+    assert (result.error[0], result.retry is not None) == (code, code == 503)
+
+
 @pytest.mark.slow
 async def test_a_retry_comes_with_the_next_attempt(redis_url, redis):
     service = Service(redis_url)
