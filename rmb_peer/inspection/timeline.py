@@ -147,7 +147,7 @@ def _verdict(
     if pending.deadline_s is not None:
         return "under way", f"waiting for {_twins(list(pending.silent))}"
     if failures or (letters and not endings):
-        return "failed", _why(failures[-1]) if failures else letters[-1].reason
+        return "failed", _why(failures[-1]) + _cancellation_caveat(events) if failures else letters[-1].reason
     if delivered := [event for event in events if event.code == "delivered"]:
         return _durable_verdict(delivered, endings)
     if endings:
@@ -167,6 +167,18 @@ def _verdict(
     if asked:
         return "unknown", "it has ended, and the journal does not say how"
     return "under way", CODES.get(events[-1].code, events[-1].code)
+
+
+def _cancellation_caveat(events: Sequence[Event]) -> str:
+    """Return a warning if a site may have a cancelled message, and has not confirmed its removal; otherwise ""."""
+    outcomes = {
+        (str(site), event.fields.get("outcome") == "removed")
+        for event in events
+        if event.code in ("cancelled", "cancel-result")
+        and (site := event.fields.get("twin") or event.fields.get("source"))
+    }
+    is_removed = all((site, True) in outcomes for site, _ in outcomes)
+    return "" if is_removed else "; it may have run, or may still run: check before you send it again"
 
 
 def _durable_verdict(delivered: Sequence[Event], endings: Sequence[Event]) -> tuple[Verdict, str]:

@@ -57,6 +57,38 @@ def test_verdicts(made: Timeline, verdict: str) -> None:
     assert made.summary
 
 
+def noted(code, /, **fields):
+    return Event(2000, "u", code, fields)
+
+
+CANCELLED = noted("cancelled", source="7", code=499, text="cancelled")
+WITHDRAWN = noted("not-sent", twin=7, code=499, why="cancelled")
+REMOVED = noted("cancel-result", twin=7, outcome="removed")
+UNCONFIRMED = noted("cancel-result", twin=7, outcome="unconfirmed")
+
+
+@pytest.mark.parametrize(
+    ("notes", "may_have_run"),
+    [
+        ([CANCELLED], True),
+        ([CANCELLED, noted("cancel-result", twin=7, outcome="not-found"), noted("late", source=7)], True),
+        ([CANCELLED, noted("cancel-result", twin=7, outcome="stopped")], True),
+        ([noted("delivered", twin=7, duplicate=True), CANCELLED], True),
+        ([CANCELLED, REMOVED], False),
+        ([CANCELLED, UNCONFIRMED, REMOVED], False),
+        ([noted("cancelled", twin=7), noted("cancelled", twin=8), REMOVED], True),
+        ([noted("cancelled", twin=0)], False),
+        ([WITHDRAWN], False),
+        ([WITHDRAWN, UNCONFIRMED], True),
+        ([noted("cancelled", source="7:web", outcome="removed")], False),
+        ([noted("cancelled", source="7:web", outcome="stopped")], True),
+    ],
+)
+def test_a_cancelled_message_may_have_run_unless_it_was_removed(notes, may_have_run):
+    made = story([TAKEN, *notes])
+    assert (made.verdict, "it may have run" in made.summary) == ("failed", may_have_run)
+
+
 def test_a_crash_without_journal_still_has_a_story() -> None:
     """Taken, in the outbox, and when silence becomes an error, in the order of time."""
     made = story([], outbox=True, pending=WAITING)

@@ -1,5 +1,6 @@
 """Waiting retries in a real network."""
 
+import asyncio
 import json
 import time
 
@@ -8,13 +9,14 @@ import pytest
 from rmb_peer.cli import main
 from rmb_peer.durable.keys import OWED_DEADLINES
 from rmb_peer.queues import keys
+from rmb_peer.sdk import Service
 from tests.integration.test_cancellation import cancel
 from tests.queues.test_retry import skip_pause
 from tests.queues.test_worker_script import step
 from tests.support.processes import run_here
 from tests.support.requests import entry
 from tests.support.shared_network import shared_network, tidy_network
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
@@ -62,6 +64,37 @@ async def test_a_waiting_retry_can_be_cancelled(net, fields):
     assert await cancel(a, request["ref"]) == (0, ["removed"])
     assert (await a.pop())["err"]["code"] == 499
     assert not await b.redis.exists(keys.LATER)
+
+    async def confirmed_timeline():
+        return "outcome=removed" in (text := await shown(a, "where", request["ref"])) and text
+
+    assert "may have run" not in await until(confirmed_timeline)
+
+
+@pytest.mark.parametrize("fields", [{"exp": 3000}, {"keep": 86400, "one_way": True}])
+async def test_a_cancellation_is_final_although_the_cleanup_fails(net, fields):
+    a, b = net.sites
+    begun = []
+    service = Service(b.store.url)
+
+    @service.command("x", retry_on=OSError)
+    async def work(request):
+        try:
+            begun.append(request.uid)
+            await asyncio.sleep(NEVER_S)
+        finally:
+            raise OSError
+
+    async def says_may_have_run():
+        return "it may have run" in await shown(a, "where", begun[0])
+
+    async with service:
+        await a.push(b.twin, cmd="x", **fields)
+        await until(lambda: begun)
+        assert (await cancel(a, begun[0]))[1] == ["stopped"]
+    assert (await a.pop())["err"]["code"] == 499
+    assert (len(begun), await b.redis.exists(keys.LATER, "msgbus.x")) == (1, 0)
+    await until(says_may_have_run)
 
 
 @pytest.mark.parametrize(("due_in_s", "is_stuck"), [(600, False), (-600, True)])
