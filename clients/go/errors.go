@@ -83,6 +83,14 @@ func interrupted(ctx context.Context, mayHaveRun bool) *Error {
 	return &Error{Code: codeTimeout, Message: "no response before the timeout", MayHaveRun: mayHaveRun, cause: ctx.Err()}
 }
 
+// notSent returns the error for a request whose context has ended before it was sent.
+func notSent(ctx context.Context, reason string) *Error {
+	if ctx.Err() == context.Canceled {
+		return interrupted(ctx, false)
+	}
+	return &Error{Code: codeUnavailable, Message: "not sent before the timeout: " + reason, cause: ctx.Err()}
+}
+
 // isPermanent reports whether waiting would not help.
 func isPermanent(err error) bool {
 	return errors.Is(err, errOldGateway) || hasRedisCode(err, "WRONGPASS", "NOAUTH", "NOPERM")

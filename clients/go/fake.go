@@ -3,6 +3,7 @@ package rmb
 import (
 	"context"
 	"log"
+	"time"
 )
 
 // Caller has the methods that a *Client and a Fake share. Let your code take one, so that tests need no network.
@@ -14,41 +15,63 @@ type Caller interface {
 
 var _, _ Caller = (*Client)(nil), Fake(nil)
 
-// Fake is a Caller for tests. It runs a command's handler at once and once, for any site, and ignores the options.
+// Fake is a Caller for tests. It runs a command's handler at once and once, for any site.
+// Of the options, only Key, Traceparent, Keep and a call's Timeout apply.
 type Fake map[string]Handler
 
 // Call runs the handler with the caller "test", and encodes payloads and errors as a worker does.
-func (f Fake) Call(ctx context.Context, _, command string, payload any, _ *CallOptions) (Payload, error) {
-	return f.run(ctx, command, payload, false)
+func (f Fake) Call(ctx context.Context, site, command string, payload any, options *CallOptions) (Payload, error) {
+	call, err := newCall(ctx, site, command, nil, options)
+	if err != nil {
+		return Payload{}, err
+	}
+	return f.run(ctx, command, payload, call, call.expires)
 }
 
 // CallMany runs the handler for each site.
-func (f Fake) CallMany(ctx context.Context, sites []string, command string, payload any, _ *CallOptions) ([]Outcome, error) {
+func (f Fake) CallMany(ctx context.Context, sites []string, command string, payload any, options *CallOptions) ([]Outcome, error) {
 	outcomes := make([]Outcome, len(sites))
 	for index, site := range sites {
-		result, err := f.run(ctx, command, payload, false)
+		result, err := f.Call(ctx, site, command, payload, options)
 		outcomes[index] = Outcome{site, result, err}
 	}
 	return outcomes, nil
 }
 
 // Send runs the handler. Unlike a Client, it returns the handler's error.
-func (f Fake) Send(ctx context.Context, _, command string, payload any, _ *SendOptions) (Receipt, error) {
-	_, err := f.run(ctx, command, payload, true)
+func (f Fake) Send(ctx context.Context, site, command string, payload any, options *SendOptions) (Receipt, error) {
+	durable, err := newDurable(ctx, site, command, nil, options)
+	if err != nil {
+		return Receipt{}, err
+	}
+	keep := defaultKeep
+	if options != nil && options.Keep != 0 {
+		keep = options.Keep
+	}
+	_, err = f.run(ctx, command, payload, durable, time.Now().Add(keep))
 	return Receipt{randomName(), "accepted"}, err
 }
 
-func (f Fake) run(ctx context.Context, command string, payload any, oneWay bool) (Payload, error) {
+func (f Fake) run(ctx context.Context, command string, payload any, r *request, deadline time.Time) (Payload, error) {
 	sent, err := contentOf(payload)
 	if err != nil {
 		return Payload{}, err
+	}
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	if ctx.Err() != nil {
+		return Payload{}, notSent(ctx, "it had passed already")
 	}
 	if f[command] == nil {
 		return Payload{}, &Error{Code: 404, Message: "the fake has no handler for " + command}
 	}
 	w := &worker{handler: f[command], ServeOptions: ServeOptions{OnError: func(err error) { log.Print(err) }}}
-	deadline, _ := ctx.Deadline()
-	request := Request{Payload: sent.Payload, Caller: "test", Source: "test", UID: randomName(), Attempt: 1, Deadline: deadline, signal: ctx}
-	handled := w.handle(ctx, request, oneWay)
+	request := Request{Payload: sent.Payload, Caller: "test", Source: "test", UID: r.ref, Attempt: 1, Deadline: deadline, signal: ctx}
+	request.Key, _ = r.fields["key"].(string)
+	request.Traceparent, _ = r.fields["traceparent"].(string)
+	handled := w.handle(ctx, request, r.isDurable)
+	if ctx.Err() != nil {
+		return Payload{}, interrupted(ctx, true)
+	}
 	return handled.result.Payload, response{Err: handled.failure}.failure()
 }

@@ -65,10 +65,7 @@ func (o *outbox) push(ctx context.Context, r *request) (*attempt, error) {
 			}
 		}
 	}
-	if ctx.Err() == context.Canceled {
-		return nil, interrupted(ctx, false)
-	}
-	return nil, &Error{Code: codeUnavailable, Message: "not sent before the timeout: " + reason, cause: ctx.Err()}
+	return nil, notSent(ctx, reason)
 }
 
 // withdraw tries to take back a request whose context has ended, and returns the error for its caller.

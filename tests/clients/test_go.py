@@ -67,6 +67,19 @@ async def test_the_code_in_the_readme_compiles_and_its_test_runs(project):
     assert await project.run("./readme") == "HELLO <nil>\n"
 
 
+async def test_the_fake_agrees_with_the_client(project):
+    assert (await project.run("bin/fake")).splitlines() == [
+        'key="order-17" trace="t" left=168h0m0s',
+        'key="" trace="" left=1h0m0s',
+        'key="" trace="t" left=30s',
+        'key="" trace="" left=1m0s',
+        "cancelled before: 499 ran=false cause=true",
+        "expired before: 503 ran=false cause=true",
+        "cancelled meanwhile: 499 ran=true cause=true",
+        "expired meanwhile: 408 ran=true cause=true",
+    ]
+
+
 async def test_a_web_server_calls_a_site(bench):
     await bench.serve()
     port = server_port()
