@@ -28,7 +28,7 @@ type Request struct {
 	Key string `json:"key"`
 	// Traceparent is the caller's W3C trace context, if it has sent one.
 	Traceparent string `json:"traceparent"`
-	// Deadline is when the request expires, by this machine's clock.
+	// Deadline is when the request expires, by this machine's clock. It does not end the Context of a one-way message.
 	Deadline time.Time `json:"-"`
 	signal   context.Context
 }

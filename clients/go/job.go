@@ -33,7 +33,7 @@ func (w *worker) start(running context.Context, entry string) *job {
 		j.Deadline = time.Unix(j.began.Unix()+j.Exp+1, 0)
 	}
 	end := j.Deadline
-	if j.Exp <= 0 { // a program has pushed it without a lifetime
+	if j.OneWay || j.Exp <= 0 { // nobody waits, or a program has pushed it without a lifetime
 		end = j.began.AddDate(1, 0, 0)
 	}
 	if limit := j.began.Add(w.Timeout); w.Timeout > 0 && limit.Before(end) {

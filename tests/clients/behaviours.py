@@ -40,6 +40,7 @@ BEHAVIOURS = (
     stopping.deadline_signals_the_handler,
     stopping.signal_does_not_precede_the_callers_timeout,
     stopping.request_that_starts_late_gets_its_lifetime_again,
+    stopping.one_way_message_is_signalled_by_a_cancellation_but_not_by_its_keep,
     serving.worker_takes_one_job_per_free_handler,
     stopping.stopping_worker_holds_no_request_that_it_has_not_started,
     serving.stop_finishes_the_running_jobs,

@@ -40,15 +40,18 @@ async def deadline_signals_the_handler(bench):
     await bench.worker.until(f"stopped {name}")
 
 
-async def _deliver(bench, name, age_s, life_s):
-    """Give a ready worker a one-way job that waits for its signal. Return when it expires."""
+async def _deliver(bench, name, age_s, life_s, one_way=False):
+    """Give a ready worker a job that waits for its signal. Return when it expires."""
     await bench.work("empty")
     sent_s = int(time.time()) - age_s
-    payload = json.dumps({"id": name, "do": "signal"}).encode()
+    payload = json.dumps({"id": name, "do": "signal", "one_way": one_way}).encode()
     fields = {"uid": name, "source": Address(7), "command": "work", "tags": None, "schema": "application/json"}
-    entry = incoming_request(**fields, payload=payload, expiration_s=life_s, timestamp_s=sent_s, one_way=True)
+    entry = incoming_request(**fields, payload=payload, expiration_s=life_s, timestamp_s=sent_s, one_way=one_way)
+    if age_s:
+        entry = json.dumps(json.loads(entry))  # the script expires only what is in a gateway's spelling
     await bench.porto.redis.lpush("msgbus.work", entry)
-    await until(lambda: bench.runs(name))
+    may_expire = not (one_way or age_s)
+    await until(lambda: bench.runs(name) or (may_expire and time.time() > sent_s + life_s))
     return sent_s + life_s
 
 
@@ -66,18 +69,26 @@ async def signal_does_not_precede_the_callers_timeout(bench):
         ends_s = await _deliver(bench, name, 0, life_s)
         if time.time() < ends_s:
             break
-        await _cancel(bench, name)
     await bench.worker.until(f"stopped {name}")
     assert time.time() > ends_s + 0.9
 
 
 async def request_that_starts_late_gets_its_lifetime_again(bench):
-    """Such as a dead letter that is retried at its receiver."""
+    if bench.language.name in ("python", "serve"):
+        pytest.skip("the SDK starts no call that has expired")
     await bench.work("empty")
     began_s = time.time()
     await _deliver(bench, "revived", 600, 2)
     await bench.worker.until("stopped revived")
     assert time.time() > began_s + 2
+
+
+async def one_way_message_is_signalled_by_a_cancellation_but_not_by_its_keep(bench):
+    await _deliver(bench, "kept", 0, 1, one_way=True)
+    overdue_s = time.time() + 4  # its life, the rounding, and two of the worker's checks
+    await until(lambda: time.time() > overdue_s)
+    assert "stopped kept" not in bench.worker.output
+    await _cancel(bench, "kept")
 
 
 async def timeout_fails_the_call_and_a_hung_handler_is_reported_and_abandoned(bench):

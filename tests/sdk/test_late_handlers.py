@@ -1,6 +1,7 @@
 """Handlers that outlast their deadline, their timeout or their program's main thread."""
 
 import asyncio
+import math
 import sys
 import threading
 import time
@@ -148,6 +149,24 @@ async def test_a_deadline_cancels_nothing_until_a_stops_grace_has_passed(redis_u
     async with serving(service):
         answer = await ask(redis)
     assert answer["err"]["code"] == 504 if stops else value(answer) == [True, False]
+
+
+async def test_a_stop_finishes_a_one_way_message_that_outlasts_its_keep(redis_url, redis):
+    service = Service(redis_url, stop_grace_s=0)
+
+    @service.command("x")
+    async def work(request):
+        object.__setattr__(request, "_deadline_s", time.time())
+        service.stop()
+        watch = service._slots[0].watch
+        await until(lambda: watch.stopped_at_s < time.monotonic())
+        watch.check()
+        assert not request.should_stop
+        assert watch.grace_ends_s == math.inf
+
+    await redis.lpush("msgbus.x", entry(one_way=True))
+    await service.serve()
+    assert not (await answered(redis)).get("err")
 
 
 def test_a_stream_and_a_request_that_a_test_has_made_late_do_not_stop():

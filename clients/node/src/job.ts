@@ -22,7 +22,7 @@ export interface ServedRequest extends Request {
   source: string;
   /** When the caller stops waiting, by this machine's clock. */
   deadline: Date;
-  /** Aborts when the caller cancels, the deadline passes while the handler runs, or the command's timeout ends. */
+  /** Aborts when the caller cancels, a call's deadline passes while the handler runs, or the command's timeout ends. */
   readonly signal: AbortSignal;
   /** The caller's W3C trace context. */
   traceparent?: string;
@@ -58,8 +58,9 @@ export class Job {
     const { ref, src, src_name, attempt = 1, key, traceparent } = fields;
     const getSignal = () => this.#signal();
     this.address = { ref, dst: src, now: 0 };
-    const deadlineMs = 1000 * ((fields.received ?? fields.now) + fields.exp + 1) + this.clockAheadMs; // the gateway rounds down
-    this.deadlineMs = Date.now() < deadlineMs ? deadlineMs : Date.now() + 1000 * (fields.exp + 1); // a retried dead letter
+    const endMs = 1000 * ((fields.received ?? fields.now) + fields.exp + 1) + this.clockAheadMs; // the gateway rounds down
+    const deadlineMs = Date.now() < endMs ? endMs : Date.now() + 1000 * (fields.exp + 1); // a retried dead letter
+    if (!fields.one_way) this.deadlineMs = deadlineMs; // `keep` limits only the wait
     return {
       caller: src_name ?? src,
       source: src,
@@ -67,7 +68,7 @@ export class Job {
       attempt,
       key,
       traceparent,
-      deadline: new Date(this.deadlineMs),
+      deadline: new Date(deadlineMs),
       bytes: () => Buffer.from(fields.dat, "base64"),
       get signal() {
         return getSignal();

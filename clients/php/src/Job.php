@@ -48,7 +48,7 @@ final class Job
     }
 
     /**
-     * Whether the caller has cancelled, or the deadline or the timeout has passed. It also does what `renew` does.
+     * Whether the caller has cancelled, or a call's deadline or the timeout has passed. It also does what `renew` does.
      *
      * @throws Interrupted if the handler still goes on at the end of the stop grace
      */

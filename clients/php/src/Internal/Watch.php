@@ -78,7 +78,7 @@ final class Watch
     private function poll(): void
     {
         $now = microtime(true);
-        $this->signalledAt ??= $now >= $this->deadline ? $now : null;
+        $this->signalledAt ??= $now >= $this->deadline && empty($this->fields['one_way']) ? $now : null;
         if (!$this->nextStep->hasPassed()) {
             return;
         }

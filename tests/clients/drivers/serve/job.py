@@ -47,7 +47,7 @@ def result():
         case "trace":
             return os.environ.get("TRACEPARENT")
         case "signal" | "hang":
-            return time.sleep(deadline_s - began_s if began_s < deadline_s else 600)
+            return time.sleep(deadline_s - began_s if began_s < deadline_s and not job.get("one_way") else 600)
         case "retry" | "flaky" if attempt >= max(2, job["value"]):
             return attempt
     sys.exit(75)

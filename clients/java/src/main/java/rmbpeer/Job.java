@@ -30,7 +30,7 @@ final class Job {
       endMs = System.currentTimeMillis() + 1000 * (seconds + 1);
     }
     deadline = seconds > 0 ? Instant.ofEpochMilli(endMs) : null;
-    if (deadline != null) {
+    if (deadline != null && !message.optBoolean("one_way")) { // `keep` limits only the wait
       unlessReturned(Duration.between(Instant.now(), deadline), this::fire);
     }
   }

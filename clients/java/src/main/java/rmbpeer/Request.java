@@ -16,7 +16,7 @@ import java.util.concurrent.CompletableFuture;
  * @param key the idempotency key of a durable message, or null
  * @param deadline when the request expires, or null
  * @param traceparent the caller's W3C trace context, or null
- * @param signal completes when the caller cancels, the deadline passes or the timeout ends
+ * @param signal completes when the caller cancels, a call's deadline passes or the timeout ends
  * @param source the caller's twin id, with ":session" if it has one. Unlike a name, it never
  *     passes to another site
  */
