@@ -416,6 +416,27 @@ async def test_late_messages_do_not_push_out_a_newer_one(chain, limit, kept):
     assert reader.skipped()["total"] == 5
 
 
+@pytest.mark.parametrize(
+    ("dest", "limit", "kept"), [("t.$1", 1, [5, 2]), ("t.$1", 2, [5, 1, 2, 4]), ("t.all", 2, [5, 4])]
+)
+async def test_late_messages_do_not_push_out_a_newer_one_behind_a_subject_transform(chain, dest, limit, kept):
+    source, mirror, end = chain
+    source.publish(FOR_ALL)
+    await recreate(mirror, max_msgs=1)
+    await recreate(end, max_msgs_per_subject=limit, subject_transform={"src": "s.*", "dest": dest})
+    await write(source, [0], "s.b")
+    await copy_through(source, end, 1)
+    await write(source, [1, 2], "s.b")
+    await write(source, [3, 4, 5])
+    await copy_through(source, mirror, 6)
+    source.reachable = False
+    async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)) as reader:
+        await holds(end, [0, 5])
+        source.reachable = True
+        await until(lambda: reader.copies["S"].confirmed, equals=6)
+    assert await numbers(end) == kept
+
+
 @pytest.mark.parametrize(("cause", "subject"), [("purge", "s.a"), ("skip", "s.>"), ("rhio", "s.>")])
 async def test_a_chain_reports_once_what_its_mirror_lacks(chain, cause, subject):
     source, mirror, end = chain

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from rmb_peer.bridges.core.headers import Headers, value_of
-from rmb_peer.bridges.core.subjects import covers
+from rmb_peer.bridges.core.subjects import ONE, REST, covers, matches
 
 ROLLUP = b"Nats-Rollup"
 TTL = b"Nats-TTL"
@@ -22,6 +22,7 @@ _OBJECT_INFO = re.compile(r"\$O\.[\w-]+\.M\.[\w=-]+", re.ASCII)
 _NUID = re.compile(r"[\w-]{1,64}", re.ASCII)
 _REASON = re.compile(rb"[A-Za-z]{1,32}")
 _DURATION_PART = re.compile(rb"(\d{1,10}(?:\.\d{1,9})?)(h|ms|m|s)")
+_PLACEHOLDER = re.compile(r"\{\{[wW]ildcard\((\d+)\)\}\}")
 _UNIT_S = {b"h": 3600, b"m": 60, b"s": 1, b"ms": 0.001}
 _TTL_S_MAX = 100 * 365 * 86400
 
@@ -36,6 +37,20 @@ class ObjectInfo(NamedTuple):
 def keeps_subjects(config: Mapping[str, Any]) -> bool:
     """Return whether a stream's messages can be looked up later, by the subjects on which they were published."""
     return config["retention"] == "limits" and not config.get("subject_transform")
+
+
+def stored_subject(config: Mapping[str, Any], subject: str) -> str | None:
+    """Return the subject under which a stream stores `subject`; `None` if that needs a function besides `wildcard`."""
+    transform = config.get("subject_transform") or {}
+    source = transform.get("src") or REST
+    if not transform.get("dest") or not matches(source, subject):
+        return subject
+    pattern = source.split(".")
+    tokens = subject.split(".", len(pattern) - 1)
+    wild = (token for want, token in zip(pattern, tokens, strict=True) if want == ONE)
+    values = {REST: tokens[-1]} | {f"${number}": token for number, token in enumerate(wild, 1)}
+    dest = _PLACEHOLDER.sub(r"$\1", transform["dest"].replace(" ", ""))
+    return None if "{{" in dest else ".".join(values.get(token, token) for token in dest.split("."))
 
 
 def is_kv_stream(name: str) -> bool:

@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from rmb_peer.bridges.core.records import Record, from_stored
-from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream, keeps_subjects
+from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream, stored_subject
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.cursor import StreamMessage
 from rmb_peer.bridges.nats.stamps import message_at
@@ -35,20 +35,25 @@ class LateMessages:
 
     async def check(self, late: Mapping[str, Sequence[int]]) -> None:
         """Check the ascending source sequences of each local subject."""
-        by_stream = defaultdict[str, list[int]](list)
+        by_stream = defaultdict[str, dict[str, Sequence[int]]](dict)
         for subject, sequences in late.items():
             if len(names := await streams_with(self.connection, [subject])) == 1:
-                await self._check_subject(names[0], subject, sequences)
-                by_stream[names[0]] += sequences
-        for stream, sequences in by_stream.items():
-            await self._check_stream(stream, sequences)
+                by_stream[names[0]][subject] = sequences
+        for stream, by_subject in by_stream.items():
+            await self._check_stream(stream, by_subject)
 
-    async def _check_stream(self, stream: str, late: Sequence[int]) -> None:
+    async def _check_stream(self, stream: str, late: Mapping[str, Sequence[int]]) -> None:
         info = await self.connection.api(f"STREAM.INFO.{stream}")
         config = info["config"]
+        by_stored = defaultdict[str | None, list[int]](list)  # a transform may merge subjects
+        for subject, sequences in late.items():
+            by_stored[stored_subject(config, subject)] += sequences
+        for stored, sequences in by_stored.items():
+            if stored is not None and config["retention"] == "limits":
+                await self._check_subject(stream, stored, sorted(sequences))
         if config.get("discard") == "new":
             return
-        left = sorted(set(late) - self.replaced - self.surplus)
+        left = sorted(set().union(*late.values()) - self.replaced - self.surplus)
         if (limit := config.get("max_msgs", 0)) > 0:
             await self._fit(stream, ">", left, limit - info["state"]["messages"])
         if (limit := config.get("max_bytes", 0)) > 0:
@@ -66,8 +71,6 @@ class LateMessages:
         info = await self.connection.api(f"STREAM.INFO.{stream}", {"subjects_filter": subject})
         config = info["config"]
         limit = 0 if config.get("discard_new_per_subject") else config.get("max_msgs_per_subject", 0)
-        if not keeps_subjects(config):
-            return
         if limit == 1 or is_kv_stream(stream) or is_object_stream(stream):
             newest = self._sequence(await message_at(self.connection, stream, subject))
             self.replaced.update(sequence for sequence in late if sequence <= newest)

@@ -10,6 +10,7 @@ from nacl.signing import SigningKey
 
 from rmb_peer.bridges.core.records import Record, encode, from_stored
 from rmb_peer.bridges.core.signatures import Verifier, sign
+from rmb_peer.bridges.core.stores import stored_subject
 from rmb_peer.bridges.nats.connection import NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor
 from rmb_peer.bridges.nats.login import NatsLogin
@@ -43,6 +44,25 @@ async def stored(connection, stream="PLANT"):
     while messages := await cursor.read(1 << 20, 0):
         found += messages
     return found
+
+
+@pytest.mark.slow
+async def test_the_subject_behind_a_transform_is_predicted_as_the_server_stores_it(nats):
+    subjects = ["plant.a", "plant.a.b", "plant.$2.{{b}}.c.d"]
+    for transform in (
+        {"src": "", "dest": "$KV.>"},
+        {"src": "plant.>", "dest": "t.>"},
+        {"src": "plant.a", "dest": "t"},
+        {"src": "plant.*.*", "dest": "t.$2.x$1"},
+        {"src": "plant.*.*.>", "dest": "{{Wildcard(2)}}.{{wildcard(1)}}.$1.>"},
+    ):
+        await make_stream(nats, "PLANT", "plant.>", subject_transform=transform)
+        for subject in subjects:
+            await nats.request(subject, b"")
+        config = (await nats.api("STREAM.INFO.PLANT"))["config"]
+        assert [stored_subject(config, one) for one in subjects] == [one.subject for one in await stored(nats)]
+        await nats.api("STREAM.DELETE.PLANT")
+    assert stored_subject({"subject_transform": {"src": "plant.*", "dest": "{{partition(3,1)}}"}}, "plant.a") is None
 
 
 @pytest.mark.slow
