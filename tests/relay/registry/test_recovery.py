@@ -5,6 +5,7 @@ import pytest
 
 from relay.settings.flags import parse_arguments
 from relay.signin.admission import hash_of
+from relay.signin.invitations import InvitationRecord
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.registry.base import RegistryUnavailable
 from tests.commands.conftest import redis as redis
@@ -78,6 +79,14 @@ async def test_the_operator_can_stop_members_from_choosing_an_id(host, tmp_path,
     assert (await put(host, "member", 9, "good"))[0] == status
     assert (await host.register(1, "good")).id == 1
     assert (await put(host, "late", 1, "good"))[0] == 403, "which makes a gateway claim a new id"
+
+
+async def test_a_site_that_returns_after_a_restore_uses_its_invitation_up_again(host):
+    await start(host, "--admission", "ticket")
+    await host.invitations.add("porto", InvitationRecord("porto", 0, None, once=True))
+    assert (await put(host, "porto", 9, "porto"))[0] == 201
+    with pytest.raises(RegistryUnavailable, match="has been used"):
+        await host.register(1, "porto")
 
 
 @pytest.mark.parametrize("owner_first", [False, True])
