@@ -16,7 +16,7 @@ type Caller interface {
 var _, _ Caller = (*Client)(nil), Fake(nil)
 
 // Fake is a Caller for tests. It runs a command's handler at once and once, for any site.
-// Of the options, only Key, Traceparent, Keep and a call's Timeout apply.
+// Of the options, only Key, Traceparent, Keep and a call's Timeout apply. Commands have no Timeout.
 type Fake map[string]Handler
 
 // Call runs the handler with the caller "test", and encodes payloads and errors as a worker does.
@@ -49,7 +49,7 @@ func (f Fake) Send(ctx context.Context, site, command string, payload any, optio
 		keep = options.Keep
 	}
 	_, err = f.run(ctx, command, payload, durable, time.Now().Add(keep))
-	return Receipt{randomName(), "accepted"}, err
+	return Receipt{durable.ref, "accepted"}, err
 }
 
 func (f Fake) run(ctx context.Context, command string, payload any, r *request, deadline time.Time) (Payload, error) {
@@ -62,6 +62,9 @@ func (f Fake) run(ctx context.Context, command string, payload any, r *request, 
 	if ctx.Err() != nil {
 		return Payload{}, notSent(ctx, "it had passed already")
 	}
+	if r.isDurable { // an accepted message outlives its sender's context, and a running one its Keep
+		ctx = withoutCancel{ctx}
+	}
 	if f[command] == nil {
 		return Payload{}, &Error{Code: 404, Message: "the fake has no handler for " + command}
 	}
@@ -69,7 +72,7 @@ func (f Fake) run(ctx context.Context, command string, payload any, r *request, 
 	request := Request{Payload: sent.Payload, Caller: "test", Source: "test", UID: r.ref, Attempt: 1, Deadline: deadline, signal: ctx}
 	request.Key, _ = r.fields["key"].(string)
 	request.Traceparent, _ = r.fields["traceparent"].(string)
-	handled := w.handle(ctx, request, r.isDurable)
+	handled := w.handle(withoutCancel{ctx}, request, r.isDurable)
 	if ctx.Err() != nil {
 		return Payload{}, interrupted(ctx, true)
 	}

@@ -33,7 +33,7 @@ type Request struct {
 	signal   context.Context
 }
 
-// Context returns a context that ends when the caller cancels, the Deadline passes, or the command's Timeout ends.
+// Context returns a context that ends when the caller cancels, a call's Deadline passes, or the command's Timeout ends.
 func (r *Request) Context() context.Context {
 	if r.signal == nil {
 		return context.Background()

@@ -77,6 +77,9 @@ async def test_the_fake_agrees_with_the_client(project):
         "expired before: 503 ran=false cause=true",
         "cancelled meanwhile: 499 ran=true cause=true",
         "expired meanwhile: 408 ran=true cause=true",
+        "signal=<nil> limited=false endless=true",
+        "<nil> true true",
+        "signal=<nil> limited=true endless=true",
     ]
 
 

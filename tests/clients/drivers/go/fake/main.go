@@ -47,4 +47,17 @@ func main() {
 	defer release()
 	_, err = fake.Call(expiring, "office", "wait", nil, nil)
 	report("expired meanwhile", err, context.DeadlineExceeded)
+
+	sending, leave := context.WithCancel(ctx)
+	var uid string
+	fake["outlive"] = func(ctx context.Context, request *rmb.Request) (any, error) {
+		leave()
+		uid = request.UID
+		_, isLimited := request.Context().Deadline()
+		fmt.Printf("signal=%v limited=%v endless=%v\n", request.Context().Err(), isLimited, ctx.Done() == nil)
+		return nil, nil
+	}
+	receipt, err := fake.Send(sending, "office", "outlive", nil, nil)
+	fmt.Println(err, receipt.UID == uid, uid != "")
+	fake.Call(ctx, "office", "outlive", nil, nil)
 }
