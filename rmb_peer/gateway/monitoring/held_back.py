@@ -53,9 +53,9 @@ def destination_problems(destinations: Iterable[str], name_of: NameOf) -> Iterat
     """Yield the destinations, given by twin id or name, for which new durable messages are rejected."""
     for destination in destinations:
         site = (destination.isdecimal() and name_of(int(destination))) or destination
-        cause = f"New durable messages for site {site} are rejected: unsent or unfinished ones fill its quota"
+        cause = f"New durable messages for site {site} are rejected: unsent, unfinished or failed ones fill a quota"
         remedy = (
-            "start that site, let its workers respond, or see --durable-bytes-max. "
+            "start that site, let its workers respond, run `rmb-peer dead retry`, or see --durable-bytes-max. "
             f"To drop unsent messages, run `rmb-peer cancel --site {site if names_a_site(site) else destination}`"
         )
         yield Problem("destination_held_back", Severity.WARNING, cause, remedy, site)
