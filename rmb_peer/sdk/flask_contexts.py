@@ -6,11 +6,26 @@ A job would otherwise inherit the context in which its service runs, and with it
 import sys
 from concurrent.futures import Future
 from contextvars import Context, copy_context
+from functools import cache
 from typing import Any
 
 from rmb_peer.runtime.logs import get_logger
 
 _LOG = get_logger("service")
+
+
+def _holds_rows(application: Any) -> bool:
+    """Return whether the program holds rows of the current session. Another session would not save their changes."""
+    session = getattr(application.extensions.get("sqlalchemy"), "session", None)
+    return session is not None and len(session.identity_map) > 0
+
+
+@cache
+def _warn_of_sharing() -> None:
+    _LOG.warning(
+        "all jobs share one Flask context and `db.session`, because the program holds rows of it. "
+        "Call `db.session.close()` before the service runs, and let each handler load the rows that it changes"
+    )
 
 
 class JobContext:
@@ -29,6 +44,9 @@ class JobContext:
     def __enter__(self) -> None:
         flask: Any = sys.modules.get("flask")
         if not (hasattr(flask, "has_app_context") and flask.has_app_context()):
+            return
+        if _holds_rows(flask.current_app):
+            _warn_of_sharing()
             return
         home = copy_context()
         application = flask.current_app.app_context()

@@ -103,6 +103,38 @@ async def test_a_flask_context_lasts_until_a_timed_out_thread_returns(flask):
     command.close()
 
 
+@pytest.mark.slow
+async def test_a_change_of_a_row_that_the_program_holds_is_saved(flask, tmp_path, caplog):
+    app = flask.Flask(__name__)
+    app.config["SQLALCHEMY_DATABASE_URI"] = f"sqlite:///{tmp_path}/db"
+    db = pytest.importorskip("flask_sqlalchemy").SQLAlchemy(app)
+
+    class Till(db.Model):
+        total = db.Column(db.Integer, primary_key=True)
+
+    def add(_):
+        till.total += 1
+        db.session.commit()
+        sessions.append(db.session())
+
+    sessions = []
+    command = Command("x", add)
+    with app.app_context():
+        db.create_all()
+        db.session.add(till := Till(total=1))
+        db.session.commit()
+        assert (await run(command, "shared")).error is None
+        with db.engine.connect() as connection:
+            assert connection.scalar(db.select(Till.total)) == 2
+        assert "db.session.close()" in caplog.text
+        db.session.refresh(till)
+        db.session.close()
+        assert (await run(command, "own")).error is None
+        assert [one is db.session() for one in sessions] == [True, False]
+        db.engine.dispose()
+    command.close()
+
+
 DJANGO = """
 import asyncio, threading
 from django.conf import settings
