@@ -62,8 +62,8 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
         remedy = "start its workers, remove the jobs that they have given up, or raise its limit"
         yield Problem("queue_stuck", Severity.ERROR, cause, remedy)
     for name in _distinct(status, "overflowing_queues"):
-        cause = f"the interest stream {name} was full within the last hour, so a slow consumer may have lost messages"
-        remedy = "set `discard: new`, so that all consumers wait; or raise the limit, or remove an idle consumer"
+        cause = f"the queue {name} was at a limit within the last hour, so a slow consumer may have lost messages"
+        remedy = "set `discard: new` (and `discard_new_per_subject`), raise the limit, or remove an idle consumer"
         yield Problem("queue_overflowing", Severity.WARNING, cause, remedy)
     for cause in _distinct(status, "size_warnings"):
         remedy = 'raise the limit with `nats stream edit`, and leave room to grow; `headers = "short"` needs less'

@@ -136,6 +136,15 @@ async def test_a_limit_per_subject_replaces_and_holds_no_other_subject_back(nats
     assert (target.counts, target.overflowing) == ({"may have replaced a job": 3}, [])
 
 
+async def test_a_job_that_pushes_out_one_of_several_on_its_subject_is_reported(nats):
+    await make_stream(nats, "T", "plant.*", retention="workqueue", max_msgs_per_subject=3)
+    target = Target(nats)
+    await store(target, [signed(number, "plant.a") for number in (1, 2, 3)])
+    assert target.overflowing == []
+    await store(target, [signed(4, "plant.a")])
+    assert (target.counts, target.overflowing) == ({"may have pushed out older messages": 1}, ["T"])
+
+
 async def test_an_interest_stream_is_awaited_only_while_it_has_one_consumer(sites, monkeypatch):
     connection = sites.here.connection
     await sites.offer(["s.a"] * 8)

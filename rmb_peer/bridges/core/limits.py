@@ -106,7 +106,7 @@ def overflow_at(limit: str, info: Mapping[str, Any]) -> Overflow:
     if limit not in evicting_limits(info["config"]):
         return "rejected"
     if limit == "max_msgs_per_subject":
-        return "replaces"
+        return "replaces" if info["config"][limit] == 1 else "pushes out"
     return (
         "waits" if info["config"]["retention"] == "workqueue" or info["state"]["consumer_count"] < 2 else "pushes out"
     )

@@ -326,7 +326,7 @@ class Target(TargetReader):
         elif stored.overflow == "pushes out":
             self.counts["may have pushed out older messages"] += 1
             if stored.stream not in self.overflowing:
-                event(_LOG, logging.WARNING, "a full interest stream drops its oldest messages", stream=stored.stream)
+                event(_LOG, logging.WARNING, "a full queue drops its oldest messages", stream=stored.stream)
             self._pushed_s[stored.stream] = time.monotonic()
 
     async def work_queue_of(self, subject: str) -> str | None:
