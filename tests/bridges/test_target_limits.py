@@ -136,12 +136,13 @@ async def test_a_limit_per_subject_replaces_and_holds_no_other_subject_back(nats
     assert (target.counts, target.overflowing) == ({"may have replaced a job": 3}, [])
 
 
-async def test_a_job_that_pushes_out_one_of_several_on_its_subject_is_reported(nats):
-    await make_stream(nats, "T", "plant.*", retention="workqueue", max_msgs_per_subject=3)
+@pytest.mark.parametrize("config", [{}, {"subject_transform": {"src": "plant.*", "dest": "a.{{wildcard(1)}}"}}])
+async def test_a_job_that_pushes_out_one_of_several_on_its_subject_is_reported(nats, config):
+    await make_stream(nats, "T", "plant.*", retention="workqueue", max_msgs_per_subject=3, **config)
     target = Target(nats)
-    await store(target, [signed(number, "plant.a") for number in (1, 2, 3)])
+    await store(target, [signed(number, f"plant.{key}") for number, key in enumerate("aaab", 1)])
     assert target.overflowing == []
-    await store(target, [signed(4, "plant.a")])
+    await store(target, [signed(5, "plant.a")])
     assert (target.counts, target.overflowing) == ({"may have pushed out older messages": 1}, ["T"])
 
 

@@ -10,6 +10,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from rmb_peer.bridges.core.limits import Overflow, counted_limits, overflow_at, stored_bytes
+from rmb_peer.bridges.core.stores import stored_subject
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.stream import subject_counts
 
@@ -48,13 +49,13 @@ class QueueRoom:
         """Count one more job. Return the name of a limit that it exceeds, and what becomes of it; or `("", None)`."""
         replaces = False
         if "max_msgs_per_subject" in self._limits:
-            filter_ = ">" if self._config.get("subject_transform") else subject  # it may get any subject
+            filter_ = stored_subject(self._config, subject) or ">"  # else it may get any subject
             if filter_ not in self._on_subject:
                 counts = await subject_counts(self._connection, self._config["name"], filter_)
                 self._on_subject[filter_] = max(counts.values(), default=0)
             self._on_subject[filter_] += 1
             self._used["max_msgs_per_subject"] = self._on_subject[filter_]
-            is_certain = filter_ == subject and self._config["discard"] == "old"
+            is_certain = filter_ != ">" and self._config["discard"] == "old"
             replaces = is_certain and self._on_subject[filter_] > self._limits["max_msgs_per_subject"]
         self._used["max_msgs"] += not replaces
         self._used["max_bytes"] += stored_bytes(self._config, subject, size_bytes)
