@@ -17,7 +17,7 @@ _LOG = get_logger("service")
 def _holds_rows(application: Any) -> bool:
     """Return whether the program holds rows of the current session. Another session would not save their changes."""
     session = getattr(application.extensions.get("sqlalchemy"), "session", None)
-    return session is not None and len(session.identity_map) > 0
+    return session is not None and bool(session.identity_map or session.new)
 
 
 @cache

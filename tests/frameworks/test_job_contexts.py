@@ -6,6 +6,7 @@ import threading
 
 import pytest
 
+from rmb_peer.sdk.flask_contexts import _warn_of_sharing
 from rmb_peer.sdk.handling import Command, Request
 from tests.support.processes import environment
 from tests.support.waiting import PATIENCE_S, until
@@ -104,7 +105,9 @@ async def test_a_flask_context_lasts_until_a_timed_out_thread_returns(flask):
 
 
 @pytest.mark.slow
-async def test_a_change_of_a_row_that_the_program_holds_is_saved(flask, tmp_path, caplog):
+@pytest.mark.parametrize("is_stored", [True, False])
+async def test_a_change_of_a_row_that_the_program_holds_is_saved(flask, tmp_path, caplog, is_stored):
+    _warn_of_sharing.cache_clear()
     app = flask.Flask(__name__)
     app.config["SQLALCHEMY_DATABASE_URI"] = f"sqlite:///{tmp_path}/db"
     db = pytest.importorskip("flask_sqlalchemy").SQLAlchemy(app)
@@ -122,7 +125,8 @@ async def test_a_change_of_a_row_that_the_program_holds_is_saved(flask, tmp_path
     with app.app_context():
         db.create_all()
         db.session.add(till := Till(total=1))
-        db.session.commit()
+        if is_stored:
+            db.session.commit()
         assert (await run(command, "shared")).error is None
         with db.engine.connect() as connection:
             assert connection.scalar(db.select(Till.total)) == 2
