@@ -4,7 +4,7 @@
 #   docker compose run --rm ask                           one message from peer-a to peer-b and back
 #
 # More with a profile, as in docker compose --profile monitoring up --wait:
-#   monitoring   Prometheus, and Grafana with our dashboard on http://127.0.0.1:3000
+#   monitoring   Prometheus, and Grafana with our dashboard on http://127.0.0.1:3000; it omits the list of sites
 #   bridge       a NATS server on 127.0.0.1:4222; what its stream DEMO holds of demo.> is shared with peer-b
 #
 # Each site creates its identity at its first start, unless RMB_MNEMONIC_A or RMB_MNEMONIC_B holds one, and keeps it in

@@ -47,6 +47,13 @@ configs:
 """
 
 # nats PORT SUBJECT PAYLOAD prints the payload of the response.
+EMPTY_WHILE_HEALTHY = {
+    *("Refused and dropped", "Waiting for other relays", "Oldest of them", "Failures of other relays"),
+    *("Problems of scraped programs", "Waiting durable messages", "Oldest durable message"),
+}
+NEED_A_TOKEN = {"Sites", "Problems of sites"}
+"""Panels without data here. `tests/test_grafana.py` checks them with trouble, and with a job for /metrics/sites."""
+
 NATS = r"""nats() {
     exec 3<>/dev/tcp/127.0.0.1/$1
     printf 'CONNECT {"verbose":false}\r\nSUB inbox 1\r\nPUB %s inbox %d\r\n%s\r\n' "$2" ${#3} "$3" >&3
@@ -177,9 +184,7 @@ def monitoring(guest: Shell) -> None:
             text = target["expr"].replace("$instance", ".*").replace("$__rate_interval", "1h")
             if not json.loads(guest.run(query(text)))["data"]["result"]:
                 empty.add(panel["title"])
-    assert empty <= {"Refused and dropped", "Waiting for other relays", "Oldest of them", "Failures of other relays"}, (
-        empty
-    )
+    assert empty <= EMPTY_WHILE_HEALTHY | NEED_A_TOKEN, empty
 
 
 def upgrade(guest: Shell) -> None:
