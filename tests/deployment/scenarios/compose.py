@@ -46,7 +46,6 @@ configs:
       bridge.subscribe.subjects = [{twin = "peer-a", subject = "demo.>", stream = "DEMO"}]
 """
 
-# nats PORT SUBJECT PAYLOAD prints the payload of the response.
 EMPTY_WHILE_HEALTHY = {
     *("Refused and dropped", "Waiting for other relays", "Oldest of them", "Failures of other relays"),
     *("Problems of scraped programs", "Waiting durable messages", "Oldest durable message"),
@@ -54,6 +53,7 @@ EMPTY_WHILE_HEALTHY = {
 NEED_A_TOKEN = {"Sites", "Problems of sites"}
 """Panels without data here. `tests/test_grafana.py` checks them with trouble, and with a job for /metrics/sites."""
 
+# nats PORT SUBJECT PAYLOAD prints the payload of the response.
 NATS = r"""nats() {
     exec 3<>/dev/tcp/127.0.0.1/$1
     printf 'CONNECT {"verbose":false}\r\nSUB inbox 1\r\nPUB %s inbox %d\r\n%s\r\n' "$2" ${#3} "$3" >&3
