@@ -198,10 +198,10 @@ async def test_a_stranger_cannot_stop_all_traffic(tmp_path: Path) -> None:
                 "too much of yours waits for other relays",
                 "your messages are for too many relays that have never answered",
             }
-            outboxes = [f"relay.outbox:{{{name}}}" for name in names[:2]]
-            waiting = [entry for outbox in outboxes for entry in await node.store.xrange(outbox)]
-            assert len(waiting) == 4
-            assert max(int(fields[b"x"]) for _, fields in waiting) <= time.time() + 15 * 60
+            # Order is kept per destination only, so any two of the relays may have come first.
+            outboxes = [await node.store.xrange(f"relay.outbox:{{{name}}}") for name in names]
+            assert [len(outbox) for outbox in outboxes if outbox] == [2, 2]
+            assert max(int(fields[b"x"]) for outbox in outboxes for _, fields in outbox) <= time.time() + 15 * 60
             await send(friend, request(8, 9, "hello"))
             await until(lambda: far.uids == ["hello"])
 
