@@ -31,6 +31,7 @@ def _warn_of_sharing() -> None:
 class JobContext:
     """Encloses one job, in a task of its own. Without a current Flask application, it does nothing.
 
+    It also does nothing, except warn, while the program holds database rows: jobs then share the program's session.
     A job can move between its task and threads, but Flask pops a context only in the `Context` that has pushed it.
 
     Attributes:
