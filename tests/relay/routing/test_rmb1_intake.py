@@ -330,6 +330,7 @@ async def test_a_slow_lookup_holds_up_neither_others_nor_the_order(bed: TestBed)
         first = [await send(client, request(7, 9, f"slow-{n}")) for n in range(3)]
         await send(client, request(7, 8, "fast"))
         assert (await receive(other)).uid == "fast"
+        await until(lambda: bed.directory.asked.get(9))  # otherwise the sign-in of 9 could take the gate
         async with bed.client(9) as late:  # connected meanwhile: must not overtake what waits
             first.append(await send(client, request(7, 9, "slow-3")))
             await send(client, request(7, 8, "handled"))
