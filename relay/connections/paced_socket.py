@@ -25,8 +25,8 @@ class PacedSocket:
 
     def write(self, frame: bytes) -> Awaitable[None] | None:
         """Write a frame; see `ClientSocket.write`."""
-        self._window.will_write(len(frame))
-        self._ping_if_due()
+        if self._window.will_write(len(frame)):
+            self._ping_if_due()
         sending = self._socket.write(frame)
         self._window.wrote(len(frame))
         self._ping_if_due()

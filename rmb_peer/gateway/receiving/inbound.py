@@ -185,11 +185,11 @@ class Inbound:
             if (outsiders.includes or twin in outsiders.guests) and self.streams.expects(arrival.envelope.uid, twin):
                 outsiders.await_from(twin, _STREAM_AWAITED_S)
             self.streams.on_frame(arrival)
-        elif self._unstored.cannot_save() and self._unstored.takes(arrival):
+        elif (is_stalled := is_opening(arrival) and self._unstored.cannot_save()) and self._unstored.takes(arrival):
             if delivery := self._for_service(arrival, self._name_of(arrival.source.twin), set(), is_large=False):
                 self._unstored.hand_over(arrival, delivery.value)
             arrival.settle()
-        elif self._unstored.cannot_save() and is_opening(arrival) and NEED_WORKER in arrival.envelope.tags:
+        elif is_stalled and NEED_WORKER in arrival.envelope.tags:
             self._endpoint.refuse(NoRoom(None, redis_full=True), arrival.envelope)  # its caller cannot wait for that
             arrival.settle()
         elif arrival.size_bytes <= LARGE_BYTES or not arrival.is_large:
@@ -210,6 +210,14 @@ class Inbound:
 
     async def _deliver(self, batch: Sequence[Arrival]) -> None:
         arrivals, deliveries = await self._prepare(batch, await self._look_up(batch))
+        if any(map(is_opening, arrivals)):
+            await self._deliver_with_openings(arrivals, deliveries)
+        else:
+            self._record(arrivals, deliveries, await self._queues.deliver(deliveries))
+        for arrival in batch:  # also those that were dropped or rejected
+            arrival.settle()
+
+    async def _deliver_with_openings(self, arrivals: list[Arrival], deliveries: list[Delivery]) -> None:
         openings = {}
         tcp_openings = {}
         for index, arrival in enumerate(arrivals):
@@ -243,8 +251,6 @@ class Inbound:
         for index, entry in openings.items():
             if results[index] is _DELIVERED and index not in unstored:
                 self._openings.hand_over(arrivals[index].envelope, entry)
-        for arrival in batch:  # also those that were dropped or rejected
-            arrival.settle()
 
     async def _deliver_large(self, arrival: Arrival) -> None:
         """Push one large incoming message to its Redis list, with a Lua script call of its own, and acknowledge it."""

@@ -70,10 +70,11 @@ class PathWindow:
         self._tolerated_s: float | None = None
         self._is_draining = self._is_probe_due = self._is_ping_due = False
 
-    def will_write(self, size_bytes: int) -> None:
-        """Announce a frame, so that the first probe can go ahead of it."""
+    def will_write(self, size_bytes: int) -> bool:
+        """Announce a frame, and return whether a probe must go ahead of it."""
         if not self._count and self._written_bytes + size_bytes > QUIET_BYTES:
             self._is_probe_due = True
+        return self._is_probe_due
 
     def wrote(self, size_bytes: int) -> None:
         """Count a written frame."""
