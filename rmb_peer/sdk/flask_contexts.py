@@ -1,17 +1,30 @@
 """Gives each job its own Flask application context, as Flask does for views. This module never imports Flask.
 
-A job would otherwise inherit the context in which its service runs, and with it `g` and the database session.
+Jobs would otherwise share the context in which their service runs, and with it the database session. The new context
+inherits from the program's `g`, which may select a tenant or a database (docs/guides/frameworks.md).
 """
 
 import sys
 from concurrent.futures import Future
 from contextvars import Context, copy_context
 from functools import cache
-from typing import Any
+from typing import Any, Literal, get_args
 
 from rmb_peer.runtime.logs import get_logger
+from rmb_peer.sdk.flask_values import (
+    CONTAINERS,
+    KeptOpen,
+    has_open_transaction,
+    is_plain,
+    recover,
+    works_in_this_thread,
+)
 
+FlaskContext = Literal["inherit", "empty", "shared"]
+
+_AT_ONCE = "several jobs could use it at once"
 _LOG = get_logger("service")
+_borrowers: dict[int, "JobContext"] = {}  # by the id of an inherited object; a program may run several services
 
 
 def _holds_rows(application: Any) -> bool:
@@ -28,6 +41,31 @@ def _warn_of_sharing() -> None:
     )
 
 
+class FlaskJobs:
+    """What the jobs of one service have in common.
+
+    Attributes:
+        context: the service's option `flask_context`.
+        concurrency: how many jobs can run at once, in all commands together.
+        broken: by their ids, the program's objects whose database connection has broken.
+    """
+
+    def __init__(self, context: FlaskContext = "inherit") -> None:
+        if context not in get_args(FlaskContext):
+            raise ValueError(f"flask_context is one of {', '.join(get_args(FlaskContext))}, not {context!r}")
+        self.context = context
+        self.concurrency = 0
+        self.broken: dict[int, object] = {}
+        self._warned: set[str] = set()
+
+    def warn_once(self, name: str, reason: str) -> None:
+        """Log that jobs lack a value of the program's `g`."""
+        if name not in self._warned:
+            self._warned.add(name)
+            advice = "Create it in the handler, or see `flask_context` in docs/guides/frameworks.md"
+            _LOG.warning("Flask jobs do not inherit `g.%s`, because %s. %s", name, reason, advice)
+
+
 class JobContext:
     """Encloses one job, in a task of its own. Without a current Flask application, it does nothing.
 
@@ -38,23 +76,54 @@ class JobContext:
         thread: the job's latest work in a thread. If that outlasts the block, so does the application context.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, jobs: FlaskJobs | None = None) -> None:
+        self._jobs = jobs or FlaskJobs()
+        self._offered: dict[str, object] = {}
+        self._objects: dict[str, object] = {}  # the inherited values that are not plain
         self.thread: Future[Any] | None = None
         self._pushed: tuple[Context, Any] | None = None
 
     def __enter__(self) -> None:
         flask: Any = sys.modules.get("flask")
-        if not (hasattr(flask, "has_app_context") and flask.has_app_context()):
+        if self._jobs.context == "shared" or not (hasattr(flask, "has_app_context") and flask.has_app_context()):
             return
         if _holds_rows(flask.current_app):
             _warn_of_sharing()
             return
+        if self._jobs.context == "inherit":
+            self._offered = {name: flask.g.get(name) for name in list(flask.g)}
         home = copy_context()
         application = flask.current_app.app_context()
         home.run(application.push)
         self._pushed = home, application
         for variable, value in home.items():
             variable.set(value)
+
+    def inherit(self) -> None:
+        """Copy values from the program's `g`. Call this in the thread that runs the handler."""
+        if self._pushed is None:
+            return
+        own = self._pushed[1].g
+        for name, value in self._offered.items():
+            if is_plain(value):
+                setattr(own, name, value)
+            elif name in own:  # a receiver of `appcontext_pushed` has opened one for this job
+                continue
+            elif reason := self._borrow(value):
+                self._jobs.warn_once(name, reason)
+            else:
+                self._objects[name] = value
+                setattr(own, name, value)
+
+    def _borrow(self, value: object) -> str | None:
+        """Reserve an object of the program for this job, or return why the job cannot use it."""
+        if self._jobs.concurrency > 1:
+            return _AT_ONCE
+        if id(value) in self._jobs.broken:
+            return "its database connection has broken"
+        if not works_in_this_thread(value):
+            return "its SQLite connection is closed, or lacks `check_same_thread=False`"
+        return None if _borrowers.setdefault(id(value), self) is self else _AT_ONCE
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         if self.thread is None:
@@ -68,6 +137,23 @@ class JobContext:
             return
         (home, application), self._pushed = self._pushed, None
         try:
+            home.run(self._protect_inherited, application.g, error)
             home.run(application.pop, error)
         except Exception:  # noqa: BLE001 - must not replace the handler's outcome
             _LOG.exception("the teardown of Flask's application context failed")
+        finally:
+            for value in self._objects.values():
+                _borrowers.pop(id(value), None)
+
+    def _protect_inherited(self, own: Any, error: BaseException | None) -> None:
+        """Leave the program's objects usable for the next job, and hide them from this job's teardown functions."""
+        for value in self._objects.values():
+            if not recover(value, has_job_failed=error is not None):
+                self._jobs.broken[id(value)] = value
+        for name, value in self._offered.items():
+            if own.get(name) is not value:
+                continue
+            if has_open_transaction(value):
+                setattr(own, name, KeptOpen(value))
+            elif name in self._objects or isinstance(value, CONTAINERS):
+                own.pop(name)

@@ -21,7 +21,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cache
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary, WeakSet
 
 from rmb_peer.runtime.logs import event, get_logger
@@ -42,8 +42,16 @@ class _Serving:
     pid: int
 
 
+class _Wait(NamedTuple):
+    """The monotonic times until which the exit waits for a thread of a command, normally and in a failed program."""
+
+    command: str
+    until_s: float
+    failed_until_s: float
+
+
 _serving: list[_Serving] = []
-_closed: WeakKeyDictionary[threading.Thread, tuple[str, float]] = WeakKeyDictionary()
+_closed: WeakKeyDictionary[threading.Thread, _Wait] = WeakKeyDictionary()
 _no_daemons: WeakSet[threading.Thread] = WeakSet()  # they look like daemons while they submit work
 _queues: Any = pools._threads_queues  # the threads that the pools join at exit
 
@@ -72,11 +80,10 @@ class HandlerThreads(pools.ThreadPoolExecutor):
         finally:
             _set_daemon(is_daemon)
 
-    def close(self, until_s: float) -> None:
-        """Take no more work. The exit waits for running work until the monotonic time `until_s`."""
+    def close(self, until_s: float, failed_until_s: float = math.inf) -> None:
+        """Take no more work. The exit waits for running work until these monotonic times; see `_Wait`."""
         self.shutdown(wait=False, cancel_futures=True)
-        if until_s < math.inf:
-            _closed.update(dict.fromkeys(self._threads, (self._command, until_s)))
+        _closed.update(dict.fromkeys(self._threads, _Wait(self._command, until_s, failed_until_s)))
 
 
 class LoopThreads(HandlerThreads):
@@ -86,7 +93,7 @@ class LoopThreads(HandlerThreads):
         super().__init__(None, "")
         self._thread_name_prefix = "asyncio"
         self._owners: dict[threading.Thread, tuple[str, list[bool]]] = {}
-        self._until_s: dict[threading.Thread, float] = {}
+        self._waits: dict[threading.Thread, _Wait] = {}
 
     def submit(self, work: Callable[..., Any], /, *arguments: Any, **options: Any) -> Future[Any]:
         owner = WORK_OWNER.get(("", []))
@@ -100,18 +107,19 @@ class LoopThreads(HandlerThreads):
 
         return super().submit(run)
 
-    def abandon(self, command: str, until_s: float) -> None:
-        """Wait for the work of this command's cancelled handlers only until the monotonic time `until_s`."""
+    def abandon(self, command: str, until_s: float, failed_until_s: float = math.inf) -> None:
+        """Wait for the work of this command's cancelled handlers only until these monotonic times; see `_Wait`."""
         for thread, (name, interrupted) in self._owners.copy().items():
-            if name == command and interrupted and until_s < math.inf:
-                self._until_s[thread] = until_s
-                _closed[thread] = command, until_s
+            if name == command and interrupted:
+                self._waits[thread] = _closed[thread] = _Wait(command, until_s, failed_until_s)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         super().shutdown(wait=False, cancel_futures=cancel_futures)
         for thread in self._threads if wait else ():
-            until_s = self._until_s.get(thread)
-            thread.join(None if until_s is None else max(0, until_s - time.monotonic()))
+            if thread in self._waits:
+                _join(thread, self._waits[thread], time.monotonic())
+            else:
+                thread.join()
 
 
 def _set_daemon(is_daemon: bool) -> None:
@@ -154,7 +162,7 @@ def _finish() -> None:
     others = set(threading.enumerate()) - {threading.main_thread(), threading.current_thread()}
     continues = any((not one.daemon or one in _no_daemons) and one not in _queues for one in others)
     ending = [one for one in _serving.copy() if one.pid == os.getpid() and (one.needs_threads or not continues)]
-    has_failed = isinstance(getattr(sys, "last_value", None), Exception)
+    has_failed = _has_failed()
     until_s = math.inf
     for one in ending:
         one.stop()
@@ -164,15 +172,31 @@ def _finish() -> None:
         until_s = _failed_at_s() + max(one.grace_s for one in ending)
     _wait(lambda: any(one in _serving and one.loop.is_running() for one in ending), until_s + _LEAVE_S)
     idle_until_s = time.monotonic() + _IDLE_ENDS_S
-    for thread, (command, own_until_s) in list(_closed.items()):
+    for thread, wait in list(_closed.items()):
         del _closed[thread]
-        _wait(thread.is_alive, max(own_until_s, idle_until_s))
+        _join(thread, wait, idle_until_s)
         if thread.is_alive():
-            event(_LOG, logging.ERROR, "the program exits, and abandons a handler's thread", command=command)
+            event(_LOG, logging.ERROR, "the program exits, and abandons a handler's thread", command=wait.command)
             _queues.pop(thread, None)
     if time.monotonic() >= until_s:  # a handler may also hang in `asyncio.to_thread`
         for thread in [one for one in list(_queues) if one.daemon]:
             _queues.pop(thread, None)
+
+
+def _has_failed() -> bool:
+    return isinstance(getattr(sys, "last_value", None), Exception)
+
+
+def _join(thread: threading.Thread, wait: _Wait, idle_until_s: float) -> None:
+    """Wait for a handler's thread, and log that wait if the thread outlasts the monotonic time `idle_until_s`."""
+
+    def is_awaited() -> bool:
+        return thread.is_alive() and not (_has_failed() and time.monotonic() >= wait.failed_until_s)
+
+    _wait(thread.is_alive, idle_until_s)
+    if is_awaited() and time.monotonic() < wait.until_s:
+        event(_LOG, logging.WARNING, "the stop waits for the thread of an interrupted handler", command=wait.command)
+        _wait(is_awaited, wait.until_s)
 
 
 @cache

@@ -15,7 +15,7 @@ from rmb_peer.store.exceptions import suppress_away
 from rmb_peer.store.full import Call
 
 STOP_GRACE_S_DEFAULT = 25.0
-"""Seconds for which a stop waits for a late handler. Kubernetes kills a process after 30."""
+"""Seconds for which a stop waits for a handler that has timed out. Kubernetes kills a process after 30."""
 
 ROUNDING_S = 1
 """Seconds for which a caller may wait beyond a request's `ends_at_s`, because its gateway rounds the time down."""
@@ -28,6 +28,9 @@ _LOG = get_logger("serve")
 
 class _Request(Protocol):
     @property
+    def uid(self) -> str: ...
+
+    @property
     def stream(self) -> bool: ...
 
     @property
@@ -39,18 +42,23 @@ class HandlerWatch:
 
     Attributes:
         pace: awaited before an async handler starts.
+        uid: the id of the latest handler's request.
         stopped_at_s: the monotonic time at which the slot was told to stop.
         is_leaving: whether the program has failed, so that an abandoned request is left for its next run.
         has_thread: whether the slot waits for the thread of a request that has ended.
+        needs_timeout: whether only the handler's own timeout starts a stop's grace. Otherwise any signal does.
     """
 
     def __init__(self, command: str, grace_s: float, pace: Callable[[], Awaitable[None]]) -> None:
         self.command = command
         self.pace = pace
+        self.uid = ""
         self.stopped_at_s = math.inf
         self.is_leaving = False
         self.has_thread = False
+        self.needs_timeout = False
         self._grace_s = grace_s
+        self._timeout_at_s = math.inf
         self._signal_at_s = math.inf
         self._answer_at_s = math.inf
         self._running: tuple[_Request, asyncio.Timeout] | None = None
@@ -58,16 +66,19 @@ class HandlerWatch:
 
     @property
     def grace_ends_s(self) -> float:
-        """The monotonic time at which the handler is abandoned; infinite until both its signal and a stop."""
-        return max(self.stopped_at_s, self._signal_at_s) + self._grace_s
+        """The monotonic time at which the handler is abandoned; infinite until the grace of a stop has begun."""
+        began_s = self._timeout_at_s if self.needs_timeout else self._signal_at_s
+        return max(self.stopped_at_s, began_s) + self._grace_s
 
     def begin(self) -> None:
-        """Forget the last handler's signal."""
+        """Forget the last handler's signal and timeout."""
         self._signal_at_s = math.inf
+        self._timeout_at_s = math.inf
 
     def follow(self, request: _Request, limit: asyncio.Timeout) -> None:
         """Watch the deadline and the timeout of a handler that starts now."""
         self._running = request, limit
+        self.uid = request.uid
 
     def signal(self) -> None:
         """Note that the handler should stop."""
@@ -82,8 +93,10 @@ class HandlerWatch:
             request, limit = self._running
             if request.should_stop or limit.expired():
                 self.signal()
-            if limit.expired() and not request.stream:  # a generator has longer for its cleanup
-                self._answer_at_s = min(self._answer_at_s, now_s + CLEANUP_S)
+            if limit.expired() and self._timeout_at_s == math.inf:
+                self._timeout_at_s = now_s
+                if not request.stream:  # a generator has longer for its cleanup
+                    self._answer_at_s = now_s + CLEANUP_S
         if self.is_leaving:
             self.signal()
         if now_s >= min(self._answer_at_s, self.grace_ends_s):
@@ -95,6 +108,7 @@ class HandlerWatch:
             text = "an interrupted handler is still running; its worker waits"
             event(_LOG, logging.WARNING, text, command=self.command)
         self.signal()
+        self._timeout_at_s = time.monotonic()  # after a cancellation, `Command.timeouts_end_s` prolongs the grace
         self.has_thread = True
 
     def is_late(self) -> bool:

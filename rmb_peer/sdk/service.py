@@ -23,6 +23,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from types import EllipsisType
 from typing import Self
 
 from rmb_peer.protocol.address import Address
@@ -36,12 +37,13 @@ from rmb_peer.queues.leasing.lease_events import LeaseEvent, LeaseStep, report
 from rmb_peer.queues.leasing.lease_settings import LEASE_S_DEFAULT, RETRIES_DEFAULT, check_settings
 from rmb_peer.queues.leasing.leases import LeaseList
 from rmb_peer.queues.scripts import with_constants
-from rmb_peer.runtime.concurrency.tasks import Stopped, end_tasks, unless_stopped
+from rmb_peer.runtime.concurrency.tasks import Stopped, unless_stopped
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.processes.signals import watch_signals
 from rmb_peer.sdk import green
 from rmb_peer.sdk.child_signals import reset_signals_in_children
 from rmb_peer.sdk.errors import BAD_REQUEST, EXPIRED, STOPPED
+from rmb_peer.sdk.flask_contexts import FlaskContext, FlaskJobs
 from rmb_peer.sdk.guessed_redis import warn_if_unused
 from rmb_peer.sdk.handling import TOO_LONG, Command, Commands, F, Handler, NotStarted, Request, RetryOn
 from rmb_peer.sdk.interpreter_exit import LoopThreads, are_pools_closed, finished_at_exit
@@ -60,6 +62,7 @@ from rmb_peer.store.shared import RedisAdapter
 _Rejection = Callable[[Entry], tuple[int, str] | Coroutine[None, None, tuple[int, str] | None] | None]
 _HAS_EXPIRED = KeyedScript(with_constants("expiry.lua", "expired.lua"))
 _NOW = 0  # as a response's time, it makes the gateway use its own clock
+_NAMED_MAX = 20
 _LOG = get_logger("serve")
 
 SLOW_STOP_S = 5.0
@@ -77,7 +80,8 @@ class Service:
         retries: int = RETRIES_DEFAULT,
         unix_time: Callable[[], float] = time.time,
         config: str | Path | None = None,
-        stop_grace_s: float | None = STOP_GRACE_S_DEFAULT,
+        stop_grace_s: float | EllipsisType | None = ...,
+        flask_context: FlaskContext = "inherit",
     ) -> None:
         """Configure the service. `run` or `serve` starts it.
 
@@ -88,12 +92,19 @@ class Service:
             unix_time: returns Unix seconds.
             config: the site's directory or configuration file, as in `Client`.
             stop_grace_s: how long a stop waits for a handler whose request is cancelled, has timed out or is past its
-                deadline; `None` for no limit. It waits for other handlers until they return.
+                deadline; `None` for no limit. It waits for other handlers until they return. By default, it abandons
+                only a handler whose `timeout_s` has ended, after 25 s.
+            flask_context: the application context of a job, if the service runs in one. "inherit" gives each job a new
+                context with the values of the program's `g`, "empty" a new one without them, and "shared" the
+                program's own (docs/guides/frameworks.md).
 
         Raises:
             ValueError: a setting is out of range, or the configuration cannot be used.
         """
         check_settings(lease_s, retries)
+        self._needs_timeout = stop_grace_s is ...
+        if stop_grace_s is ...:
+            stop_grace_s = STOP_GRACE_S_DEFAULT
         self._grace_s = math.inf if stop_grace_s is None else stop_grace_s
         if not self._grace_s >= 0:
             raise ValueError(f"stop_grace_s is a number of seconds from 0 up, or None, not {stop_grace_s}")
@@ -101,7 +112,9 @@ class Service:
         self._lease_s = lease_s
         self._retries = retries
         self._unix_time = unix_time
-        self._commands = Commands()
+        self._flask = FlaskJobs(flask_context)
+        self._commands = Commands(self._flask)
+        self._has_signals = False
         self._descriptions: dict[str, str] = {}
         self._slots: list[Slot] = []
         self._loop_threads: LoopThreads | None = None
@@ -130,8 +143,10 @@ class Service:
         self._background.add_done_callback(_log_failure)
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, *details: object) -> None:
         assert self._background is not None
+        if any(isinstance(one, Exception) for one in details):  # a handler may depend on the block that has failed
+            self._start_grace_at_any_signal()
         self.stop()
         await self._background
 
@@ -229,6 +244,8 @@ class Service:
         """Return an independent copy of this service, with the same commands and settings, for another Redis."""
         other = Service(redis_url, lease_s=self._lease_s, retries=self._retries, unix_time=self._unix_time)
         other._grace_s = self._grace_s
+        other._needs_timeout = self._needs_timeout
+        other._flask.context = self._flask.context
         other.reject_with(self._rejection)
         other._descriptions.update(self._descriptions)
         for command in self._commands:
@@ -255,17 +272,13 @@ class Service:
             )
 
         async def main() -> None:
-            watching = []
             if threading.current_thread() is threading.main_thread() or green.is_first_greenlet():
                 with contextlib.suppress(RuntimeError):  # eventlet does not tell whether this is the main thread
                     watch_signals("serve", self._signalled, hurry=self.abort)
                     reset_signals_in_children()
-                    watching.append(asyncio.create_task(self._report_slow_stop()))
+                    self._has_signals = True
             begun()
-            try:
-                await self.serve()
-            finally:
-                await end_tasks(watching)
+            await self.serve()
 
         with green.private_loop():
             self._run_loop(main())
@@ -305,6 +318,8 @@ class Service:
         streams = StreamConnections(self._url, heart.store.address, heart.store)
         self._slots = [slot for command in self._commands for slot in self._slots_of(command, heart, streams)]
         self._watches = {slot.lease: slot.watch for slot in self._slots}
+        for watch in self._watches.values():
+            watch.needs_timeout = self._needs_timeout
         self._clock_ahead_s = lambda: heart.clock_ahead_s
         retries = {c.name: self._retries if c.retries is None else c.retries for c in self._commands}
         janitor = Janitor(RedisAdapter(redis, heart.store), period_s=min(PERIOD_S, self._lease_s))
@@ -314,7 +329,8 @@ class Service:
                 sweeper = tasks.create_task(janitor.run())  # first, so that it notices if Redis is unavailable
                 await heart.begin(self._slots, retries, self._stopping)
                 reports = report_late_handlers(list(self._watches.values()), call_of(heart.store))
-                helpers = [waker, sweeper, *map(tasks.create_task, (heart.run(), heart.watch(), reports))]
+                chores = (heart.run(), heart.watch(), reports, self._report_slow_stop())
+                helpers = [waker, sweeper, *map(tasks.create_task, chores)]
                 await asyncio.gather(*(tasks.create_task(slot.run()) for slot in self._slots))
                 self.aborted |= any(slot.has_lost_response for slot in self._slots)
                 for helper in helpers:
@@ -325,17 +341,26 @@ class Service:
             await streams.close()
             await redis.aclose()
             for command in self._commands:
-                until_s = self._grace_ends_s(command)
-                command.close(until_s)
-                if self._loop_threads is not None:
-                    self._loop_threads.abandon(command.name, until_s)
+                self._close_threads(command)
 
-    def _grace_ends_s(self, command: Command) -> float:
-        """Return the monotonic time until which the program's exit waits for the threads of a stopped command."""
-        ends = [watch.grace_ends_s for watch in self._watches.values() if watch.command == command.name]
-        return max(filter(math.isfinite, ends), default=time.monotonic() + self._grace_s)
+    def _close_threads(self, command: Command) -> None:
+        """Decide how long the program's exit waits for the threads of a stopped command."""
+        watches = [watch for watch in self._watches.values() if watch.command == command.name]
+        ends = [watch.grace_ends_s for watch in watches]
+        grace_ends_s = max(filter(math.isfinite, ends), default=time.monotonic() + self._grace_s)
+        until_s = grace_ends_s
+        if any(watch.needs_timeout for watch in watches):
+            until_s = max(until_s, command.timeouts_end_s + self._grace_s)
+        command.close(until_s, grace_ends_s)
+        if self._loop_threads is not None:
+            self._loop_threads.abandon(command.name, until_s, grace_ends_s)
+
+    def _start_grace_at_any_signal(self) -> None:
+        for watch in self._watches.values():
+            watch.needs_timeout = False
 
     def _leave_requests(self) -> None:
+        self._start_grace_at_any_signal()
         for watch in self._watches.values():
             watch.is_leaving = True
 
@@ -357,6 +382,7 @@ class Service:
 
     def _abort(self) -> None:
         self._stopping.set()
+        self._start_grace_at_any_signal()
         for slot in self._slots:
             slot.abort()
 
@@ -372,11 +398,14 @@ class Service:
         """Say why a stop takes long. It gives up nothing, because a job that cannot end looks like a long one."""
         await self._stopping.wait()
         await asyncio.sleep(SLOW_STOP_S)
-        if running := sum(slot.in_hand is not None for slot in self._slots):
-            text = "waiting for requests; a second signal gives them up"
+        if running := [slot for slot in self._slots if slot.entry is not None]:
+            text = "the stop waits for requests"
+            if self._has_signals:
+                text += "; a second signal gives them up"
             if "multiprocessing.pool" in sys.modules:
                 text += ". Signal only the main process: a Pool waits forever for workers that were killed"
-            event(_LOG, logging.WARNING, text, running=running)
+            requests = [f"{slot.lease.command} {slot.watch.uid}" for slot in running[:_NAMED_MAX]]
+            event(_LOG, logging.WARNING, text, running=len(running), requests=requests)
 
     def _signalled(self) -> None:
         if self._stopping.is_set():

@@ -42,7 +42,7 @@ async def test_each_flask_job_has_a_context_that_ends_with_its_error(flask, kind
         ended[flask.g.get("uid")] = type(error), flask.g.get("thread") is threading.current_thread()
 
     def begin(request):
-        assert "uid" not in flask.g
+        assert flask.g.uid == "service"
         flask.g.uid = request.uid
 
     def end(request):
@@ -83,6 +83,7 @@ async def test_each_flask_job_has_a_context_that_ends_with_its_error(flask, kind
         results = await asyncio.gather(run(command, "good"), run(command, "bad"))
         assert [one.error for one in results] == [None, (500, "the service failed: KeyError")]
         assert ended == {"good": (type(None), True), "bad": (KeyError, True)}
+        assert flask.g.uid == "service"
     command.close()
 
 

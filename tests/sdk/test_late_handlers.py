@@ -22,7 +22,8 @@ import asyncio, contextlib, sys, threading
 from rmb_peer.sdk import Service
 
 url, kind, case = sys.argv[1:]
-service = Service(url, stop_grace_s=0.2)
+sys.modules[Service.__module__].STOP_GRACE_S_DEFAULT = 0.2
+service = Service(url)
 begun, never = threading.Event(), threading.Event()
 
 def plain(request):
@@ -79,6 +80,51 @@ async def test_an_abandoned_thread_does_not_block_the_exit(redis_url, redis, kin
     await redis.lpush("msgbus.x", entry())
     assert await exit_code(redis_url, kind, "timeout") == 3
     assert (await answered(redis))["err"]["code"] == 504
+
+
+CANCELLED = """
+import asyncio, sys, threading
+from rmb_peer.sdk import Service
+
+url, kind, case = sys.argv[1:]
+sys.modules[Service.__module__].STOP_GRACE_S_DEFAULT = 0
+service = Service(url, **{"stop_grace_s": 0} if case == "grace" else {})
+
+def plain(request):
+    service._loop.call_soon_threadsafe(service._slots[0].lost)
+    service.stop()
+    open(0, "rb", buffering=0).read()
+    print("finished")
+
+async def in_a_pool(request):
+    await asyncio.to_thread(plain, request)
+
+service.add("x", globals()[kind], timeout_s=600 if case == "long timeout" else None)
+service.run()
+assert case != "failed"
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.real_start
+@pytest.mark.parametrize(
+    ("kind", "case", "waits"),
+    [
+        ("plain", "default", True),
+        ("in_a_pool", "long timeout", True),
+        ("plain", "grace", False),
+        ("plain", "failed", False),
+    ],
+)
+async def test_the_exit_waits_for_the_thread_of_a_cancelled_request(redis_url, redis, kind, case, waits):
+    await redis.lpush("msgbus.x", entry())
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", CANCELLED, redis_url, kind, case, stdin=PIPE, stdout=PIPE, stderr=PIPE, env=environment()
+    )
+    async with background(process), asyncio.timeout(PATIENCE_S):
+        await (process.stderr.readuntil(b"the stop waits for the thread") if waits else process.stderr.read())
+        process.stdin.close()
+        assert (await process.communicate())[0] == b"finished\n" * waits
 
 
 async def test_run_waits_for_other_work_of_the_default_executor(redis_url, redis):

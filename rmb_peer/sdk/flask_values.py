@@ -1,0 +1,101 @@
+"""Classifies the values of Flask's `g`, and keeps a database connection usable that jobs inherit from their program."""
+
+import inspect
+import sys
+from collections.abc import Iterable
+from datetime import date, time, timedelta, tzinfo
+from enum import Enum
+from itertools import islice
+from numbers import Number
+from pathlib import PurePath
+from typing import Any, Literal
+from uuid import UUID
+
+CONTAINERS = (dict, list, set, frozenset, tuple)
+
+_SCALARS = (type(None), str, bytes, Number, Enum, UUID, PurePath, date, time, timedelta, tzinfo)
+_EXAMINED_MAX = 1000  # items of one value, so that a large cache does not slow each job
+_PSYCOPG_IN_ERROR = 3  # libpq's transaction status; 4 is a broken connection
+
+
+def _items(value: object) -> list[object]:
+    """Return the first items of a container, or the first attributes of another object."""
+    holder: Any = value if issubclass(type(value), CONTAINERS) else getattr(value, "__dict__", {})
+    items: Iterable[object] = holder.values() if isinstance(holder, dict) else holder
+    return list(islice(items, _EXAMINED_MAX))
+
+
+def is_plain(value: object) -> bool:
+    """Return whether a value is only data: a text, number, time or the like, or a container of those."""
+    found = [value]
+    for one in islice(found, _EXAMINED_MAX):
+        if issubclass(type(one), CONTAINERS):
+            found += _items(one) if len(found) < _EXAMINED_MAX else []
+        elif not issubclass(type(one), _SCALARS):
+            return False
+    return True
+
+
+def _is_connection(value: object) -> bool:
+    methods = [getattr(type(value), name, None) for name in ("commit", "rollback", "close")]
+    return all(callable(one) and not inspect.iscoroutinefunction(one) for one in methods)
+
+
+def connections_in(value: object) -> list[Any]:
+    """Return the value if it is a blocking database connection or session, or else those that it holds directly."""
+    return [value] if _is_connection(value) else [one for one in _items(value) if _is_connection(one)]
+
+
+def works_in_this_thread(value: object) -> bool:
+    """Return false for a SQLite connection that is closed or bound to another thread, and for an object with one."""
+    sqlite: Any = sys.modules.get("sqlite3")
+    for connection in connections_in(value) if sqlite else ():
+        if isinstance(connection, sqlite.Connection):
+            try:
+                connection.cursor().close()
+            except sqlite.ProgrammingError:
+                return False
+    return True
+
+
+def _transaction(connection: Any) -> Literal["none", "open", "failed"]:
+    """Return the state of a connection of psycopg, SQLAlchemy or SQLite. Any other counts as "open"."""
+    try:
+        status = getattr(getattr(connection, "info", None), "transaction_status", None)
+        if (status or 0) >= _PSYCOPG_IN_ERROR or getattr(connection, "is_active", True) is False:
+            return "failed"
+        is_open = getattr(connection, "in_transaction", status != 0)
+        return "open" if (is_open() if callable(is_open) else is_open) else "none"
+    except Exception:  # noqa: BLE001 - each driver has its own error for a closed connection
+        return "failed"
+
+
+def has_open_transaction(value: object) -> bool:
+    """Return whether the value is a database connection with work that a teardown function may want to commit."""
+    return _is_connection(value) and _transaction(value) == "open"
+
+
+def recover(value: object, *, has_job_failed: bool) -> bool:
+    """Roll back the value's connections after a failed job or transaction. Return false if one of them is broken."""
+    try:
+        for connection in connections_in(value):
+            if has_job_failed or _transaction(connection) == "failed":
+                connection.rollback()
+    except Exception:  # noqa: BLE001 - each driver has its own errors
+        return False
+    return True
+
+
+class KeptOpen:
+    """An inherited connection as a job's teardown functions see it: they can commit, but cannot close it."""
+
+    def __init__(self, connection: object) -> None:
+        self._connection = connection
+
+    def close(self) -> None:
+        """Leave the connection to the teardown of the program's own context."""
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):  # by these, a pool would recognise the connection and take it back
+            raise AttributeError(name)
+        return getattr(self._connection, name)

@@ -1,0 +1,115 @@
+"""What a Flask job inherits from the `g` of its command."""
+
+import sqlite3
+from contextlib import closing
+from datetime import date
+from types import SimpleNamespace
+
+import pytest
+
+from rmb_peer.sdk import Service
+from tests.sdk.test_service import ask, serving
+from tests.support.requests import value
+
+flask = pytest.importorskip("flask", reason="needs the extra test-frameworks")
+g = flask.g
+
+
+@pytest.fixture
+def app():
+    return flask.Flask(__name__)
+
+
+@pytest.mark.parametrize(
+    ("context", "concurrencies", "names", "warns"),
+    [
+        ("inherit", [1], ["days", "mailer", "tenant"], False),
+        ("inherit", [2], ["days", "tenant"], True),
+        ("inherit", [1, 1], ["days", "tenant"], True),
+        ("empty", [1], [], False),
+        ("shared", [2], ["days", "job", "mailer", "tenant"], False),
+    ],
+)
+async def test_what_the_second_job_sees(app, redis_url, redis, caplog, context, concurrencies, names, warns):
+    def look(_):
+        seen = sorted(g)
+        g.job = True
+        return seen
+
+    service = Service(redis_url, flask_context=context)
+    for name, concurrency in zip("xy", concurrencies, strict=False):
+        service.add(name, look, concurrency=concurrency)
+    with app.app_context():
+        g.tenant, g.days, g.mailer = "lisbon", {"closed": [date(2030, 1, 1)]}, [object()]
+        async with serving(service.on(redis_url)):
+            await ask(redis)
+            assert value(await ask(redis)) == names
+    assert caplog.text.count("do not inherit `g.mailer`") == warns
+
+
+async def test_a_teardown_sees_only_plain_values_and_the_jobs_own_objects(app, redis_url, redis):
+    seen = []
+    app.teardown_appcontext(lambda _: seen.append(sorted(g)))
+    service = Service(redis_url)
+    service.add("x", lambda _: setattr(g, "own", object()))
+    with app.app_context():
+        g.tenant, g.events, g.mailer = "lisbon", [], object()
+        async with serving(service):
+            await ask(redis)
+    assert seen == [["own", "tenant"], ["events", "mailer", "tenant"]]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_sqlite_is_inherited_only_in_its_own_thread(app, redis_url, redis, caplog, is_async):
+    async def look(_):
+        return sorted(g)
+
+    service = Service(redis_url)
+    service.add("x", look if is_async else lambda _: sorted(g))
+    with app.app_context(), closing(sqlite3.connect(":memory:")) as g.db:
+        g.orders = SimpleNamespace(db=g.db)
+        async with serving(service):
+            assert value(await ask(redis)) == ["db", "orders"] * is_async
+    assert ("check_same_thread" in caplog.text) != is_async
+
+
+async def test_a_connection_is_committed_rolled_back_and_replaced_when_broken(app, redis_url, redis, tmp_path, caplog):
+    steps = iter(["saved", "fails", "saved too", "breaks", "reconnected"])
+    used = []
+
+    def database():
+        if "db" not in g:
+            g.db = sqlite3.connect(tmp_path / "db", check_same_thread=False)
+        return g.db
+
+    @app.teardown_appcontext
+    def finish(error):
+        if db := g.pop("db", None):
+            if error is None:
+                db.commit()
+            db.close()
+
+    def save(_):
+        used.append(database())
+        if (step := next(steps)) == "breaks":
+            g.db.close()
+        g.db.execute("insert into steps values (?)", [step])
+        if step == "fails":
+            raise KeyError
+
+    service = Service(redis_url)
+    service.add("x", save)
+    with app.app_context():
+        database().execute("create table steps (name)")
+        async with serving(service):
+            assert [bool((await ask(redis)).get("err")) for _ in range(5)] == [False, True, False, True, False]
+        inherited = g.pop("db")
+        assert [one is inherited for one in used] == [True] * 4 + [False]
+        assert database().execute("select * from steps").fetchall() == [("saved",), ("saved too",), ("reconnected",)]
+    assert "has broken" in caplog.text
+    assert "teardown" not in caplog.text
+
+
+def test_an_unknown_context_is_rejected(redis_url):
+    with pytest.raises(ValueError, match="inherit, empty, shared"):
+        Service(redis_url, flask_context="own")
