@@ -48,6 +48,7 @@ from rmb_peer.sdk.reply_reader import ReplyReader
 from rmb_peer.sdk.site_redis import site_redis
 from rmb_peer.sdk.stream_calls import StreamCalls
 from rmb_peer.sdk.streams import Stream
+from rmb_peer.sdk.tracing import begin_call
 from rmb_peer.store import exceptions
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
@@ -373,11 +374,21 @@ class _LoopClient(BaseLoopClient):
             receipts.put_nowait(StoreUnavailable(public_url(self._url), f"{reason}; {UNCONFIRMED}"))
 
     async def send_message(self, message: DurableMessage, *, timeout_s: float = TIMEOUT_S_DEFAULT) -> Receipt:
+        span = begin_call(message._call)
+        try:
+            return await self._send_traced(message, span.traceparent, timeout_s)
+        except CallError as error:
+            span.failed(error.code, error.text)
+            raise
+        finally:
+            span.end()
+
+    async def _send_traced(self, message: DurableMessage, traceparent: str | None, timeout_s: float) -> Receipt:
         check_timeout(timeout_s)
         if len(self._receipts) >= SENDS_MAX:
             raise ValueError(f"more than {SENDS_MAX} durable messages await receipts at the same time")
         began_s = time.monotonic()
-        entry = message.entry(self._list)
+        entry = message.entry(self._list, traceparent)
         arrived = self._receipts[message.reference] = asyncio.Queue()
         outcome: Receipt | CallError | None = None
         try:

@@ -11,7 +11,7 @@ from rmb_peer.store import exceptions
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import StoreConnection, pack
-from rmb_peer.store.errors import reason_of
+from rmb_peer.store.errors import StoreCause, demoted, reason_of, store_cause
 from rmb_peer.store.url import public_url
 
 
@@ -25,8 +25,9 @@ class WaitingClient(StoreClient):
         self._reason = ""
 
     def is_transient(self, error: Exception) -> bool:
-        """Return whether waiting can help: Redis is unreachable or loads its data, and has not rejected the login."""
+        """Return whether waiting can help: Redis is unreachable, loads its data or is in a failover."""
         is_away = isinstance(error, exceptions.ConnectionError | exceptions.TimeoutError | OSError)
+        is_away |= isinstance(error, demoted()) or store_cause(error) is StoreCause.NO_REPLICAS
         return is_away and not isinstance(error, exceptions.AuthenticationError) and not self._closed
 
     def check_again(self) -> None:

@@ -10,7 +10,7 @@ from rmb_peer.queues import keys
 from rmb_peer.sdk.durable import UNCONFIRMED
 from rmb_peer.sdk.errors import StoreUnavailable
 from rmb_peer.sdk.gateway_wait import WaitingClient, wait_for_start
-from rmb_peer.sdk.reply_lists import PUSH_S_MIN
+from rmb_peer.sdk.reply_lists import PUSH_S_MIN, RECONNECT_S, SILENCE_S_MAX
 from rmb_peer.store import exceptions
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES, StoreConnection, pack
@@ -30,12 +30,18 @@ class GatewayClock:
     _read_at: tuple[StoreConnection, int] | None = None
     _waiting = 0
 
-    async def now_s(self, connection: StoreConnection) -> int:
-        """Return that time, up to 2 s ahead, or 0 if it is unknown. Callers continue in the order of their calls."""
+    async def now_s(self, connection: StoreConnection, *, probes: bool = False) -> int:
+        """Return that time, up to 2 s ahead, or 0 if it is unknown. Callers continue in the order of their calls.
+
+        With `probes`, a connection that was idle is closed unless it responds soon.
+        """
         if (at := (connection, int(time.time()))) != self._read_at:
+            is_probe = probes and connection.is_idle
             self._reading = connection.send_many([pack(("TIME",)), pack(("GET", keys.EXPIRY_CLOCK))])
             self._reading.add_done_callback(lambda done: done.exception())  # all callers may have left
             self._read_at = at
+            if is_probe:
+                connection.expect_within(self._reading, SILENCE_S_MAX)
         reading = self._reading
         if self._waiting or not reading.done():
             self._waiting += 1
@@ -81,7 +87,7 @@ async def push(
         connection = None
         try:
             async with asyncio.timeout(min(ANSWER_S_MAX, max(timeout_s - waited_s, PUSH_S_MIN))):
-                entries = entries_at(await clock.now_s(await redis.connect()), waited_s)
+                entries = entries_at(await _time_on_live_connection(redis, clock), waited_s)
                 connection = await redis.connect()
                 is_large = max(map(len, entries)) >= LARGE_BYTES
                 await connection.send(pack(("LPUSH", keys.LOCAL_REQUESTS, *entries), is_large))
@@ -95,6 +101,16 @@ async def push(
                 outcome = _outcome(not_sent, is_durable)
                 raise StoreUnavailable(public_url(url), reason_of(error), not_sent=not_sent, outcome=outcome) from None
             redis.check_again()
+            await asyncio.sleep(min(RECONNECT_S, (timeout_s - waited_s) / 2))
+
+
+async def _time_on_live_connection(redis: StoreClient, clock: GatewayClock) -> int:
+    """Return the gateway's time. This also replaces a dead connection before the push, which cannot be repeated."""
+    connection = await redis.connect()
+    try:
+        return await clock.now_s(connection, probes=True)
+    except (exceptions.ConnectionError, exceptions.TimeoutError):
+        return await clock.now_s(await redis.connect())
 
 
 def _outcome(not_sent: bool, is_durable: bool) -> str:

@@ -7,11 +7,14 @@ It does not start with `msgbus.`, so a remote twin cannot push to such a list by
 the gateway's own prefix `rmb:`.
 """
 
-POP_S_MAX = 20
+POP_S_MAX = 5
 """Timeout, in whole seconds, of the Redis BRPOP with which a client waits for responses.
 
 It bounds how long a dead connection goes undetected.
 """
+
+SILENCE_S_MAX = 8.0
+"""Seconds after which a client replaces a silent connection, where that cannot lose or repeat a message."""
 
 PUSH_S_MIN = 1.0
 """Minimum seconds allowed for pushing a request to Redis, even if the call's timeout is shorter.

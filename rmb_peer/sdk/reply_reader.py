@@ -4,10 +4,11 @@ import asyncio
 
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.sdk.batches import batch_size
+from rmb_peer.sdk.reply_lists import SILENCE_S_MAX
 from rmb_peer.store import exceptions
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
-from rmb_peer.store.connection import ANSWER_S_MAX, Packed, StoreConnection, pack
+from rmb_peer.store.connection import Packed, StoreConnection, pack
 from rmb_peer.store.full import POLL_S, raise_unless_full
 from rmb_peer.store.script import Script
 
@@ -21,7 +22,7 @@ class ReplyReader:
     """The only reader of one list, with a connection of its own."""
 
     def __init__(self, address: StoreAddress, name: str, wait_s: int) -> None:
-        self._redis = StoreClient(address.with_silence_limit(), answer_s_max=wait_s + ANSWER_S_MAX)
+        self._redis = StoreClient(address.with_silence_limit(), answer_s_max=wait_s + SILENCE_S_MAX)
         self._list = name
         self.number_key = name + ".read"
         """Holds the number of the last removed batch. Delete this key after the list."""

@@ -12,8 +12,9 @@ from typing import Any
 
 from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.store import demotion, exceptions
-from rmb_peer.store.address import Command, StoreAddress
+from rmb_peer.store.address import CONNECT_S_MAX, Command, StoreAddress
 from rmb_peer.store.connection import ANSWER_S_MAX, Packed, StoreConnection, pack
+from rmb_peer.store.dialling import dial, is_host_name
 from rmb_peer.store.script import Script, with_source
 
 
@@ -244,6 +245,12 @@ async def _open(connection: StoreConnection, address: StoreAddress) -> asyncio.T
     try:
         if address.host is None:
             transport, _ = await loop.create_unix_connection(lambda: connection, address.path)
+        elif is_host_name(address.host):
+            connected = await dial(address.host, address.port, address.connect_s_max or CONNECT_S_MAX)
+            name = address.host if address.tls else None
+            transport, _ = await loop.create_connection(
+                lambda: connection, sock=connected, ssl=address.tls, server_hostname=name
+            )
         else:
             transport, _ = await loop.create_connection(lambda: connection, address.host, address.port, ssl=address.tls)
     except asyncio.CancelledError:

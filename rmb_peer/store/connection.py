@@ -147,6 +147,21 @@ class StoreConnection(asyncio.Protocol):
         self._enqueue(pieces, waiting)
         return future
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no command awaits its reply."""
+        return not self._pending
+
+    def expect_within(self, reply: asyncio.Future[Any], limit_s: float) -> None:
+        """Close the connection with a timeout error, unless `reply` arrives in time."""
+
+        def check() -> None:
+            if not reply.done():
+                self._fail(exceptions.TimeoutError("no answer"))
+
+        timer = self._loop.call_later(limit_s, check)
+        reply.add_done_callback(lambda _: timer.cancel())
+
     async def room(self) -> None:
         """Wait until the connection can accept commands again, or has closed."""
         while not (self.ready or self.lost):

@@ -84,9 +84,14 @@ async def test_calls_and_handlers_are_spans(tmp_path: Path, monkeypatch: pytest.
                 answer = await client.call(a.twin, "test.inner")
                 with pytest.raises(RemoteError):
                     await client.call(a.twin, "test.fails")
+            spans = memory.get_finished_spans()
+            memory.clear()
+            with tracer.start_as_current_span("order"):
+                await client.send(a.twin, "test.inner", wait="finished")
         service.stop()
         await serving
-    spans = memory.get_finished_spans()
+    _, handled, sent, order = memory.get_finished_spans()
+    assert (handled.parent.span_id, sent.parent.span_id) == (sent.context.span_id, order.context.span_id)
     inner, served, asked, *failed, outer = spans
     assert [span.name for span in spans] == ["inner", "test.inner", "test.inner", *["test.fails"] * 2, "outer"]
     assert len({span.context.trace_id for span in spans}) == 1
