@@ -252,6 +252,16 @@ def open_redis(url: str, *, single_connection_client: bool = False, repeats: int
     return redis
 
 
+def resolved_addresses(redis: Redis) -> set[str]:
+    """Return the IP addresses to which the host name in a client's URL has led its open connections."""
+    pool: Any = redis.connection_pool
+    primary = getattr(pool.connection_class, "primary", None)
+    if primary is None or primary.name:  # a Unix socket, or Sentinels
+        return set()
+    peers = [one._writer.get_extra_info("peername") for one in pool._made if one.is_connected]
+    return {peer[0] for peer in peers if peer}
+
+
 def open_synchronous_redis(url: str, *, answer_s_max: float) -> "synchronous.Redis":
     """Create a blocking redis-py client with a reply timeout and no retries, for short-lived commands.
 
