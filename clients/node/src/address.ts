@@ -1,6 +1,5 @@
 // Parses the Redis URLs of rmb-peer.
 import { readFileSync } from "node:fs";
-import { isIP } from "node:net";
 import type { ConnectionOptions } from "node:tls";
 import type { RedisOptions } from "ioredis";
 import { RmbError } from "./errors.js";
@@ -16,11 +15,26 @@ const TLS_CHOICES: Record<string, RegExp | undefined> = {
   ssl_cert_reqs: /^(none|required)$/i,
   ssl_check_hostname: /^(true|yes|1|false|no|0)$/i,
 };
+const KNOWN_TLS = ": use only ssl_ca_certs, ssl_certfile and its ssl_keyfile, ssl_cert_reqs=none|required and ssl_check_hostname=true|false";
+const NO_TLS = ", and nothing is encrypted: for TLS, use rediss://";
+
+export interface Place {
+  host: string;
+  port: number;
+}
+
+export interface SentinelSettings {
+  /** Their name for the primary. */
+  name: string;
+  places: Place[];
+  options: RedisOptions;
+}
 
 export interface Address {
   options: RedisOptions;
-  /** How many replicas must confirm a push. */
+  /** How many replicas must confirm a push, a lease and a response. */
   replicas: number;
+  sentinels?: SentinelSettings;
 }
 
 export function parseUrl(url = process.env.RMB_REDIS): Address {
@@ -51,11 +65,10 @@ function parse(url: string): Address {
     db: count(query.get("db") ?? segments[sentinel ? 1 : 0]),
     tls,
   };
-  if (isSocket) options.path = unescaped(path);
-  else if (sentinel) Object.assign(options, sentinelOptions(hosts, segments[0], query, tls));
-  else Object.assign(options, server(hosts, 6379));
-  if (tls && options.host) tls.servername = serverName(options.host);
-  return { options, replicas: count(query.get("replicas")) };
+  const replicas = count(query.get("replicas"));
+  if (sentinel) return { options, replicas, sentinels: sentinelSettings(hosts, segments[0], query, tls) };
+  const place = isSocket ? { path: unescaped(path) } : server(hosts, 6379);
+  return { options: { ...options, ...place }, replicas };
 }
 
 /** A password may contain any character, so the login ends at the first `@` that an address follows. */
@@ -69,35 +82,22 @@ function splitAtLogin(text: string, forms: RegExp[]): string[] {
   throw new SyntaxError();
 }
 
-function sentinelOptions(hosts: string, name: string, query: URLSearchParams, tls?: ConnectionOptions): RedisOptions {
+function sentinelSettings(hosts: string, name: string, query: URLSearchParams, tls?: ConnectionOptions): SentinelSettings {
   if (!name) throw invalid("the primary's name must follow the Sentinels");
-  const sentinels = hosts.split(",").map((host) => server(host, 26379));
-  const hasOneHost = sentinels.every(({ host }) => host === sentinels[0].host); // ioredis has one server name for all
   return {
     name: unescaped(name),
-    sentinels,
-    sentinelUsername: query.get("sentinel_username") ?? undefined,
-    sentinelPassword: query.get("sentinel_password") ?? undefined,
-    sentinelCommandTimeout: 2000,
-    sentinelTLS: tls && { ...tls, servername: hasOneHost ? serverName(sentinels[0].host) : undefined },
-    natMap: tls && withServerName,
-    enableTLSForSentinelMode: Boolean(tls),
-    updateSentinels: false, // it needs a further right
+    places: hosts.split(",").map((host) => server(host, 26379)),
+    options: { username: query.get("sentinel_username") ?? undefined, password: query.get("sentinel_password") ?? undefined, tls },
   };
 }
 
-/** ioredis passes this result for the primary's `host:port` to `tls.connect`. */
-function withServerName(address: string) {
-  const [, host, port] = /^(.*):(\d+)$/.exec(address)!;
-  return { host, port: Number(port), servername: serverName(host) };
-}
-
 function tlsOptions(query: URLSearchParams, isSecure: boolean): ConnectionOptions | undefined {
-  for (const [name, value] of query) {
+  for (const [name, value] of [...query]) {
     if (!/^ssl_/i.test(name)) continue;
-    if (!isSecure) throw invalid("an ssl_ parameter needs rediss://");
-    if (TLS_FILES.includes(name) || TLS_CHOICES[name]?.test(value)) continue;
-    throw invalid(`TLS has only ${TLS_FILES.join(", ")}, ssl_cert_reqs=none|required and ssl_check_hostname=true|false`);
+    const isFile = TLS_FILES.includes(name) && (name !== "ssl_keyfile" || query.get("ssl_certfile"));
+    if (isSecure && (isFile || TLS_CHOICES[name]?.test(value))) continue;
+    query.delete(name);
+    console.warn(`rmb-peer: an ssl_ parameter of the Redis URL is ignored${isSecure ? KNOWN_TLS : NO_TLS}`);
   }
   if (!isSecure) return;
   const [ca, cert, key] = TLS_FILES.map((name) => {
@@ -108,15 +108,10 @@ function tlsOptions(query: URLSearchParams, isSecure: boolean): ConnectionOption
       throw new RmbError(400, `cannot read the file that the Redis URL names in ${name}`);
     }
   });
-  if (key && !cert) throw invalid("ssl_keyfile needs ssl_certfile");
   const options: ConnectionOptions = { ca, cert, key: key ?? cert };
   if (query.has("ssl_cert_reqs")) options.rejectUnauthorized = /required/i.test(query.get("ssl_cert_reqs")!);
   if (/^[fn0]/i.test(query.get("ssl_check_hostname") ?? "")) options.checkServerIdentity = () => undefined;
   return options;
-}
-
-function serverName(host: string): string | undefined {
-  return isIP(host) ? undefined : host;
 }
 
 /** A `%` that begins no escape stays. */

@@ -1,11 +1,11 @@
 import { setMaxListeners } from "node:events";
 import { types } from "node:util";
-import { parseUrl } from "./address.js";
 import { inRange, RmbError } from "./errors.js";
 import { Exchanges, isGroup, type WaitOptions } from "./exchanges.js";
 import { recogniseAcrossBundles } from "./marks.js";
 import { decode, type Format } from "./payload.js";
 import type { Response } from "./receiver.js";
+import { serverOf } from "./server.js";
 
 /** How a gateway before 0.8.0 rejects a scheduled message. */
 const NO_SCHEDULING = "malformed request: `one_way` must be true or false";
@@ -55,7 +55,7 @@ export class Client {
 
   /** The default URL is in the variable `RMB_REDIS`. */
   constructor(url?: string) {
-    this.#exchanges = new Exchanges(parseUrl(url));
+    this.#exchanges = new Exchanges(serverOf(url));
   }
 
   /** Resolves to the command's result, or rejects with an `RmbError`. */

@@ -2,13 +2,14 @@
 import { createHash } from "node:crypto";
 import type { Redis, RedisOptions } from "ioredis";
 import { replyCode, RmbError } from "./errors.js";
-import { createRedis } from "./redis.js";
+import { createRedis, ONE_ATTEMPT, opened } from "./redis.js";
 
 export type Word = string | number | Buffer;
 
 /** What the connections of one client or worker share. */
 export interface Gateway {
   options: RedisOptions;
+  replicas: number;
   script?: Script;
 }
 
@@ -18,14 +19,16 @@ interface Script {
 }
 
 const BRIEF_MS = 2000;
-const ONE_ATTEMPT = { lazyConnect: true, retryStrategy: () => null, sentinelRetryStrategy: () => null, disconnectTimeout: 0 };
+const CONFIRM_MS = 2000;
+const LEASE_STEPS = ["work", "watch", "renew", "finish", "retry"];
 
 export class Connection {
   #redis?: Redis;
   #opening?: Promise<Redis>;
   #isClosed = false;
 
-  constructor(private readonly gateway: Gateway) {}
+  /** A worker's connection needs `leaseSeconds`. */
+  constructor(private readonly gateway: Gateway, private readonly leaseSeconds = 0) {}
 
   get isOpen(): boolean {
     return !this.#opening && this.#redis?.status === "ready" && this.#redis.stream.writable;
@@ -45,19 +48,36 @@ export class Connection {
   }
 
   step<T>(name: string, keys: string[], ...words: Word[]): Promise<T> {
-    return this.#withScript(({ sha }) => this.command<T>("evalsha", sha, keys.length, ...keys, name, ...words));
+    return this.#withScript(({ sha }) => this.#evaluate<T>(sha, name, keys, words));
   }
 
   /** Runs a step that gateways have from 0.8.0. With an older one, returns `undefined`. */
   stepIfKnown<T>(name: "watch" | "uid", keys: string[], ...words: Word[]): Promise<T | undefined> {
     return this.#withScript(async ({ sha, canWatch }) => {
-      return canWatch ? this.command<T>("evalsha", sha, keys.length, ...keys, name, ...words) : undefined;
+      return canWatch ? this.#evaluate<T>(sha, name, keys, words) : undefined;
     });
+  }
+
+  /** Waits for the URL's replicas. Call it in the same tick as the write, so that both use the same connection. */
+  async confirm(): Promise<void> {
+    const { replicas } = this.gateway;
+    const count = replicas && (await this.command<number>("wait", replicas, CONFIRM_MS));
+    if (count >= replicas) return;
+    this.#redis?.disconnect(); // the replicas may follow a new primary
+    throw new Error(`only ${count} of ${replicas} replicas have confirmed`);
   }
 
   close(): void {
     this.#isClosed = true;
     this.#redis?.disconnect();
+  }
+
+  #evaluate<T>(sha: string, name: string, keys: string[], words: Word[]): Promise<T> {
+    const result = this.command<T>("evalsha", sha, keys.length, ...keys, name, ...words);
+    if (!this.gateway.replicas || !LEASE_STEPS.includes(name)) return result;
+    // WAIT covers only what precedes this connection's last write, and these two steps write nothing if repeated.
+    const write = ["finish", "retry"].includes(name) && this.command("evalsha", sha, 1, keys[0], "renew", this.leaseSeconds);
+    return Promise.all([result, write, this.confirm()]).then(() => result);
   }
 
   async #withScript<T>(run: (script: Script) => Promise<T>): Promise<T> {
@@ -86,17 +106,10 @@ export class Connection {
     return this.#opening;
   }
 
-  #connect(): Promise<Redis> {
-    return new Promise((resolve, reject) => {
-      if (this.#isClosed) throw new RmbError(499, "the client is closed");
-      const redis = createRedis({ ...this.gateway.options, ...ONE_ATTEMPT });
-      this.#redis = redis;
-      redis.on("error", (error) => { // only this event has the reason, or reports a rejected database
-        reject(error);
-        redis.disconnect();
-      });
-      redis.connect().then(() => resolve(redis), reject);
-    });
+  async #connect(): Promise<Redis> {
+    if (this.#isClosed) throw new RmbError(499, "the client is closed");
+    this.#redis = createRedis({ ...this.gateway.options, ...ONE_ATTEMPT });
+    return opened(this.#redis);
   }
 }
 

@@ -35,7 +35,7 @@ export class Exchanges {
   #isClosed = false;
 
   constructor(address: Address) {
-    this.#sender = new Sender(new Connection(address), this.#ret, address.replicas);
+    this.#sender = new Sender(new Connection(address), this.#ret);
     this.#receiver = new Receiver(new Connection(address), this.#ret);
   }
 

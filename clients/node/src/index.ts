@@ -5,6 +5,6 @@ export type { Handler } from "./handling.js";
 export type { Request, ServedRequest } from "./job.js";
 export type { ServeOptions } from "./options.js";
 export { Payload } from "./payload.js";
-export { connect } from "./redis.js";
+export { connect } from "./server.js";
 export { runHandler } from "./testing.js";
 export { serve } from "./worker.js";

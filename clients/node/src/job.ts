@@ -50,6 +50,7 @@ export class Job {
   signalled?: { reason: RmbError; at: number };
   /** The sending of error 504, which replaces the handler's result. */
   timingOut?: Promise<unknown>;
+  timedOutAt?: number;
   #controller?: AbortController; // it costs more than a quick handler, so it is made on demand
 
   constructor(readonly slot: string, readonly entry: Buffer, private readonly clockAheadMs: number) {}

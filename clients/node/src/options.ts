@@ -13,7 +13,10 @@ export interface ServeOptions {
   signal?: AbortSignal;
   /** After this time, the caller gets error 504 and the request's signal aborts. By default, there is no limit. */
   timeoutSeconds?: number;
-  /** How long a stop waits for a handler whose request's signal has aborted. The default is 25; it can be `Infinity`. */
+  /**
+   * How long a stop waits for a handler whose request's signal has aborted; it can be `Infinity`.
+   * By default, a stop abandons only a handler whose `timeoutSeconds` have passed, after 25 seconds.
+   */
   stopGraceSeconds?: number;
   /** The errors that count as `RetryLater`: a list of classes, or a predicate. */
   retryOn?: RetryOn;

@@ -1,22 +1,35 @@
 // Creates ioredis clients that never repeat a command, and that notice a dead connection.
 import { Redis, type RedisOptions } from "ioredis";
-import { parseUrl } from "./address.js";
-import { messageOf } from "./errors.js";
 
 const SILENT_SECONDS_MAX = 8;
 const UPLOAD_BYTES_PER_SECOND = 100_000;
+const KEEPALIVE_MS = 4000;
 
-/** Returns an ioredis client for the plain Redis API. Its blocking commands must wait for less than 8 seconds. */
-export function connect(url?: string): Redis {
-  const reconnectOnError = (error: Error) => /READONLY|MASTERDOWN/.test(error.message); // a former primary
-  const redis = createRedis({ ...parseUrl(url).options, reconnectOnError });
-  return redis.on("error", (error) => console.error(messageOf(error)));
-}
+export const ONE_ATTEMPT = { lazyConnect: true, retryStrategy: () => null, disconnectTimeout: 0 };
 
 export function createRedis(options: RedisOptions): Redis {
-  const redis = new Redis({ ...options, maxRetriesPerRequest: 0, keepAlive: 10_000, disableClientInfo: true });
+  const redis = new Redis({ ...options, maxRetriesPerRequest: 0, keepAlive: KEEPALIVE_MS, disableClientInfo: true });
   redis.on("error", (error: Error & { command?: unknown }) => delete error.command); // it can hold the password
+  tolerateMissingInfo(redis);
   return redis.on("connect", () => endIfSilent(redis));
+}
+
+/** Connects a client that has the options `ONE_ATTEMPT`. */
+export function opened(redis: Redis): Promise<Redis> {
+  return new Promise((resolve, reject) => {
+    redis.on("error", (error) => { // only this event has the reason, or reports a rejected database
+      reject(error);
+      redis.disconnect();
+    });
+    redis.connect().then(() => resolve(redis), reject);
+  });
+}
+
+/** ioredis uses INFO to wait for a server that loads its data. It accepts a denied INFO, but not a removed one. */
+function tolerateMissingInfo(redis: Redis): void {
+  const inner = redis as unknown as { _readyCheck?: (done: (error: Error | null, info: unknown) => void) => void };
+  const check = inner._readyCheck?.bind(redis);
+  inner._readyCheck = (done) => check?.((error, info) => done(error?.message.includes("unknown command") ? null : error, info));
 }
 
 // The option `socketTimeout` would also end a slow upload.

@@ -7,7 +7,6 @@ const REQUESTS = "msgbus.system.local";
 const BATCH_MAX = 256;
 const BATCH_CHARACTERS_MAX = 100_000;
 const CLOCK_AGE_MS_MAX = 1000;
-const CONFIRM_MS = 2000;
 const RECONNECT_MS = 200;
 const UID_MS_MAX = 1000;
 const UID_PAUSE_MS = 50;
@@ -30,7 +29,7 @@ export class Sender {
   #isRunning = false;
   #clock = { now: 0, readAt: -Infinity };
 
-  constructor(private readonly connection: Connection, private readonly ret: string, private readonly replicas: number) {}
+  constructor(private readonly connection: Connection, private readonly ret: string) {}
 
   add(request: Outgoing): void {
     this.#waiting.add(request);
@@ -102,24 +101,15 @@ export class Sender {
   /** Throws only if the batch is safe to push again. */
   async #push(batch: Outgoing[]): Promise<void> {
     const pushed = this.connection.command("lpush", REQUESTS, ...batch.map((request) => request.entry!));
-    const unconfirmed = this.#confirm(); // in the same tick, and so on the same connection
+    const unconfirmed = this.connection.confirm().then(() => undefined, (error) => unavailable(error, true));
     try {
       await pushed;
       this.#end(batch, await unconfirmed);
     } catch (error) {
       const code = replyCode(error);
-      if (!["READONLY", "MASTERDOWN", "LOADING"].includes(code)) return this.#end(batch, unavailable(error, !code));
+      if (!["READONLY", "MASTERDOWN", "LOADING", "NOREPLICAS"].includes(code)) return this.#end(batch, unavailable(error, !code));
       for (const request of batch) request.entry = undefined;
       throw error;
-    }
-  }
-
-  async #confirm(): Promise<RmbError | undefined> {
-    try {
-      const count = this.replicas && (await this.connection.command<number>("wait", this.replicas, CONFIRM_MS));
-      if (count < this.replicas) return unavailable(`${count} of ${this.replicas} replicas have confirmed the request`, true);
-    } catch (error) {
-      return unavailable(error, true);
     }
   }
 

@@ -2,12 +2,12 @@
 import { randomUUID } from "node:crypto";
 import { EventEmitter, once } from "node:events";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
-import { parseUrl } from "./address.js";
 import { briefly, Connection, digest, type Word } from "./connection.js";
 import { inRange, isPermanent, RmbError, unavailable } from "./errors.js";
 import { handle, type Handler, type Service, TOO_LONG } from "./handling.js";
 import { Job, type ServedRequest } from "./job.js";
 import { type ServeOptions, serviceOf } from "./options.js";
+import { serverOf } from "./server.js";
 import { Watch } from "./watch.js";
 
 const WAIT_SECONDS_MAX = 2;
@@ -15,6 +15,7 @@ const PAUSE_MS = 1000;
 const FULL_PAUSE_MS = 100;
 const TICK_MS_MAX = 1000;
 const SAME_OUTAGE_MS = 30_000;
+const SLOW_STOP_MS = 5000;
 const STOP_MS_MAX = 20_000;
 const BATCH_CHARACTERS_MAX = 100_000;
 
@@ -55,18 +56,19 @@ class Worker {
   #tookAt?: number;
   #tickedAt = performance.now();
   #stoppedAt?: number;
+  #hasExplainedStop = false;
   #troubles = new Map<string, number>(); // when each failure of Redis was last seen
   #failure?: RmbError;
 
-  constructor(command: string, handler: Service["handler"], private readonly options: ServeOptions) {
-    const address = parseUrl(options.url);
+  constructor(private readonly command: string, handler: Service["handler"], private readonly options: ServeOptions) {
+    const address = serverOf(options.url);
     const name = randomUUID();
     const length = inRange("concurrency", options.concurrency ?? 1, 1, 1000);
-    this.#takes = new Connection(address);
-    this.#finishes = new Connection(address);
-    this.#renewals = new Connection(address);
     this.#queue = `msgbus.${command}`;
     this.#seconds = Math.ceil(inRange("leaseSeconds", options.leaseSeconds ?? 30, 1, 86_400));
+    this.#takes = new Connection(address, this.#seconds);
+    this.#finishes = new Connection(address, this.#seconds);
+    this.#renewals = new Connection(address, this.#seconds);
     this.#waitSeconds = Math.min(WAIT_SECONDS_MAX, this.#seconds / 3);
     this.#tickMs = Math.min(TICK_MS_MAX, (1000 * this.#seconds) / 3);
     if (options.timeoutSeconds !== undefined) this.#timeoutMs = 1000 * inRange("timeoutSeconds", options.timeoutSeconds, 0.001, 86_400);
@@ -103,7 +105,11 @@ class Worker {
   async #tick(): Promise<void> {
     this.#tickedAt = performance.now();
     if (this.#tookAt === undefined) return;
-    if (this.#isStopping) this.#abandonLate((this.#stoppedAt ??= this.#tickedAt));
+    if (this.#isStopping) {
+      this.#stoppedAt ??= this.#tickedAt;
+      this.#abandonLate(this.#stoppedAt);
+      this.#explainSlowStop(this.#stoppedAt);
+    }
     const isIdle = !this.#busy.size && this.#tickedAt < this.#tookAt + 1200 * this.#waitSeconds;
     if (isIdle) return; // each take is a heartbeat too
     await this.#watch.check().catch((error) => this.#reportOnce(error));
@@ -111,10 +117,18 @@ class Worker {
 
   #abandonLate(stoppedAt: number): void {
     for (const job of this.#watch.running) {
-      if (!job.signalled || performance.now() < Math.max(stoppedAt, job.signalled.at) + this.#graceMs) continue;
+      const lateAt = this.options.stopGraceSeconds == null ? job.timedOutAt : job.signalled?.at;
+      if (performance.now() < Math.max(stoppedAt, lateAt ?? Infinity) + this.#graceMs) continue;
       this.#watch.running.delete(job);
       void this.#timeOut(job, "the stopping worker has abandoned the handler").then(() => this.#release(job.slot));
     }
+  }
+
+  /** This is no error, so it does not go to `onError`. */
+  #explainSlowStop(stoppedAt: number): void {
+    if (this.#hasExplainedStop || performance.now() < stoppedAt + SLOW_STOP_MS) return;
+    this.#hasExplainedStop = true;
+    for (const job of this.#watch.running) console.warn(`${this.command}: the stop waits for the handler of request ${job.address.ref}`);
   }
 
   #reportOnce(error: unknown): void {
@@ -196,6 +210,7 @@ class Worker {
 
   /** Responds with error 504, once. The slot stays busy. */
   #timeOut(job: Job, report: string): Promise<unknown> {
+    job.timedOutAt ??= performance.now();
     job.timingOut ??= this.#repeat("finish", [job.slot], job.entry, job.failure(504, TOO_LONG));
     job.fire(new RmbError(504, TOO_LONG, true));
     this.#service.onError(new RmbError(504, `${report} of request ${job.address.ref}`, true, job.address.ref));
