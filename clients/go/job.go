@@ -57,6 +57,7 @@ func (w *worker) start(running context.Context, entry string) *job {
 }
 
 // await reports whether the handler has returned before the timeout, and before the grace after both stop and signal.
+// A grace of 0 or less never ends.
 func (j *job) await(running context.Context, grace time.Duration, timeout <-chan time.Time) bool {
 	for _, event := range []context.Context{running, j.signal} {
 		select {

@@ -2,6 +2,10 @@ package rmb
 
 import (
 	"context"
+	"errors"
+	"io"
+	"net"
+	"os"
 	"sync"
 
 	"github.com/redis/go-redis/v9"
@@ -13,11 +17,14 @@ type link struct {
 	turn     chan struct{}
 	mutex    sync.Mutex // guards the fields below
 	client   *redis.Client
+	conn     net.Conn
 	isClosed bool
 }
 
 func newLink(target *server) *link {
-	return &link{server: target, turn: make(chan struct{}, 1)}
+	made := &link{server: target, turn: make(chan struct{}, 1)}
+	target.links = append(target.links, made)
+	return made
 }
 
 // plain returns options with which go-redis repeats nothing: a repeated LPUSH would be a second request.
@@ -63,9 +70,10 @@ func (l *link) do(ctx context.Context, command ...any) (reply any, err error) {
 func (l *link) step(ctx context.Context, keys []string, arguments ...any) *redis.Cmd {
 	reply := redis.NewCmd(ctx)
 	err := l.use(ctx, func(client *redis.Client) error {
-		value, err := l.server.script.run(ctx, client, keys, arguments)
-		if hasRedisCode(err, "NOSCRIPT") {
-			value, err = l.server.script.run(ctx, client, keys, arguments)
+		wasOpen := client.PoolStats().TotalConns > 0
+		value, err := l.server.run(ctx, client, keys, arguments)
+		if hasRedisCode(err, "NOSCRIPT") || wasOpen && isClosedConnection(err) { // as by Redis's `timeout`
+			value, err = l.server.run(ctx, client, keys, arguments)
 		}
 		reply.SetVal(value)
 		return err
@@ -81,9 +89,33 @@ func (l *link) connect() (*redis.Client, error) {
 		return nil, redis.ErrClosed
 	}
 	if l.client == nil {
-		l.client = redis.NewClient(plain(*l.server.options))
+		options := plain(*l.server.options)
+		options.Dialer = l.dial
+		l.client = redis.NewClient(options)
 	}
 	return l.client, nil
+}
+
+func (l *link) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := l.server.options.Dialer(ctx, network, address)
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	l.conn = conn
+	return conn, err
+}
+
+// cut closes the link's socket, and so ends a running command. Unlike disconnect, it spares an attempt to connect.
+func (l *link) cut() {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	if l.conn != nil {
+		go l.conn.Close() // with TLS, this writes to a server that may be dead
+	}
+}
+
+func isClosedConnection(err error) bool {
+	var broken *net.OpError
+	return errors.Is(err, io.EOF) || errors.As(err, &broken) && broken.Op != "dial" && !errors.Is(err, os.ErrDeadlineExceeded)
 }
 
 func (l *link) disconnect() {

@@ -3,7 +3,6 @@ package rmb
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -150,28 +149,18 @@ func (o *outbox) pushBatch(ctx context.Context, batch []*attempt) (failure *Erro
 	}
 	failure = unavailable(err)
 	failure.MayHaveRun = !isRejected
-	return failure, isRejected && hasRedisCode(err, "LOADING", "READONLY", "MASTERDOWN")
+	return failure, isRejected && hasRedisCode(err, "LOADING", "READONLY", "MASTERDOWN", "NOREPLICAS")
 }
 
-// write pushes entries, and waits for the replicas. A pipeline keeps both commands on one connection.
+// write pushes entries, and waits for the replicas.
 func (o *outbox) write(ctx context.Context, entries []any) (isRejected bool, err error) {
-	replicas := o.link.server.replicas
 	err = o.link.use(ctx, func(client *redis.Client) error {
 		pipeline := client.Pipeline()
 		push := pipeline.LPush(ctx, requestList, entries...)
-		wait := redis.NewIntCmd(ctx, "WAIT", replicas, (blockSeconds * time.Second).Milliseconds())
-		if replicas > 0 {
-			pipeline.Process(ctx, wait)
-		}
-		if _, err := pipeline.Exec(ctx); err != nil {
-			var reply redis.Error
-			isRejected = push.Val() == 0 && errors.As(err, &reply)
-			return err
-		}
-		if wait.Val() < int64(replicas) {
-			return fmt.Errorf("only %d of %d replicas confirmed the request", wait.Val(), replicas)
-		}
-		return nil
+		err := o.link.server.execConfirmed(ctx, pipeline)
+		var reply redis.Error
+		isRejected = push.Val() == 0 && errors.As(err, &reply)
+		return err
 	})
 	return isRejected, err
 }

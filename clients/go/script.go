@@ -22,14 +22,14 @@ type loadedScript struct {
 }
 
 // run returns the reply of a step. That is nil for a step that a gateway of 0.7.0 lacks.
-func (s *script) run(ctx context.Context, client *redis.Client, keys []string, arguments []any) (any, error) {
-	loaded, err := s.load(ctx, client)
+func (s *server) run(ctx context.Context, client *redis.Client, keys []string, arguments []any) (any, error) {
+	loaded, err := s.script.load(ctx, client)
 	if err != nil || !loaded.canWatch && (arguments[0] == "watch" || arguments[0] == "uid") {
 		return nil, err
 	}
-	reply, err := client.EvalSha(ctx, loaded.sha, keys, arguments...).Result()
+	reply, err := s.evaluate(ctx, client, loaded.sha, keys, arguments)
 	if err != nil {
-		s.loaded.Store(nil) // another version of the gateway may have started
+		s.script.loaded.Store(nil) // another version of the gateway may have started
 	}
 	return reply, err
 }

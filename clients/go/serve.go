@@ -19,8 +19,8 @@ type ServeOptions struct {
 	Lease time.Duration
 	// Timeout ends a handler's context, and gives the caller error 504. There is none by default.
 	Timeout time.Duration
-	// StopGrace is how long a stop waits for a handler whose request.Context() has ended. The default is 25 seconds;
-	// a negative one has no limit.
+	// StopGrace is how long a stop waits for a handler whose request.Context() has ended; a negative one has no
+	// limit. By default, a stop abandons only a handler whose Timeout has ended, after 25 seconds.
 	StopGrace time.Duration
 	// RetryOn selects the errors that count as RetryLater.
 	RetryOn func(error) bool
@@ -56,6 +56,7 @@ func Serve(ctx context.Context, command string, handler Handler, options *ServeO
 	if err != nil {
 		return err
 	}
+	target.leaseSeconds = seconds(w.Lease)
 	w.waits = newLink(target)
 	defer w.waits.close()
 	w.finishes = newLink(target)
@@ -88,9 +89,6 @@ func (w *worker) configure(options *ServeOptions) error {
 	}
 	if w.Lease == 0 {
 		w.Lease = 30 * time.Second
-	}
-	if w.StopGrace == 0 {
-		w.StopGrace = 25 * time.Second
 	}
 	if w.OnError == nil {
 		w.OnError = func(err error) { log.Printf("rmb: serving %s: %v", w.command, err) }
@@ -125,6 +123,7 @@ func (w *worker) runSlots(ctx context.Context, leases []string) (failure error) 
 	renewing, stopRenewing := context.WithCancel(context.Background())
 	defer stopRenewing()
 	go w.keepWatching(renewing, leases)
+	go w.explainSlowStop(renewing, ctx)
 	ended := make(chan error)
 	for _, lease := range leases {
 		go func(one slot) { ended <- one.run(ctx) }(slot{w, []string{lease}})
@@ -135,6 +134,17 @@ func (w *worker) runSlots(ctx context.Context, leases []string) (failure error) 
 		}
 	}
 	return failure
+}
+
+// explainSlowStop logs the handlers for which a stop waits. That is no error, so it does not go to OnError.
+func (w *worker) explainSlowStop(ctx, running context.Context) {
+	slow, cancel := endAfter(ctx, running, slowStop)
+	defer cancel()
+	<-slow.Done()
+	w.jobs.Range(func(_, one any) bool {
+		log.Printf("rmb: serving %s: the stop waits for the handler of request %s", w.command, one.(*job).UID)
+		return true
+	})
 }
 
 // repeat runs an action until it succeeds, and returns false if ctx ends first.

@@ -2,7 +2,6 @@ package rmb
 
 import (
 	"context"
-	"crypto/tls"
 	"net"
 	"syscall"
 	"time"
@@ -19,31 +18,19 @@ func limitSilence(options *redis.Options) {
 	if options.DialTimeout == 0 {
 		options.DialTimeout = silence
 	}
-	dial := redis.NewDialer(options)
-	if options.ReadTimeout != 0 || options.WriteTimeout != 0 {
-		options.Dialer = dial
-		return
-	}
+	hasOwnTimeouts := options.ReadTimeout != 0 || options.WriteTimeout != 0
 	options.Dialer = func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := dial(ctx, network, address)
-		if err != nil {
-			return nil, err
+		conn, err := dial(ctx, options, network, address)
+		if err != nil || hasOwnTimeouts {
+			return conn, err
 		}
-		limitSendBuffer(conn)
+		if socket := tcpSocketOf(conn); socket != nil {
+			socket.SetWriteBuffer(2 * pieceBytes) // small, because the wait for the reply begins while it drains
+		}
 		if socket, isSocket := conn.(syscall.Conn); isSocket {
 			return limitedSocket{limited{conn}, socket}, nil
 		}
 		return limited{conn}, nil
-	}
-}
-
-// limitSendBuffer keeps the buffer small, because the wait for the reply begins while it drains.
-func limitSendBuffer(conn net.Conn) {
-	switch conn := conn.(type) {
-	case *tls.Conn:
-		limitSendBuffer(conn.NetConn())
-	case *net.TCPConn:
-		conn.SetWriteBuffer(2 * pieceBytes)
 	}
 }
 

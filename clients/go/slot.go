@@ -6,8 +6,11 @@ import (
 	"time"
 )
 
-// stopTimeout is how long a stopping worker tries to deliver a response.
-const stopTimeout = 20 * time.Second
+const (
+	stopTimeout   = 20 * time.Second // how long a stopping worker tries to deliver a response
+	slowStop      = 5 * time.Second  // after this, a stop says what it waits for
+	timedOutGrace = 25 * time.Second // how long a stop waits for a timed-out handler, unless StopGrace is set
+)
 
 // slot handles one request at a time, which stays in its lease list until it has a response.
 type slot struct {
@@ -83,7 +86,11 @@ func (s slot) process(running context.Context, entry string) (next string, isDel
 		return s.deliver(running, entry, one, one.outcome, true)
 	}
 	_, isDelivered = s.deliver(running, entry, one, failed(codeTooLong, tooLongText), false)
-	if !hasTimedOut || !one.await(running, s.StopGrace, nil) {
+	grace := s.StopGrace
+	if grace == 0 {
+		grace = timedOutGrace
+	}
+	if !hasTimedOut || !one.await(running, grace, nil) {
 		s.OnError(fmt.Errorf("abandoned the handler of request %s, which has not stopped at its signal", one.UID))
 	}
 	return "", isDelivered

@@ -3,12 +3,13 @@ package rmb
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"log"
 	"net/url"
 	"os"
 	"strings"
 )
 
-// configureTLS applies the parameters of a Redis URL that begin with ssl_. It rejects one that would be ignored.
+// configureTLS applies the parameters of a Redis URL that begin with ssl_. It logs one that has no effect.
 func configureTLS(config *tls.Config, query url.Values) error {
 	for name := range query {
 		if !strings.HasPrefix(name, "ssl_") {
@@ -17,10 +18,14 @@ func configureTLS(config *tls.Config, query url.Values) error {
 		if config == nil {
 			return invalid("a parameter that begins with `ssl_` needs a URL that begins with `rediss`")
 		}
-		if !applyTLS(config, name, query) {
-			return invalid("an `ssl_` parameter of the Redis URL is unknown or invalid, or its PEM file is unreadable: " +
-				"use ssl_ca_certs, ssl_certfile, ssl_keyfile, ssl_cert_reqs or ssl_check_hostname")
+		if applyTLS(config, name, query) {
+			continue
 		}
+		if name == "ssl_ca_certs" || name == "ssl_certfile" || name == "ssl_keyfile" {
+			return invalid("`" + name + "` in the Redis URL must name a readable PEM file; a key needs its certificate")
+		}
+		log.Print("rmb: an ssl_ parameter of the Redis URL is ignored: use only ssl_ca_certs, ssl_certfile and its " +
+			"ssl_keyfile, ssl_cert_reqs=none|required and ssl_check_hostname=true|false")
 	}
 	return nil
 }

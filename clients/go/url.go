@@ -18,13 +18,25 @@ var (
 	socketURL   = regexp.MustCompile(`(?is)^(unix)://(?:(.*?)@)??(/.*)$`)
 	sentinelURL = regexp.MustCompile(`^(rediss?)\+sentinel://([^/?]*@)?([^/?@]+)/([^/?@]+)([/?].*)?$`)
 	escape      = regexp.MustCompile(`%[0-9A-Fa-f]{2}`)
+
+	ownParameter = regexp.MustCompile(`^(replicas|(sentinel_)?(username|password)|ssl_.*)$`)
+	// These tune redis-py. They are ignored, so that a program can share its URL with a gateway.
+	pythonParameter = regexp.MustCompile(`^((socket|retry_on|lib)_.*|encoding.*|decode_responses|health_check_interval|max_connections|timeout)$`)
 )
 
 // server is what the links to one Redis share.
 type server struct {
-	options  *redis.Options
-	replicas int
-	script   script
+	options      *redis.Options
+	replicas     int
+	script       script
+	leaseSeconds int64   // of a worker
+	links        []*link // complete before the first connection
+}
+
+func (s *server) cutLinks() {
+	for _, one := range s.links {
+		one.cut()
+	}
 }
 
 // RedisOptions reads a URL as NewClient does, for programs that also use the plain Redis API.
@@ -55,8 +67,17 @@ func parseURL(text string) (*server, error) {
 		return nil, badURL()
 	}
 	options, err := redis.ParseURL(withoutOwnParameters(*address))
+	if err != nil && strings.Contains(err.Error(), "unexpected option") {
+		return nil, invalid("the Redis URL has an unknown parameter: the module's README lists the known ones")
+	}
 	if err != nil {
 		return nil, badURL()
+	}
+	if options.Username == "" {
+		options.Username = query.Get("username")
+	}
+	if options.Password == "" {
+		options.Password = query.Get("password")
 	}
 	replicas, err := strconv.Atoi("0" + query.Get("replicas"))
 	if err != nil {
@@ -66,10 +87,12 @@ func parseURL(text string) (*server, error) {
 		return nil, err
 	}
 	limitSilence(options)
+	target := &server{options: options, replicas: replicas}
 	if watchers != nil {
+		watchers.onChange = target.cutLinks
 		watchers.follow(options, query.Get("sentinel_username"), query.Get("sentinel_password"))
 	}
-	return &server{options: options, replicas: replicas}, nil
+	return target, nil
 }
 
 // normalised returns a URL with the scheme as go-redis knows it, and with its login percent-encoded.
@@ -111,7 +134,7 @@ func splitSentinels(text string) (string, *sentinels) {
 func withoutOwnParameters(address url.URL) string {
 	query := address.Query()
 	for name := range query {
-		if name == "replicas" || name == "sentinel_username" || name == "sentinel_password" || strings.HasPrefix(name, "ssl_") {
+		if ownParameter.MatchString(name) || pythonParameter.MatchString(name) {
 			query.Del(name)
 		}
 	}
