@@ -17,6 +17,7 @@ final class Job {
   private final CompletableFuture<Void> returned = new CompletableFuture<>();
   private final CompletableFuture<Long> firedAtNanos = new CompletableFuture<>();
   private final CompletableFuture<Void> signal = new CompletableFuture<>();
+  private final CompletableFuture<Void> timedOut = new CompletableFuture<>();
   private CompletableFuture<Void> overruling;
 
   /** {@code aheadMs} is how far the gateway's clock is ahead of this machine's. */
@@ -61,8 +62,9 @@ final class Job {
     }
   }
 
-  /** Interrupts the handler, which by then sees its signal. */
+  /** Interrupts the handler at its timeout. By then, it sees its signal. */
   void interrupt() {
+    timedOut.complete(null);
     fire();
     signal.whenComplete((nothing, error) -> interruptUnlessReturned());
   }
@@ -74,6 +76,11 @@ final class Job {
   /** Like {@link #unlessReturned}, but the delay begins no sooner than the signal. */
   void whenLateFor(Duration delay, Runnable action) {
     firedAtNanos.thenRun(() -> unlessReturned(delay, action));
+  }
+
+  /** Like {@link #unlessReturned}, but the delay begins no sooner than the timeout. */
+  void whenTimedOutFor(Duration delay, Runnable action) {
+    timedOut.thenRun(() -> unlessReturned(delay, action));
   }
 
   /** Responds in place of the handler, at most once. Returns null if it is too late for that. */

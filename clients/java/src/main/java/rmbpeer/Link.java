@@ -13,12 +13,16 @@ import redis.clients.jedis.util.IOUtils;
 
 /** One thread's connection to Redis. It opens at the first command, and again after a failure. */
 final class Link implements AutoCloseable {
+  private static final int REPLICAS_WAIT_MS = 2000;
+
+  final int replicas;
   private final Connector connector;
   private volatile Connection connection;
   private volatile boolean isClosed;
 
   Link(Connector connector) {
     this.connector = connector;
+    this.replicas = connector.url.replicas;
   }
 
   /** Sends a command at most once. Returns bytes, a Long, a list of those, or null. */
@@ -56,6 +60,15 @@ final class Link implements AutoCloseable {
     }
   }
 
+  /** Waits until the URL's replicas have this connection's writes. */
+  void awaitReplicas() {
+    long count = replicas == 0 ? 0 : (Long) once(Command.WAIT, replicas, REPLICAS_WAIT_MS);
+    if (count < replicas) {
+      disconnect(); // the replicas may follow a new primary
+      throw new JedisException("only " + count + " of " + replicas + " replicas have confirmed");
+    }
+  }
+
   /** Ends the link for good. Another thread may call this to end a blocking command. */
   @Override
   public void close() {
@@ -64,7 +77,7 @@ final class Link implements AutoCloseable {
   }
 
   /** Drops the connection. The next command opens a new one. */
-  void disconnect() {
+  private void disconnect() {
     Connection current = connection;
     connection = null;
     IOUtils.closeQuietly(current);

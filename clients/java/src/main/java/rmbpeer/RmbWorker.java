@@ -13,7 +13,7 @@ import redis.clients.jedis.exceptions.JedisException;
 /** Serves a command under a lease. Its threads keep the JVM running until it is closed. */
 public final class RmbWorker implements AutoCloseable {
   private final Map<Slot, Thread> slots = new LinkedHashMap<>();
-  private final Script script = new Script();
+  private final Script script;
   private final CompletableFuture<Void> ended = new CompletableFuture<>();
   private final CountDownLatch running;
   private final List<String> leases;
@@ -24,6 +24,7 @@ public final class RmbWorker implements AutoCloseable {
   private RmbWorker(String command, WorkerOptions options, Handler handler) {
     var connector = new Connector(options.url == null ? System.getenv("RMB_REDIS") : options.url);
     link = new Link(connector);
+    script = new Script(options.leaseSeconds);
     watch = new Watch(link, script, options.leaseSeconds);
     running = new CountDownLatch(options.concurrency);
     var name = UUID.randomUUID();
@@ -58,8 +59,8 @@ public final class RmbWorker implements AutoCloseable {
   }
 
   /**
-   * Takes no more requests, and waits until the running ones have their responses. A handler whose
-   * signal has fired is abandoned after the stop grace. Called from a handler, it does not wait.
+   * Takes no more requests, and waits until the running ones have their responses. For the limit,
+   * see {@link WorkerOptions#withStopGrace}. Called from a handler, it does not wait.
    *
    * @throws RmbException if Redis did not take a response within 20 seconds
    */

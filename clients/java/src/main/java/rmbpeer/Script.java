@@ -8,6 +8,7 @@ import java.util.ArrayList;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.Objects;
+import java.util.Set;
 import redis.clients.jedis.Protocol.Command;
 import redis.clients.jedis.exceptions.JedisAccessControlException;
 import redis.clients.jedis.exceptions.JedisException;
@@ -17,7 +18,20 @@ import redis.clients.jedis.exceptions.JedisNoScriptException;
 final class Script {
   private record Loaded(Object sha, boolean canWatch) {}
 
+  private static final Set<String> LEASE_STEPS =
+      Set.of("work", "watch", "renew", "finish", "retry");
+
+  private final long leaseSeconds;
   private volatile Loaded loaded;
+
+  /** For a caller, which has no lease. */
+  Script() {
+    this(0);
+  }
+
+  Script(long leaseSeconds) {
+    this.leaseSeconds = leaseSeconds;
+  }
 
   /**
    * Runs a step.
@@ -60,7 +74,7 @@ final class Script {
     }
   }
 
-  private static Object evaluate(
+  private Object evaluate(
       Link link, Loaded script, boolean isNew, List<String> keys, Object[] arguments) {
     if (isNew && !script.canWatch) {
       return null;
@@ -68,7 +82,16 @@ final class Script {
     var words = new ArrayList<Object>(List.of(script.sha, keys.size()));
     words.addAll(keys);
     words.addAll(List.of(arguments));
-    return link.run(Command.EVALSHA, words.toArray());
+    Object result = link.run(Command.EVALSHA, words.toArray());
+    Object step = arguments[0];
+    if (link.replicas > 0 && LEASE_STEPS.contains(step)) {
+      // WAIT covers only what precedes this connection's last write, and a repeat of these is none.
+      if (step.equals("finish") || step.equals("retry")) {
+        link.once(Command.EVALSHA, script.sha, 1, keys.get(0), "renew", leaseSeconds);
+      }
+      link.awaitReplicas();
+    }
+    return result;
   }
 
   private Loaded load(Link link) {

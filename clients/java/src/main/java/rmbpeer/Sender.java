@@ -24,9 +24,10 @@ import redis.clients.jedis.exceptions.JedisException;
 /** Pushes a client's requests in order, each at most once, and withdraws them. One thread. */
 final class Sender implements Transport {
   private static final String REQUESTS = "msgbus.system.local";
+  private static final List<String> IN_FAILOVER =
+      List.of("READONLY", "MASTERDOWN", "LOADING", "NOREPLICAS");
   private static final int BATCH_MAX = 64;
   private static final int PAUSE_MS = 200;
-  private static final int REPLICAS_WAIT_MS = 2000;
   private static final int CLEANUP_WAIT_MS = 2000;
   private static final int UID_POLL_MS = 50;
   private static final int UID_POLLS_MAX = 20;
@@ -37,7 +38,6 @@ final class Sender implements Transport {
   private final Deque<Call> unsent = new ConcurrentLinkedDeque<>();
   private final AtomicBoolean isScheduled = new AtomicBoolean();
   private final Link link;
-  private final int replicas;
   private final Script script = new Script();
   private final Receiver receiver;
   private volatile String obstacle;
@@ -45,7 +45,6 @@ final class Sender implements Transport {
 
   Sender(Connector connector) {
     this.link = new Link(connector);
-    this.replicas = connector.url.replicas;
     this.receiver = new Receiver(connector, script);
   }
 
@@ -136,10 +135,10 @@ final class Sender implements Transport {
     try {
       link.once(Command.LPUSH, words.toArray());
       isStored = true;
-      awaitReplicas();
+      link.awaitReplicas();
       batch.forEach(Call::confirmPush);
     } catch (JedisException error) {
-      if (!isStored && Link.hasCode(error, "READONLY")) { // wait for the new primary
+      if (!isStored && IN_FAILOVER.stream().anyMatch(code -> Link.hasCode(error, code))) {
         putBack(batch);
         throw error;
       }
@@ -153,14 +152,6 @@ final class Sender implements Transport {
     batch.forEach(Call::undoPush);
     for (int index = batch.size() - 1; index >= 0; index--) {
       unsent.addFirst(batch.get(index));
-    }
-  }
-
-  private void awaitReplicas() {
-    long count = replicas == 0 ? 0 : (Long) link.once(Command.WAIT, replicas, REPLICAS_WAIT_MS);
-    if (count < replicas) {
-      link.disconnect(); // the replicas may follow a new primary
-      throw new JedisException("only " + count + " of " + replicas + " replicas have it");
     }
   }
 

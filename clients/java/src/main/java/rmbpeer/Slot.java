@@ -13,6 +13,8 @@ final class Slot {
   private static final byte[] NONE = {};
   private static final int PAUSE_MS = 1000;
   private static final Duration STOP_WAIT = Duration.ofSeconds(20);
+  private static final Duration SLOW_STOP = Duration.ofSeconds(5);
+  private static final Duration TIMED_OUT_GRACE = Duration.ofSeconds(25);
 
   final String lease;
   /** Completes when the slot has stopped, or has abandoned its handler. */
@@ -57,7 +59,12 @@ final class Slot {
   synchronized void stop() {
     Job job = running;
     if (!isStopping && job != null) {
-      job.whenLateFor(options.stopGrace, () -> abandon(job));
+      job.unlessReturned(SLOW_STOP, () -> explainStop(job));
+      if (options.stopGrace == null) {
+        job.whenTimedOutFor(TIMED_OUT_GRACE, () -> abandon(job));
+      } else {
+        job.whenLateFor(options.stopGrace, () -> abandon(job));
+      }
     }
     isStopping = true;
   }
@@ -94,6 +101,12 @@ final class Slot {
   private void timeOut(Job job) {
     if (overrule(job) != null) {
       job.interrupt();
+    }
+  }
+
+  private void explainStop(Job job) {
+    if (!ended.isDone()) {
+      Log.WORKER.warn("the stop waits for the handler of " + describe(job));
     }
   }
 

@@ -40,12 +40,13 @@ final class Tls {
   private final SSLContext context;
   private final boolean checksName;
 
-  /** Returns null for a URL without TLS. Rejects a parameter that would have no effect. */
+  /** Returns null for a URL without TLS. Warns of a parameter that has no effect. */
   static Tls of(RedisUrl url) {
     for (String name : url.parameters.keySet()) {
       if (name.startsWith("ssl_") && !(url.usesTls && PARAMETERS.contains(name))) {
-        throw new IllegalArgumentException("the URL has an ssl_ parameter that would be ignored: "
-            + "use rediss://, and only " + PARAMETERS.stream().sorted().toList());
+        warnOfIgnored(url.usesTls
+            ? ": use only " + PARAMETERS.stream().sorted().toList()
+            : ", and nothing is encrypted: for TLS, use rediss://");
       }
     }
     try {
@@ -58,12 +59,17 @@ final class Tls {
   private Tls(Map<String, String> parameters) throws IOException, GeneralSecurityException {
     String demand = parameters.getOrDefault("ssl_cert_reqs", "required");
     if (!demand.matches("none|required")) {
-      throw new IllegalArgumentException("ssl_cert_reqs must be none or required");
+      warnOfIgnored(": ssl_cert_reqs must be none or required");
     }
-    boolean verifies = demand.equals("required");
+    boolean verifies = !demand.equals("none");
     checksName = verifies
         && !parameters.getOrDefault("ssl_check_hostname", "").matches("(?i)0|f|false|n|no");
-    var keys = identity(parameters.get("ssl_certfile"), parameters.get("ssl_keyfile"));
+    KeyManager[] keys = null;
+    try {
+      keys = identity(parameters.get("ssl_certfile"), parameters.get("ssl_keyfile"));
+    } catch (IOException | GeneralSecurityException | IllegalArgumentException error) {
+      warnOfIgnored(": cannot load the client's certificate: " + error.getMessage());
+    }
     var trust =
         verifies ? trusting(parameters.get("ssl_ca_certs")) : new TrustManager[] {new TrustAll()};
     if (keys == null && trust == null) {
@@ -72,6 +78,10 @@ final class Tls {
       context = SSLContext.getInstance("TLS");
       context.init(keys, trust, null);
     }
+  }
+
+  private static void warnOfIgnored(String detail) {
+    Log.CLIENT.warn("an ssl_ parameter of the Redis URL is ignored" + detail);
   }
 
   Socket wrap(Socket plain, InetSocketAddress server) throws IOException {

@@ -14,7 +14,7 @@ public final class WorkerOptions {
   int concurrency = 1;
   long leaseSeconds = 30;
   Duration timeout;
-  Duration stopGrace = Duration.ofSeconds(25);
+  Duration stopGrace;
   Predicate<Throwable> retryOn = error -> false;
   int maxAttempts = Integer.MAX_VALUE;
 
@@ -46,7 +46,8 @@ public final class WorkerOptions {
 
   /**
    * How long a stop waits for a handler whose signal has fired. For no limit, pass {@code
-   * ChronoUnit.FOREVER.getDuration()}.
+   * ChronoUnit.FOREVER.getDuration()}. By default, a stop abandons only a handler whose timeout has
+   * ended, after 25 seconds.
    */
   public WorkerOptions withStopGrace(Duration stopGrace) {
     require(!stopGrace.isNegative(), "the stop grace must not be negative");
