@@ -14,6 +14,7 @@ use RmbPeer\Internal\Handling;
 use RmbPeer\Internal\Leases;
 use RmbPeer\Internal\RedisFailure;
 use RmbPeer\Internal\RedisUrl;
+use RmbPeer\Internal\Stop;
 use RmbPeer\Internal\Watch;
 use SensitiveParameter;
 use Throwable;
@@ -26,9 +27,7 @@ final class Worker
     private readonly RedisUrl $url;
     /** @var array<string, Command> */
     private array $commands = [];
-    private ?float $stoppedAt = null;
-    /** @var list<int> */
-    private array $stopSignals = [];
+    private readonly Stop $stop;
     private bool $hasConnected = false;
     private ?string $lastFailure = null;
 
@@ -36,15 +35,17 @@ final class Worker
      * @param ?string $url from `rmb-peer app add`, by default in RMB_REDIS
      * @param int $lease seconds; choose more than your longest job, or call `Job::renew`
      * @param ?Closure(Throwable): void $onError gets the errors of handlers and of Redis, instead of `error_log`
-     * @param float $stopGrace seconds that a stop waits for a cancelled or timed-out handler; can be INF
+     * @param ?float $stopGrace seconds that a stop waits for a cancelled or timed-out handler; can be INF.
+     *     By default, a stop interrupts only a handler whose timeout has ended, after 25 seconds
      */
     public function __construct(
         #[SensitiveParameter] ?string $url = null,
         private readonly int $lease = 120,
         private readonly ?Closure $onError = null,
-        private readonly float $stopGrace = 25,
+        ?float $stopGrace = null,
     ) {
         $this->url = new RedisUrl($url);
+        $this->stop = new Stop($stopGrace);
     }
 
     /**
@@ -77,9 +78,9 @@ final class Worker
     public function run(): void
     {
         $commands = $this->commands ?: throw new LogicException('add a command before you run the worker');
-        $leases = new Leases(new Connection($this->url), $commands, $this->lease);
+        $leases = new Leases(new Connection($this->url, $this->lease), $commands, $this->lease);
         $request = '';
-        while (!$this->isStopping()) {
+        while (!$this->stop->hasBegun()) {
             $request = $request === '' ? $this->take($leases) : $this->handle($leases, $request);
         }
         $this->attempt(fn () => $leases->leave());
@@ -104,7 +105,7 @@ final class Worker
     /** Let `run` or `serve` return after the current job. */
     public function stop(): void
     {
-        $this->stoppedAt ??= microtime(true);
+        $this->stop->begin();
     }
 
     /** Stop on SIGTERM and SIGINT. This replaces the process's handlers for them, and turns off asynchronous signals. */
@@ -117,7 +118,7 @@ final class Worker
         pcntl_async_signals(false);
         pcntl_signal(SIGTERM, fn () => $this->stop());
         pcntl_signal(SIGINT, fn () => $this->stop());
-        $this->stopSignals = [SIGTERM, SIGINT];
+        $this->stop->signals = [SIGTERM, SIGINT];
     }
 
     private function take(Leases $leases): string
@@ -135,13 +136,13 @@ final class Worker
         $lease = $leases->current();
         $handling = new Handling($lease, $request, $this->report(...));
         $watchOf = fn (array $fields) =>
-            new Watch($lease, $fields, $leases->clockAhead, $this->attempt(...), $this->isGraceOver(...));
-        $response = $handling->response($watchOf, $this->stopSignals);
+            new Watch($lease, $fields, $leases->clockAhead, $this->attempt(...), $this->stop);
+        $response = $handling->response($watchOf, $this->stop->signals);
         if ($handling->retry) {
             return $this->deliver(fn () => $lease->retry($request, $response, $handling->retry->delay));
         }
         $hasNextTurn = count($this->commands) === 1;
-        return $this->deliver(fn () => $lease->finish($request, $response, $hasNextTurn && !$this->isStopping()));
+        return $this->deliver(fn () => $lease->finish($request, $response, $hasNextTurn && !$this->stop->hasBegun()));
     }
 
     /** Repeat the step that sends an outcome until it succeeds. */
@@ -149,7 +150,7 @@ final class Worker
     {
         $deadline = null;
         while (($next = $this->attempt($step)) === false) {
-            $deadline ??= $this->isStopping() ? new Deadline(self::STOP_SECONDS) : null;
+            $deadline ??= $this->stop->hasBegun() ? new Deadline(self::STOP_SECONDS) : null;
             if ($deadline?->hasPassed()) {
                 $message = "stopped with an unsent response, so its request may run again: $this->lastFailure";
                 throw new RmbError(RmbError::UNAVAILABLE, $message, mayHaveRun: true);
@@ -194,22 +195,5 @@ final class Worker
     private function report(Throwable $error, string $line): void
     {
         $this->onError ? ($this->onError)($error) : error_log("rmb-peer: $line");
-    }
-
-    private function isGraceOver(float $signalledAt): bool
-    {
-        $canSeeBlocked = $this->stopSignals && function_exists('pcntl_sigtimedwait'); // a timeout blocks them
-        if ($canSeeBlocked && pcntl_sigtimedwait($this->stopSignals, nanoseconds: 1) > 0) {
-            $this->stop();
-        }
-        return $this->isStopping() && microtime(true) >= max($this->stoppedAt, $signalledAt) + $this->stopGrace;
-    }
-
-    private function isStopping(): bool
-    {
-        if ($this->stopSignals) {
-            pcntl_signal_dispatch();
-        }
-        return $this->stoppedAt !== null;
     }
 }

@@ -6,11 +6,15 @@ namespace RmbPeer\Internal;
 
 use RmbPeer\RmbError;
 
-/** @internal Runs commands and the steps of the gateway's script. It connects when needed, and repeats no command. */
+/** @internal Runs commands and the steps of the gateway's script. It connects when needed, and repeats only steps. */
 final class Connection
 {
     private const SILENCE_SECONDS = 8;
     private const GRACE_SECONDS = 3; // more than any command blocks
+    private const IDLE_SECONDS = 10;
+    private const PROBE_SECONDS = 1;
+    private const CONFIRM_MS = 2000;
+    private const LEASE_STEPS = ['next', 'watch', 'renew', 'finish', 'retry'];
 
     /** That of the current call. It shortens the wait for a silent Redis. */
     public ?Deadline $deadline = null;
@@ -18,9 +22,13 @@ final class Connection
     private ?string $sha = null;
     private bool $canWatch = false;
     private int $process = 0;
+    private Deadline $idle;
+    private readonly Sentinels $sentinels;
 
-    public function __construct(public readonly RedisUrl $url)
+    /** A worker's connection needs `leaseSeconds`. */
+    public function __construct(public readonly RedisUrl $url, private readonly int $leaseSeconds = 0)
     {
+        $this->sentinels = new Sentinels($url);
     }
 
     public function command(string|int ...$words): mixed
@@ -28,9 +36,10 @@ final class Connection
         $timeout = min(self::SILENCE_SECONDS, ($this->deadline?->secondsLeft() ?? INF) + self::GRACE_SECONDS);
         try {
             if (!$this->isOpen()) {
-                $this->socket = Socket::open($this->url, $timeout);
+                $this->socket = Socket::open($this->url, $this->sentinels, $timeout);
                 $this->process = getmypid();
             }
+            $this->idle = new Deadline(self::IDLE_SECONDS);
             return $this->socket->command($words, $timeout);
         } catch (RedisFailure $failure) {
             if (!in_array($failure->reply, ['OOM', 'NOSCRIPT'], true)) {
@@ -40,19 +49,29 @@ final class Connection
         }
     }
 
-    /** Returns null for a step that a gateway of 0.7.0 lacks. */
+    /** Returns null for a step that a gateway of 0.7.0 lacks. If an open connection fails, a new one is tried once. */
     public function step(string $key, string $name, string|int ...$arguments): mixed
     {
-        $run = fn (string $sha) => $this->canWatch || !in_array($name, ['watch', 'uid'], true)
-            ? $this->command('EVALSHA', $sha, 1, $key, $name, ...$arguments)
-            : null;
+        $this->closeIfDead($key);
+        $wasOpen = $this->isOpen();
         try {
-            return $run($this->sha ?? $this->loadScript());
+            return $this->stepOnce($key, $name, $arguments);
         } catch (RedisFailure $failure) {
-            if ($failure->reply !== 'NOSCRIPT') {
+            if (!$wasOpen || $this->isOpen() || $this->deadline?->hasPassed()) {
                 throw $failure;
             }
-            return $run($this->loadScript());
+            return $this->stepOnce($key, $name, $arguments);
+        }
+    }
+
+    /** Wait until the URL's replicas have this connection's writes. */
+    public function waitForReplicas(): void
+    {
+        $replicas = $this->url->replicas;
+        $count = $replicas > 0 ? $this->command('WAIT', $replicas, self::CONFIRM_MS) : 0;
+        if ($count < $replicas) {
+            $this->close(); // the replicas may follow a new primary
+            throw new RedisFailure("only $count of $replicas replicas have confirmed");
         }
     }
 
@@ -73,6 +92,46 @@ final class Connection
     {
         $this->socket = null;
         $this->sha = null;
+    }
+
+    /** phpredis cannot set the times of TCP keepalive, so a connection that has been idle is probed before its use. */
+    private function closeIfDead(string $key): void
+    {
+        try {
+            if ($this->isOpen() && $this->idle->hasPassed()) {
+                $this->socket->command(['EXISTS', $key], self::PROBE_SECONDS);
+            }
+        } catch (RedisFailure) {
+            $this->close();
+        }
+    }
+
+    private function stepOnce(string $key, string $name, array $arguments): mixed
+    {
+        try {
+            return $this->evaluate($this->sha ?? $this->loadScript(), $key, $name, $arguments);
+        } catch (RedisFailure $failure) {
+            if ($failure->reply !== 'NOSCRIPT') {
+                throw $failure;
+            }
+            return $this->evaluate($this->loadScript(), $key, $name, $arguments);
+        }
+    }
+
+    private function evaluate(string $sha, string $key, string $name, array $arguments): mixed
+    {
+        if (!$this->canWatch && in_array($name, ['watch', 'uid'], true)) {
+            return null;
+        }
+        $result = $this->command('EVALSHA', $sha, 1, $key, $name, ...$arguments);
+        if ($this->url->replicas > 0 && in_array($name, self::LEASE_STEPS, true)) {
+            // WAIT covers only what precedes this connection's last write, and these two write nothing if repeated.
+            if (in_array($name, ['finish', 'retry'], true)) {
+                $this->command('EVALSHA', $sha, 1, $key, 'renew', $this->leaseSeconds);
+            }
+            $this->waitForReplicas();
+        }
+        return $result;
     }
 
     private function loadScript(): string

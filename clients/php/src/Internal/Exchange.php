@@ -12,6 +12,7 @@ use RmbPeer\RmbError;
 final class Exchange
 {
     private const REQUESTS = 'msgbus.system.local';
+    private const IN_FAILOVER = ['READONLY', 'MASTERDOWN', 'LOADING', 'NOREPLICAS'];
     private const REPORT_SECONDS_MAX = 10; // only the gateway's timeout errors name the cause, and silent members
 
     private readonly ReplyList $replies;
@@ -77,14 +78,14 @@ final class Exchange
         throw new RmbError(RmbError::CANCELLED, 'the call was cancelled', mayHaveRun: false);
     }
 
-    /** Return false if a former primary has rejected the push, and there is time to find the new one. */
+    /** Return false if Redis has rejected the push during a failover, and there is time to try again. */
     private function push(): bool
     {
         try {
             $this->connection->command('LPUSH', self::REQUESTS, ...$this->open);
             return true;
         } catch (RedisFailure $failure) {
-            if ($failure->reply === 'READONLY' && $this->deadline->secondsLeft() > 0.2) {
+            if (in_array($failure->reply, self::IN_FAILOVER, true) && $this->deadline->secondsLeft() > 0.2) {
                 usleep(200_000);
                 return false;
             }
@@ -96,11 +97,8 @@ final class Exchange
 
     private function waitForReplicas(): void
     {
-        $replicas = $this->connection->url->replicas;
         try {
-            if ($replicas > 0 && $this->connection->command('WAIT', $replicas, 2000) < $replicas) {
-                throw new RedisFailure("the URL asks for $replicas");
-            }
+            $this->connection->waitForReplicas();
         } catch (RedisFailure $failure) {
             throw self::unavailable('too few replicas confirmed the request', $failure, mayHaveRun: true);
         }

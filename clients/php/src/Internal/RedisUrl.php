@@ -8,7 +8,7 @@ use InvalidArgumentException;
 use SensitiveParameter;
 use SensitiveParameterValue;
 
-/** @internal The parts of a Redis URL. Errors and dumps show no password. No I/O. */
+/** @internal The parts of a Redis URL. Errors and dumps show no password. */
 final class RedisUrl
 {
     private const SCHEME = '~^(?:(?<unix>unix)|(redis|valkey)(?<tls>s?)(?<sentinel>\+sentinel)?)://(?<rest>.*)$~is';
@@ -81,16 +81,24 @@ final class RedisUrl
             $isChoice = isset(self::TLS_CHOICES[$name]) && preg_match(self::TLS_CHOICES[$name], $query[$name]);
             $isFile = isset(self::TLS_FILES[$name]) && ($name !== 'ssl_keyfile' || !empty($query['ssl_certfile']));
             if (!$isSecure || !($isChoice || $isFile)) {
-                throw new InvalidArgumentException(
-                    'the Redis URL has an ssl_ parameter without effect: use rediss:// with ssl_ca_certs, ssl_certfile '
-                    . 'and its ssl_keyfile, ssl_cert_reqs=none|required or ssl_check_hostname=true|false'
-                );
+                self::warnOfIgnored($isSecure);
+                unset($query[$name]);
+                continue;
             }
             $options += $isFile ? array_filter([self::TLS_FILES[$name] => $query[$name]]) : [];
         }
         $verifies = strtolower($query['ssl_cert_reqs'] ?? '') !== 'none';
         $checksName = $verifies && filter_var($query['ssl_check_hostname'] ?? true, FILTER_VALIDATE_BOOL);
         return $isSecure ? $options + ['verify_peer' => $verifies, 'verify_peer_name' => $checksName] : null;
+    }
+
+    private static function warnOfIgnored(bool $isSecure): void
+    {
+        $detail = $isSecure
+            ? ': use only ssl_ca_certs, ssl_certfile and its ssl_keyfile, ssl_cert_reqs=none|required '
+                . 'and ssl_check_hostname=true|false'
+            : ', and nothing is encrypted: for TLS, use rediss://';
+        error_log("rmb-peer: an ssl_ parameter of the Redis URL is ignored$detail");
     }
 
     private static function login(string $user, #[SensitiveParameter] string $password): SensitiveParameterValue

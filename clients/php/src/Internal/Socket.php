@@ -17,15 +17,24 @@ use SensitiveParameterValue;
  */
 final class Socket
 {
-    private const SENTINEL_SECONDS = 2;
+    private const NAME_SECONDS = 2;
 
     private readonly Redis $redis;
 
-    /** Connect to the URL's server, or to the primary that its Sentinels name. */
-    public static function open(RedisUrl $url, float $timeout): self
+    public function __construct(string $host, int $port, ?array $tls, SensitiveParameterValue $login, float $timeout)
     {
-        [$host, $port] = $url->primary === null ? $url->servers[0] : self::findPrimary($url);
-        $socket = new self($host, (int) $port, $url->tls, $url->login, $timeout);
+        $this->redis = self::dial($host, $port, $tls, $timeout);
+        if ($login->getValue()) {
+            $this->command(['AUTH', ...$login->getValue()], $timeout);
+        }
+    }
+
+    /** Connect to the URL's server, or to the primary that its Sentinels name. */
+    public static function open(RedisUrl $url, Sentinels $sentinels, float $timeout): self
+    {
+        [$host, $port] = $url->primary === null ? $url->servers[0] : $sentinels->primary();
+        $limit = $url->primary === null ? $timeout : Sentinels::SECONDS; // the next attempt may find a new primary
+        $socket = new self($host, (int) $port, $url->tls, $url->login, $limit);
         if ($url->database !== 0) {
             $socket->command(['SELECT', $url->database], $timeout);
         }
@@ -35,7 +44,8 @@ final class Socket
     /** Connect with the defaults of phpredis, which reconnects with the arguments of `auth` and `select`. */
     public static function plain(RedisUrl $url): Redis
     {
-        $redis = self::open($url, 5)->redis;
+        $redis = self::open($url, new Sentinels($url), 5)->redis;
+        $redis->setOption(Redis::OPT_READ_TIMEOUT, 5);
         if ($url->login->getValue()) {
             $redis->auth($url->login->getValue());
         }
@@ -64,36 +74,38 @@ final class Socket
         throw preg_match('~^[A-Z]+\b~', $reply, $word) ? new RedisFailure($reply, $word[0]) : new RedisFailure($reason);
     }
 
-    private function __construct(string $host, int $port, ?array $tls, SensitiveParameterValue $login, float $timeout)
+    /** PHP tries each address of a name, but a silent one uses up the timeout. The others are then tried singly. */
+    private static function dial(string $host, int $port, ?array $tls, float $timeout): Redis
     {
-        $this->redis = new Redis();
+        $isName = $port !== 0 && !filter_var($host, FILTER_VALIDATE_IP);
+        try {
+            return self::connect($host, $port, $tls, $isName ? min($timeout, self::NAME_SECONDS) : $timeout);
+        } catch (RedisFailure $failure) {
+            $addresses = $isName ? (@gethostbynamel($host) ?: []) : [];
+        }
+        $named = $tls === null ? null : $tls + ['peer_name' => $host];
+        foreach (array_reverse($addresses) as $address) {
+            try {
+                return self::connect($address, $port, $named, $timeout / count($addresses));
+            } catch (RedisFailure) {
+                continue;
+            }
+        }
+        throw $failure;
+    }
+
+    private static function connect(string $host, int $port, ?array $tls, float $timeout): Redis
+    {
+        $redis = new Redis();
         [$address, $context] = $tls === null ? [$host, []] : ["tls://$host", ['stream' => $tls]];
         try {
-            if (!@$this->redis->connect($address, $port, $timeout, null, 0, $timeout, $context)) {
+            if (!@$redis->connect($address, $port, $timeout, null, 0, $timeout, $context)) {
                 throw new RedisException('check the address, and with TLS the certificates');
             }
-            $this->redis->setOption(Redis::OPT_MAX_RETRIES, 0);
+            $redis->setOption(Redis::OPT_MAX_RETRIES, 0);
         } catch (RedisException $error) {
             throw new RedisFailure("cannot connect to $host" . ($port ? ":$port" : '') . ": {$error->getMessage()}");
         }
-        if ($login->getValue()) {
-            $this->command(['AUTH', ...$login->getValue()], $timeout);
-        }
-    }
-
-    private static function findPrimary(RedisUrl $url): array
-    {
-        $question = ['SENTINEL', 'get-master-addr-by-name', $url->primary];
-        $failure = null;
-        foreach ($url->servers as [$host, $port]) {
-            try {
-                $sentinel = new self($host, $port, $url->tls, $url->sentinelLogin, self::SENTINEL_SECONDS);
-                return $sentinel->command($question, self::SENTINEL_SECONDS)
-                    ?: throw new RedisFailure("$host:$port does not know the name in the URL");
-            } catch (RedisFailure $error) {
-                $failure = $failure?->rejectsLogin() ? $failure : $error;
-            }
-        }
-        throw new RedisFailure("no Sentinel named the primary: {$failure->getMessage()}", $failure->reply);
+        return $redis;
     }
 }

@@ -17,19 +17,17 @@ final class Watch
     public bool $isAbandoned = false;
     private bool $mayInterrupt = false;
     private ?float $signalledAt = null;
+    private ?float $timedOutAt = null;
     private readonly float $deadline;
     private Deadline $nextStep;
 
-    /**
-     * @param Closure(Closure): mixed $attempt runs a step, and returns false if it fails
-     * @param Closure(float): bool $isGraceOver whether a stop has waited long enough, given the signal's time
-     */
+    /** @param Closure(Closure): mixed $attempt runs a step, and returns false if it fails */
     public function __construct(
         private readonly Lease $lease,
         private readonly array $fields,
         float $clockAhead,
         private readonly Closure $attempt,
-        private readonly Closure $isGraceOver,
+        private readonly Stop $stop,
     ) {
         $receivedBy = ($fields['received'] ?? $fields['now'] ?? time()) + 1; // the gateway rounds down
         $life = $fields['exp'] ?? 300;
@@ -63,7 +61,8 @@ final class Watch
         }
         $this->hasTimedOut = true;
         $this->mayInterrupt = true;
-        $this->signalledAt ??= microtime(true);
+        $this->timedOutAt = microtime(true);
+        $this->signalledAt ??= $this->timedOutAt;
         ($this->attempt)($respond);
         throw new Interrupted('the timeout has ended');
     }
@@ -91,7 +90,8 @@ final class Watch
         } finally {
             $this->nextStep = new Deadline(min(1, $this->lease->seconds / 3));
         }
-        if ($this->mayInterrupt && $this->signalledAt !== null && ($this->isGraceOver)($this->signalledAt)) {
+        $this->stop->watch($this->fields['ref']);
+        if ($this->mayInterrupt && $this->stop->isGraceOver($this->signalledAt, $this->timedOutAt)) {
             $this->hasTimedOut = true;
             $this->isAbandoned = true;
             throw new Interrupted('the stop grace has ended');
