@@ -1,6 +1,6 @@
 """The table of behaviours that every library has. Those that end a program come late, which saves starts."""
 
-from tests.clients import calling, connecting, serving, stopping, urls, values
+from tests.clients import calling, connecting, connection_rules, serving, stopping, urls, values
 
 BEHAVIOURS = (
     # call
@@ -45,6 +45,7 @@ BEHAVIOURS = (
     stopping.stopping_worker_holds_no_request_that_it_has_not_started,
     serving.stop_finishes_the_running_jobs,
     stopping.timeout_fails_the_call_and_a_hung_handler_is_reported_and_abandoned,
+    stopping.stop_abandons_a_handler_only_after_its_own_timeout,
     stopping.long_lease_outlives_an_outage,
     stopping.lease_outlives_a_batch_of_short_blocking_jobs,
     serving.lease_is_renewed_and_ends_after_a_crash,
@@ -55,6 +56,17 @@ BEHAVIOURS = (
     connecting.url_with_ipv6,
     urls.urls_mean_the_same,
     connecting.url_with_sentinels_and_replicas,
+    connection_rules.worker_starts_no_job_whose_lease_the_replicas_lack,
+    connection_rules.responses_survive_the_failover_of_a_primary_that_is_cut_off,
+    connection_rules.worker_without_the_parameter_waits_for_no_replica,
+    connection_rules.call_waits_while_a_new_primary_has_no_replica,
+    connection_rules.outdated_or_dead_sentinel_neither_decides_nor_delays,
+    connection_rules.majority_decides_among_equal_epochs_and_its_choice_outlasts_the_sentinels,
+    connection_rules.every_address_of_a_name_is_tried,
+    connection_rules.long_job_survives_a_failover_that_moves_the_name,
+    connection_rules.renewal_survives_a_connection_that_was_closed,
+    connection_rules.idle_connections_send_keepalive_probes,
+    connection_rules.call_survives_connections_that_fell_silent_while_idle,
     # inside an application
     connecting.no_password_is_logged,
     connecting.closed_client_leaves_no_reply_list,

@@ -33,7 +33,7 @@ class Bench:
                 await self.open(self.lisbon.url)
             await behaviour(self)
         except Exception:
-            print(self._caller_log.read_text(errors="replace")[-4000:], self.worker, sep="\n")
+            print(self.caller_log()[-4000:], self.worker, sep="\n")
             await self.kill_programs()
             raise
 
@@ -47,8 +47,11 @@ class Bench:
     def new_path(self):
         return self.root / f"file-{next(self._numbers)}"
 
+    def caller_log(self):
+        return self._caller_log.read_text(errors="replace")
+
     def logs(self):
-        return self._caller_log.read_text(errors="replace") + "".join(one.output for one in self._programs)
+        return self.caller_log() + "".join(one.output for one in self._programs)
 
     def _variables(self, **more):
         return environment(RMB_REDIS=self.lisbon.url, CHECKOUT=str(self.project.checkout), LC_ALL="C.UTF-8") | more

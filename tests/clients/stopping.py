@@ -10,6 +10,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.codec.messages import incoming_request
 from rmb_peer.queues.leasing.worker_reports import LATE_HANDLERS
 from tests.clients.calling import TIMEOUTS_S, failure
+from tests.clients.own_redis import give_job, own_redis, succeeded
 from tests.clients.serving import expect_results, push_jobs
 from tests.support.waiting import until
 from tests.workers.site import kill
@@ -101,6 +102,33 @@ async def timeout_fails_the_call_and_a_hung_handler_is_reported_and_abandoned(be
     worker.process.terminate()
     assert await worker.end() == 0, str(worker)
     assert bench.language.ends_handlers or "abandon" in worker.output
+
+
+async def stop_abandons_a_handler_only_after_its_own_timeout(bench):
+    """Neither worker has set a grace. The end of the one that is stopped later shows that 25 s have passed."""
+    if bench.language.ends_handlers:
+        pytest.skip("every handler ends at its timeout")
+    release = bench.new_path()
+    async with own_redis(bench) as servers:
+        redis = servers.primary.client
+        healthy = await bench.start_worker(servers.url, CONCURRENCY="1", TIMEOUT_SECONDS="600")
+        await until(lambda: redis.exists(keys.LEASES))
+        await give_job(redis, "import", life_s=4, do="empty", until=release, polls=True)
+        await until(lambda: bench.runs("import"))
+        healthy.process.terminate()
+        await give_job(redis, "hung", do="hang")
+        hung = await bench.start_worker(servers.url, TIMEOUT_SECONDS="7")
+        await until(lambda: bench.runs("hung"))
+        hung.process.terminate()
+        await healthy.until("the stop waits for")
+        assert "import" in healthy.output.partition("the stop waits for")[2]
+        await until(lambda: redis.llen(keys.LOCAL_REPLIES))
+        assert await hung.end() == 0, str(hung)
+        assert "abandon" in hung.output
+        assert "abandon" not in healthy.output
+        release.touch()
+        assert await healthy.end() == 0, str(healthy)
+        assert await succeeded(redis) == ["import"]
 
 
 async def stopping_worker_holds_no_request_that_it_has_not_started(bench):

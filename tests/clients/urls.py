@@ -14,6 +14,7 @@ ACCEPTED = (
     "redis://odd:{encoded}@127.0.0.1:{plain}",
     "redis://odd:{raw}@127.0.0.1:{plain}/0",
     "valkey://odd:{encoded}@127.0.0.1:{plain}",
+    "redis://127.0.0.1:{plain}?username=odd&password={encoded}&socket_keepalive=true&health_check_interval=30",
     "REDIS://odd:{encoded}@127.0.0.1:{plain}",
     "rediss://odd:{encoded}@localhost:{named}?ssl_ca_certs={authority}",
     "valkeys://odd:{encoded}@127.0.0.1:{tls}?ssl_ca_certs={authority}",
@@ -24,13 +25,26 @@ ACCEPTED = (
 REJECTED = (
     "http://odd:{encoded}@127.0.0.1:{plain}",
     "reddis://odd:{encoded}@127.0.0.1:{plain}",
-    "redis://odd:{encoded}@127.0.0.1:{plain}?ssl_ca_certs={authority}",
-    "redis://odd:{encoded}@127.0.0.1:{plain}?ssl_certfile={certificate}",
-    "rediss://odd:{encoded}@127.0.0.1:{tls}?ssl_cert_reqs=none&ssl_ca_cert={authority}",
+    "redis://odd:{encoded}@127.0.0.1:{plain}?replicas=some",
 )
 """Before any connection."""
 
-UNTRUSTED = "rediss://odd:{encoded}@127.0.0.1:{tls}"
+UNENCRYPTED = (
+    "redis://odd:{encoded}@127.0.0.1:{plain}?ssl_ca_certs={authority}",
+    "redis://odd:{encoded}@127.0.0.1:{plain}?ssl_certfile={certificate}",
+)
+"""Python and Go reject these. The others warn, because 0.7.0 accepted them."""
+
+UNKNOWN = (
+    "rediss://odd:{encoded}@127.0.0.1:{tls}?ssl_cert_reqs=none&ssl_ca_cert={authority}",
+    "rediss://odd:{encoded}@127.0.0.1:{tls}?ssl_ca_certs={authority}&ssl_cert_reqs=CERT_REQUIRED",
+)
+"""Python rejects these, and the others warn."""
+
+UNTRUSTED = (
+    "rediss://odd:{encoded}@127.0.0.1:{tls}",
+    "rediss://odd:{encoded}@127.0.0.1:{tls}?ssl_cert_reqs=optional",
+)
 
 
 class _Front(TcpProxy):
@@ -67,15 +81,21 @@ async def urls_mean_the_same(bench):
         values = {"plain": plain.port, "tls": tls.port, "named": named.port, "mutual": mutual.port}
         values |= {"authority": authority, "certificate": certificate, "key": key}
         values |= {"raw": PASSWORD, "encoded": quote(PASSWORD, safe="")}
-        for form in REJECTED:
+        strict = {"python": UNENCRYPTED + UNKNOWN, "go": UNENCRYPTED}.get(bench.language.name, ())
+        for form in REJECTED + strict:
             outcome = await bench.open(form.format_map(values)) or await bench.ask("call", json=1, timeout=1)
             assert failure(outcome)[0] in (400, None), (form, outcome)
             assert "s3cret" not in outcome["error"]["message"], form
-        outcome = await bench.open(UNTRUSTED.format_map(values)) or await bench.ask("call", json=1, timeout=1)
-        assert failure(outcome) == (503, False)
+        for form in UNTRUSTED:
+            outcome = await bench.open(form.format_map(values)) or await bench.ask("call", json=1, timeout=1)
+            assert failure(outcome) == (503, False)
         assert not (plain.has_traffic or tls.has_traffic)
-        for form in ACCEPTED:
+        for form in (one for one in ACCEPTED + UNENCRYPTED + UNKNOWN if one not in strict):
             print(form)
+            earlier = bench.caller_log()
             assert not await bench.open(form.format_map(values))
             assert "uid" in await bench.ask("send", site="faro", json=1, keep=5, timeout=30)
+            logged = bench.caller_log().removeprefix(earlier)
+            assert ("is ignored" in logged) == (form not in ACCEPTED)
+            assert ("nothing is encrypted" in logged) == (form in UNENCRYPTED)
         await bench.close()

@@ -29,12 +29,14 @@ const URLS = {
   "/run/redis.sock?db=3": { path: "/run/redis.sock", db: 3 },
   "unix://shop:a/b@/run/redis.sock": { path: "/run/redis.sock", password: "a/b" },
   "redis://localhost?password=a@b": { host: "localhost", password: "a@b" },
-  "VALKEYS+sentinel://:1/2?@localhost,localhost:1/main/4": { name: "main", password: "1/2?", db: 4, enableTLSForSentinelMode: true },
+  "VALKEYS+sentinel://:1/2?@localhost,localhost:1/main/4": { password: "1/2?", db: 4 },
 };
 for (const [url, expected] of Object.entries(URLS)) {
   for (const [name, value] of Object.entries(expected)) assert.equal(parseUrl(url).options[name], value, url);
 }
+const { sentinels, options } = parseUrl("VALKEYS+sentinel://localhost,localhost:1/main/4");
+assert.ok(sentinels.name === "main" && sentinels.options.tls && options.tls);
 for (const query of ["ssl_cert_reqs=optional", "ssl_check_hostname=maybe", "ssl_keyfile=offline.mjs"]) {
-  assert.throws(() => new own.Client(`rediss://localhost?${query}`), { code: 400 });
+  assert.deepEqual(parseUrl(`rediss://localhost?${query}`), parseUrl("rediss://localhost"));
 }
 await assert.rejects(own.serve("work", String, { url: "localhost:1", retryOn: TypeError }), /retryOn/);

@@ -80,7 +80,9 @@ function work(Payload $payload, Job $job): mixed
     $task = $payload->json(associative: false);
     echo 'job ' . ($task->id ?? '') . "\n";
     while (isset($task->until) && !file_exists($task->until)) {
-        $job->renew();
+        if (!isset($task->renew_when) || @unlink($task->renew_when)) {
+            isset($task->polls) ? $job->isCancelled() : $job->renew();
+        }
         usleep(20_000);
     }
     while ($task->do === 'hang' || ($task->do === 'signal' && !$job->isCancelled())) {
@@ -117,7 +119,7 @@ ini_set('zend.exception_ignore_args', '0');
 ini_set('zend.exception_string_param_max_len', '200');
 
 if ($argv[1] === 'serve') {
-    $worker = new Worker(lease: (int) getenv('LEASE_SECONDS'), stopGrace: (float) (getenv('GRACE_SECONDS') ?: 25));
+    $worker = new Worker(lease: (int) getenv('LEASE_SECONDS'), stopGrace: (float) getenv('GRACE_SECONDS') ?: null);
     $worker->stopOnSignals();
     $worker->serve('work', work(...), (int) getenv('TIMEOUT_SECONDS') ?: null, retryOn: [Flaky::class], maxAttempts: 2);
     return;

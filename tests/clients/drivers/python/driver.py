@@ -160,7 +160,8 @@ async def work(request):
 
 
 def serve():
-    service = Service(lease_s=int(os.environ["LEASE_SECONDS"]), stop_grace_s=int(os.environ.get("GRACE_SECONDS", 25)))
+    grace = {"stop_grace_s": int(os.environ["GRACE_SECONDS"])} if "GRACE_SECONDS" in os.environ else {}
+    service = Service(lease_s=int(os.environ["LEASE_SECONDS"]), **grace)
     service.add(
         "work",
         work,
