@@ -42,8 +42,10 @@ async def store(tmp_path: Path) -> AsyncIterator[tuple[str, Any]]:
     """URL without a user, and a client that may do everything. Denied commands fail the test."""
     async with valkey(tmp_path, port=0) as (server, redis):
         admin: Any = redis
+        is_old = (await admin.info())["redis_version"].startswith("6.")
         for user, rules in USERS:
-            await admin.execute_command("ACL", "SETUSER", user, "on", ">PASSWORD", *rules.split())
+            known = [rule for rule in rules.split() if not (is_old and rule.startswith("%R~"))]
+            await admin.execute_command("ACL", "SETUSER", user, "on", ">PASSWORD", *known)
         yield server.url, admin
         assert await admin.acl_log() == []
 
@@ -129,7 +131,6 @@ async def test_a_program_cannot_replace_the_script_that_others_run(store: tuple[
     await admin.set(keys.WORKER_SCRIPT, "script")
     with open_synchronous_redis(url_for("program", url), answer_s_max=PATIENCE_S) as program:
         if not (await admin.info())["redis_version"].startswith("6."):
-            await admin.execute_command(*re.findall(r"`(ACL SETUSER program .*?)`", PAGE)[0].split())
             assert program.get(keys.WORKER_SCRIPT) == b"script"
         with pytest.raises(NoPermissionError):
             program.set(keys.WORKER_SCRIPT, "other")

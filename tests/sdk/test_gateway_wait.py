@@ -96,9 +96,9 @@ async def test_only_a_request_that_was_not_sent_is_tried_again(line, redis, monk
     """The first attempt loses the reply with the time, and the second loses the reply to its push."""
     now_s = GatewayClock.now_s
 
-    async def lose_a_reply(clock, connection):
+    async def lose_a_reply(clock, connection, **options):
         line.lose_replies = 1
-        return 0 if line.losses else await now_s(clock, connection)
+        return 0 if line.losses else await now_s(clock, connection, **options)
 
     monkeypatch.setattr(GatewayClock, "now_s", lose_a_reply)
     with pytest.raises(StoreUnavailable, match="may have been sent"):
