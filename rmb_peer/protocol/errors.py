@@ -371,10 +371,10 @@ class NoRoom(PeerError):  # the class name is a counter label
 
     code = 429
 
-    def __init__(self, twin: int | None, *, redis_full: bool = False) -> None:
+    def __init__(self, twin: int | None, *, redis_full: bool = False, limit: str | None = None) -> None:
         sender = "" if twin is None else f" from twin {twin}"
         cause = "the receiver's Redis is full" if redis_full else f"too much data{sender} is queued for services"
-        super().__init__(f"{cause}: try again later")
+        super().__init__(f"{cause}: try again later" + (f" (limit: {limit})" if limit else ""))
 
 
 class TooLargeForReceiver(PeerError):

@@ -239,6 +239,10 @@ class LocalQueues(Protocol):
         """The error with which Redis calls are currently failing; `None` while they succeed."""
         return None
 
+    def limit_of(self, rejected: Delivery) -> str | None:
+        """Return the name of the limit that has just rejected a request, if it is known."""
+        return None
+
     def is_full(self) -> bool:
         """Return whether Redis currently rejects writes for lack of memory."""
         ...

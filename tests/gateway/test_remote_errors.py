@@ -367,9 +367,8 @@ async def test_a_twin_that_has_its_share_is_refused() -> None:
         await s.peer.send(s.peer.request(s.node.twin.id, "nobody-else", b"1"))
         answer = await s.peer.receive()
         assert answer.error.code == 429
-        assert (
-            answer.error.message == f"too much data from twin {s.peer.twin.id} is queued for services: try again later"
-        )
+        cause = f"too much data from twin {s.peer.twin.id} is queued for services"
+        assert answer.error.message == f"{cause}: try again later (limit: sender share)"
         assert s.node.endpoint.counts["NoRoom"] == 1
         await s.node.writer.flush()
         assert not s.node.database.dead

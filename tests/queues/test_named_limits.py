@@ -18,12 +18,15 @@ from rmb_peer.queues.lists.quotas import (
     WaitingLimits,
 )
 from rmb_peer.store.capacity import PARTY_BYTES_MIN
+from tests.support.processes import ROOT
 
 
 def model(quotas, twin, size_bytes, fraction, name):
-    """The limits as one calculation, as 0.8.0 has them apart from its rule for retries on a disk."""
+    """The limits as one calculation, as 0.8.0 has them apart from retries on a disk, and small calls."""
     retries = quotas._retries.get(twin) or Retries()
     failing = quotas._failing.get((twin, name))
+    if size_bytes <= 4096 and fraction == 1 and retries.size_bytes <= PARTY_BYTES_MIN:
+        failing = None
     weight = 1 if failing else OTHER_COMMANDS_WEIGHT
     if retries.count * weight >= LATER_ENTRIES_MAX * fraction:
         return DeliveryResult.SHARE_USED
@@ -84,3 +87,16 @@ def test_they_decide_as_the_model_does():
             assert quotas.bytes_refusal(*request, name=name) is model(quotas, *request, name)
             reached.add(quotas.exceeded(*request, name))
     assert len(reached - {None}) == 5
+    page = (ROOT / "docs/reference/traffic.md").read_text(encoding="utf-8")
+    assert all(f"| {limit.name} |" in page for limit in reached - {None})
+
+
+def test_small_calls_pass_large_retries_until_they_pile_up_themselves():
+    quotas = SenderQuotas(WaitingLimits())
+    quotas.sender_bytes_max = lambda: 2**24
+    quotas.charge_retries({(7, "a"): Retries(60, 2**25, 2**25)})
+    assert quotas.exceeded(7, 4096, 1.0, "a") is None
+    assert quotas.exceeded(7, 4097, 1.0, "a").name == "sender room"
+    assert quotas.exceeded(7, 4096, 0.8, "a").name == "sender room"  # a durable message can wait at its sender
+    quotas.charge_retries({(7, "a"): Retries(100, 2**25 + PARTY_BYTES_MIN, 2**25)})
+    assert quotas.exceeded(7, 4096, 1.0, "a").name == "sender room"

@@ -1,6 +1,7 @@
 """Checks of a gateway's Redis: reachability, eviction policy, persistence, and whether a gateway uses it."""
 
 import asyncio
+import shutil
 from collections.abc import Iterator
 from contextlib import nullcontext, suppress
 from functools import partial
@@ -48,6 +49,9 @@ _EXAMINED = (
 )
 """The problems for which `doctor` has findings of its own, since it also runs before a gateway's first start."""
 
+DISK_BYTES_MIN = 900 * 1024**2
+"""What a file system leaves of the recommended 1 GiB."""
+
 
 def store_url(config: GatewayConfig) -> str:
     """Return the URL of the gateway's Redis; for an embedded one, that of the socket in its data directory.
@@ -94,6 +98,9 @@ def examine_store(config: GatewayConfig) -> Iterator[Finding]:
     """Check the gateway's Redis and yield the findings."""
     url = store_url(config)
     embedded = config.redis.startswith("embedded")
+    if embedded and config.data.is_dir() and shutil.disk_usage(config.data).total < DISK_BYTES_MIN:
+        advice = "give it 1 GiB, or three times the largest backlog if that is more"
+        yield doubtful("disk", "the disk of the data directory is smaller than 1 GiB", advice)
     with open_synchronous_redis(url, answer_s_max=ANSWER_S_MAX) as redis:
         if embedded and _lacks_filter(redis):
             yield doubtful("disk", NO_FILTER, NO_FILTER_ADVICE)

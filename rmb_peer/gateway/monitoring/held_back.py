@@ -49,10 +49,17 @@ def sender_problems(held: Iterable[HeldSender], serving: Collection[str], name_o
         )
 
 
-def destination_problems(destinations: Iterable[str], name_of: NameOf) -> Iterator[Problem]:
-    """Yield the destinations, given by twin id or name, for which new durable messages are rejected."""
-    for destination in destinations:
+def destination_problems(
+    destinations: Collection[str], name_of: NameOf, nearly_full: Iterable[str] = ()
+) -> Iterator[Problem]:
+    """Yield the destinations, by twin id or name, for which new durable messages are rejected, or soon will be."""
+    for destination in dict.fromkeys((*destinations, *nearly_full)):
         site = (destination.isdecimal() and name_of(int(destination))) or destination
+        if destination not in destinations:
+            cause = f"Durable messages for site {site} use over 70 % of its quota; beyond it, new ones are rejected"
+            remedy = "start that site and its workers, or see --durable-share, --durable-bytes-max and the free disk"
+            yield Problem("destination_nearly_full", Severity.WARNING, cause, remedy, site)
+            continue
         cause = f"New durable messages for site {site} are rejected: unsent, unfinished or failed ones fill a quota"
         remedy = (
             "start that site, let its workers respond, run `rmb-peer dead retry`, or see --durable-bytes-max. "

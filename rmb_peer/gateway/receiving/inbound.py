@@ -472,7 +472,11 @@ class Inbound:
         elif arrival.kind == "request" and result in (DeliveryResult.SHARE_USED, DeliveryResult.NO_ROOM):
             # No dead letter: untrusted senders could evict the others.
             self._endpoint.refuse(
-                NoRoom(arrival.source.twin if result is DeliveryResult.SHARE_USED else None), envelope
+                NoRoom(
+                    arrival.source.twin if result is DeliveryResult.SHARE_USED else None,
+                    limit=self._queues.limit_of(delivery),
+                ),
+                envelope,
             )
         elif result is DeliveryResult.TOO_LARGE:  # a dead letter would not fit either
             self._endpoint.refuse(TooLargeForReceiver(f"the {arrival.kind} was dropped: {TOO_LARGE}"), envelope)

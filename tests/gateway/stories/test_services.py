@@ -131,6 +131,20 @@ async def test_every_call_fails(network):
 
 
 @story
+async def test_a_destination_nears_its_quota(network):
+    hq, shop = await sites(network, "hq", "shop")
+    await restart(hq, waiting_bytes_max=100_000)
+    await restart(shop, durable_bytes_max=400_000)
+    for _ in range(6):
+        await shop.send("hq", "photo", keep=WEEK_S, json="x" * 30_000)
+    assert "site hq" in (await comes(shop, "destination_nearly_full")).cause
+    await restart(shop, durable_bytes_max=400_000)
+    await comes(shop, "destination_nearly_full")
+    await run(shop, cancel, "--site", "hq")
+    await healthy(shop)
+
+
+@story
 async def test_a_sender_and_a_destination_reach_their_quotas(network):
     hq, shop = await sites(network, "hq", "shop")
     await restart(hq, waiting_bytes_max=400_000)
