@@ -4,6 +4,8 @@ Jobs would otherwise share the context in which their service runs, and with it 
 inherits from the program's `g`, which may select a tenant or a database (docs/guides/frameworks.md).
 """
 
+import copy
+import inspect
 import sys
 from concurrent.futures import Future
 from contextvars import Context, copy_context
@@ -12,17 +14,19 @@ from typing import Any, Literal, get_args
 
 from rmb_peer.runtime.logs import get_logger
 from rmb_peer.sdk.flask_values import (
-    CONTAINERS,
-    KeptOpen,
-    has_open_transaction,
     is_plain,
+    prepare,
     recover,
+    stand_in,
     works_in_this_thread,
 )
 
 FlaskContext = Literal["inherit", "empty", "shared"]
 
+_MUTABLE = (dict, list, set)
 _AT_ONCE = "several jobs could use it at once"
+_BROKEN = "its database connection has broken"
+_POOLED = "a teardown function has failed with it, as one does that returns it to a pool"
 _LOG = get_logger("service")
 _borrowers: dict[int, "JobContext"] = {}  # by the id of an inherited object; a program may run several services
 
@@ -31,6 +35,12 @@ def _holds_rows(application: Any) -> bool:
     """Return whether the program holds rows of the current session. Another session would not save their changes."""
     session = getattr(application.extensions.get("sqlalchemy"), "session", None)
     return session is not None and bool(session.identity_map or session.new)
+
+
+def _is_torn_down(application: Any, name: str) -> bool:
+    """Return whether the code of a teardown function mentions `g.<name>`."""
+    codes = [getattr(inspect.unwrap(one), "__code__", None) for one in application.teardown_appcontext_funcs]
+    return any(name in code.co_names or name in code.co_consts for code in codes if code)
 
 
 @cache
@@ -47,7 +57,7 @@ class FlaskJobs:
     Attributes:
         context: the service's option `flask_context`.
         concurrency: how many jobs can run at once, in all commands together.
-        broken: by their ids, the program's objects whose database connection has broken.
+        retired: by the id of an object of the program, why jobs no longer inherit it, and that object.
     """
 
     def __init__(self, context: FlaskContext = "inherit") -> None:
@@ -55,7 +65,7 @@ class FlaskJobs:
             raise ValueError(f"flask_context is one of {', '.join(get_args(FlaskContext))}, not {context!r}")
         self.context = context
         self.concurrency = 0
-        self.broken: dict[int, object] = {}
+        self.retired: dict[int, tuple[str, object]] = {}
         self._warned: set[str] = set()
 
     def warn_once(self, name: str, reason: str) -> None:
@@ -106,7 +116,8 @@ class JobContext:
         own = self._pushed[1].g
         for name, value in self._offered.items():
             if is_plain(value):
-                setattr(own, name, value)
+                is_flushed = isinstance(value, _MUTABLE) and _is_torn_down(self._pushed[1].app, name)
+                setattr(own, name, copy.copy(value) if is_flushed else value)
             elif name in own:  # a receiver of `appcontext_pushed` has opened one for this job
                 continue
             elif reason := self._borrow(value):
@@ -119,11 +130,16 @@ class JobContext:
         """Reserve an object of the program for this job, or return why the job cannot use it."""
         if self._jobs.concurrency > 1:
             return _AT_ONCE
-        if id(value) in self._jobs.broken:
-            return "its database connection has broken"
+        if id(value) in self._jobs.retired:
+            return self._jobs.retired[id(value)][0]
         if not works_in_this_thread(value):
             return "its SQLite connection is closed, or lacks `check_same_thread=False`"
-        return None if _borrowers.setdefault(id(value), self) is self else _AT_ONCE
+        if _borrowers.setdefault(id(value), self) is not self:
+            return _AT_ONCE
+        if prepare(value):
+            return None
+        del _borrowers[id(value)]
+        return _BROKEN
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         if self.thread is None:
@@ -136,24 +152,27 @@ class JobContext:
         if self._pushed is None:
             return
         (home, application), self._pushed = self._pushed, None
+        shown: list[object] = []
         try:
-            home.run(self._protect_inherited, application.g, error)
+            shown = home.run(self._protect_inherited, application.g, error)
             home.run(application.pop, error)
         except Exception:  # noqa: BLE001 - must not replace the handler's outcome
             _LOG.exception("the teardown of Flask's application context failed")
+            self._jobs.retired |= {id(value): (_POOLED, value) for value in shown}
         finally:
             for value in self._objects.values():
                 _borrowers.pop(id(value), None)
 
-    def _protect_inherited(self, own: Any, error: BaseException | None) -> None:
-        """Leave the program's objects usable for the next job, and hide them from this job's teardown functions."""
+    def _protect_inherited(self, own: Any, error: BaseException | None) -> list[object]:
+        """Hide the program's objects from this job's teardown functions. Return those that have a stand-in instead."""
+        shown = []
         for value in self._objects.values():
             if not recover(value, has_job_failed=error is not None):
-                self._jobs.broken[id(value)] = value
+                self._jobs.retired[id(value)] = _BROKEN, value
         for name, value in self._offered.items():
-            if own.get(name) is not value:
-                continue
-            if has_open_transaction(value):
-                setattr(own, name, KeptOpen(value))
-            elif name in self._objects or isinstance(value, CONTAINERS):
+            if own.get(name) is value and (name in self._objects or isinstance(value, _MUTABLE)):
                 own.pop(name)
+                if (substitute := stand_in(value)) is not None:
+                    setattr(own, name, substitute)
+                    shown.append(value)
+        return shown

@@ -1,35 +1,42 @@
 """Classifies the values of Flask's `g`, and keeps a database connection usable that jobs inherit from their program."""
 
+import copy
 import inspect
 import sys
 from collections.abc import Iterable
+from dataclasses import fields
 from datetime import date, time, timedelta, tzinfo
 from enum import Enum
 from itertools import islice
 from numbers import Number
 from pathlib import PurePath
-from typing import Any, Literal
+from typing import Any, Literal, cast
 from uuid import UUID
 
-CONTAINERS = (dict, list, set, frozenset, tuple)
-
+_CONTAINERS = (dict, list, set, frozenset, tuple)
 _SCALARS = (type(None), str, bytes, Number, Enum, UUID, PurePath, date, time, timedelta, tzinfo)
 _EXAMINED_MAX = 1000  # items of one value, so that a large cache does not slow each job
 _PSYCOPG_IN_ERROR = 3  # libpq's transaction status; 4 is a broken connection
 
 
+def _is_frozen(value: object) -> bool:
+    return bool(getattr(getattr(type(value), "__dataclass_params__", None), "frozen", False))
+
+
 def _items(value: object) -> list[object]:
     """Return the first items of a container, or the first attributes of another object."""
-    holder: Any = value if issubclass(type(value), CONTAINERS) else getattr(value, "__dict__", {})
+    if _is_frozen(value):
+        return [getattr(value, one.name, None) for one in fields(cast(Any, value))]
+    holder: Any = value if issubclass(type(value), _CONTAINERS) else getattr(value, "__dict__", {})
     items: Iterable[object] = holder.values() if isinstance(holder, dict) else holder
     return list(islice(items, _EXAMINED_MAX))
 
 
 def is_plain(value: object) -> bool:
-    """Return whether a value is only data: a text, number, time or the like, or a container of those."""
+    """Return whether a value is only data: a text, number or the like, or a container or frozen dataclass of those."""
     found = [value]
     for one in islice(found, _EXAMINED_MAX):
-        if issubclass(type(one), CONTAINERS):
+        if issubclass(type(one), _CONTAINERS) or _is_frozen(one):
             found += _items(one) if len(found) < _EXAMINED_MAX else []
         elif not issubclass(type(one), _SCALARS):
             return False
@@ -43,7 +50,10 @@ def _is_connection(value: object) -> bool:
 
 def connections_in(value: object) -> list[Any]:
     """Return the value if it is a blocking database connection or session, or else those that it holds directly."""
-    return [value] if _is_connection(value) else [one for one in _items(value) if _is_connection(one)]
+    if _is_connection(value):
+        return [value]
+    is_cursor = hasattr(type(value), "fetchone")
+    return list(filter(_is_connection, [getattr(value, "connection", None)] if is_cursor else _items(value)))
 
 
 def works_in_this_thread(value: object) -> bool:
@@ -58,10 +68,14 @@ def works_in_this_thread(value: object) -> bool:
     return True
 
 
+def _psycopg_status(connection: Any) -> int | None:
+    return getattr(getattr(connection, "info", None), "transaction_status", None)
+
+
 def _transaction(connection: Any) -> Literal["none", "open", "failed"]:
     """Return the state of a connection of psycopg, SQLAlchemy or SQLite. Any other counts as "open"."""
     try:
-        status = getattr(getattr(connection, "info", None), "transaction_status", None)
+        status = _psycopg_status(connection)
         if (status or 0) >= _PSYCOPG_IN_ERROR or getattr(connection, "is_active", True) is False:
             return "failed"
         is_open = getattr(connection, "in_transaction", status != 0)
@@ -70,9 +84,34 @@ def _transaction(connection: Any) -> Literal["none", "open", "failed"]:
         return "failed"
 
 
-def has_open_transaction(value: object) -> bool:
-    """Return whether the value is a database connection with work that a teardown function may want to commit."""
-    return _is_connection(value) and _transaction(value) == "open"
+def prepare(value: object) -> bool:
+    """Commit what precedes a job, so that its rollback undoes only its own work. Return whether that works."""
+    try:
+        for connection in connections_in(value):
+            if _psycopg_status(connection) is not None:  # its commit does nothing outside a transaction
+                with connection.cursor() as cursor:
+                    cursor.execute("SELECT 1")
+            connection.commit()
+    except Exception:  # noqa: BLE001 - each driver has its own errors
+        return False
+    return True
+
+
+def stand_in(value: Any) -> object | None:
+    """Return what a job's teardown functions get for an inherited object; `None` unless it has an open transaction."""
+    if hasattr(type(value), "fetchone") or all(_transaction(one) != "open" for one in connections_in(value)):
+        return None
+    if _is_connection(value):
+        return _KeptOpen(value)
+    if isinstance(value, list):
+        return [_KeptOpen(one) if _is_connection(one) else one for one in value]
+    holder = copy.copy(value)
+    parts = holder if isinstance(holder, dict) else getattr(holder, "__dict__", {})
+    kept = {name: _KeptOpen(one) for name, one in parts.items() if _is_connection(one)}
+    if holder is value or not kept:
+        return None
+    parts.update(kept)
+    return cast(object, holder)
 
 
 def recover(value: object, *, has_job_failed: bool) -> bool:
@@ -86,14 +125,15 @@ def recover(value: object, *, has_job_failed: bool) -> bool:
     return True
 
 
-class KeptOpen:
+class _KeptOpen:
     """An inherited connection as a job's teardown functions see it: they can commit, but cannot close it."""
 
-    def __init__(self, connection: object) -> None:
+    def __init__(self, connection: Any) -> None:
         self._connection = connection
 
     def close(self) -> None:
-        """Leave the connection to the teardown of the program's own context."""
+        """Discard uncommitted work, as closing would."""
+        self._connection.rollback()
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):  # by these, a pool would recognise the connection and take it back

@@ -2,6 +2,7 @@
 
 import sqlite3
 from contextlib import closing
+from dataclasses import make_dataclass
 from datetime import date
 from types import SimpleNamespace
 
@@ -13,6 +14,7 @@ from tests.support.requests import value
 
 flask = pytest.importorskip("flask", reason="needs the extra test-frameworks")
 g = flask.g
+Tenant = make_dataclass("Tenant", ["name"], frozen=True, slots=True)
 
 
 @pytest.fixture
@@ -40,7 +42,7 @@ async def test_what_the_second_job_sees(app, redis_url, redis, caplog, context, 
     for name, concurrency in zip("xy", concurrencies, strict=False):
         service.add(name, look, concurrency=concurrency)
     with app.app_context():
-        g.tenant, g.days, g.mailer = "lisbon", {"closed": [date(2030, 1, 1)]}, [object()]
+        g.tenant, g.days, g.mailer = Tenant("lisbon"), {"closed": [date(2030, 1, 1)]}, [object()]
         async with serving(service.on(redis_url)):
             await ask(redis)
             assert value(await ask(redis)) == names
@@ -108,6 +110,50 @@ async def test_a_connection_is_committed_rolled_back_and_replaced_when_broken(ap
         assert database().execute("select * from steps").fetchall() == [("saved",), ("saved too",), ("reconnected",)]
     assert "has broken" in caplog.text
     assert "teardown" not in caplog.text
+
+
+async def test_a_list_that_a_teardown_flushes_belongs_to_its_job(app, redis_url, redis):
+    flushed = []
+    app.teardown_appcontext(lambda _: flushed.append(g.get("pending")))
+    service = Service(redis_url)
+    service.add("x", lambda _: g.pending.append(1) or g.total.append(1))
+    with app.app_context():
+        g.pending, g.total = [], []
+        async with serving(service):
+            await ask(redis)
+            await ask(redis)
+        assert (flushed, g.total) == ([[1], [1]], [1, 1])
+
+
+@pytest.mark.parametrize("commits", [False, True])
+async def test_a_teardown_decides_on_the_work_of_a_wrapped_connection(app, redis_url, redis, commits):
+    @app.teardown_appcontext
+    def finish(_):
+        if commits:
+            g.orders.db.commit()
+        g.orders.db.close()
+
+    service = Service(redis_url)
+    service.add("x", lambda _: g.orders.db.execute("insert into steps values ('job')").rowcount)
+    with app.app_context():
+        g.orders = SimpleNamespace(db=(db := sqlite3.connect(":memory:", check_same_thread=False)))
+        db.execute("create table steps (name)").execute("insert into steps values ('command')")
+        async with serving(service):
+            await ask(redis)
+            await ask(redis)
+        assert not db.in_transaction
+        assert db.execute("select * from steps").fetchall() == [("command",)] + [("job",)] * 2 * commits
+
+
+async def test_a_cursor_of_a_dead_connection_is_not_inherited(app, redis_url, redis):
+    service = Service(redis_url)
+    service.add("x", lambda _: sorted(g))
+    with app.app_context():
+        g.cursor = sqlite3.connect(":memory:", check_same_thread=False).cursor()
+        async with serving(service):
+            assert value(await ask(redis)) == ["cursor"]
+            g.cursor.connection.close()
+            assert value(await ask(redis)) == []
 
 
 def test_an_unknown_context_is_rejected(redis_url):
