@@ -3,12 +3,14 @@
 import json
 import re
 import ssl
+from dataclasses import replace
 from uuid import UUID
 
 import pytest
 
 from tests.clients.behaviours import BEHAVIOURS
 from tests.clients.calling import failure
+from tests.clients.connection_rules import outdated_or_dead_sentinel_neither_decides_nor_delays
 from tests.clients.languages import Language
 from tests.support.certificates import authority_pem, issue
 from tests.support.processes import ROOT
@@ -64,6 +66,15 @@ async def push_to_a_replica_goes_to_the_next_primary(bench):
 )
 async def test_behaviour(bench, behaviour):
     await bench.check(behaviour)
+
+
+async def test_jedis_8_follows_the_sentinels(bench, monkeypatch):
+    """It speaks RESP 3, in which a Sentinel's state is a map."""
+    await bench.kill_programs()
+    driver = LANGUAGE.driver.replace("target/classes", "target/jedis-8/*:target/classes")
+    monkeypatch.setattr(bench, "language", replace(LANGUAGE, driver=driver))
+    await bench.check(outdated_or_dead_sentinel_neither_decides_nor_delays)
+    await bench.kill_programs()
 
 
 async def test_the_linter_passes(project):

@@ -32,6 +32,10 @@
               <groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>1.7.36</version>
               <outputDirectory>target/slf4j-1.7</outputDirectory>
             </artifactItem>
+            <artifactItem>
+              <groupId>redis.clients</groupId><artifactId>jedis</artifactId><version>8.0.2</version>
+              <outputDirectory>target/jedis-8</outputDirectory>
+            </artifactItem>
           </artifactItems>
         </configuration>
       </plugin>

@@ -9,6 +9,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Function;
+import redis.clients.jedis.BuilderFactory;
 import redis.clients.jedis.Connection;
 import redis.clients.jedis.Protocol.Command;
 import redis.clients.jedis.exceptions.JedisAccessControlException;
@@ -104,8 +105,8 @@ final class Sentinels {
   private long epochAt(Connection sentinel) {
     try {
       sentinel.sendCommand(Command.SENTINEL, "master", url.primaryName);
-      List<String> state = sentinel.getMultiBulkReply();
-      return Long.parseLong(state.get(state.indexOf("config-epoch") + 1));
+      var state = BuilderFactory.STRING_MAP.build(sentinel.getOne()); // Jedis 8 speaks RESP 3
+      return Long.parseLong(state.get("config-epoch"));
     } catch (JedisDataException error) { // the login may lack this command
       return 0;
     }

@@ -6,6 +6,7 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.io.OutputStream;
 import java.net.Socket;
+import java.net.SocketTimeoutException;
 import java.util.concurrent.CompletableFuture;
 import redis.clients.jedis.util.IOUtils;
 
@@ -21,6 +22,11 @@ final class Silence {
       @Override
       public OutputStream getOutputStream() throws IOException {
         return limit(super.getOutputStream(), this);
+      }
+
+      @Override
+      public InputStream getInputStream() throws IOException {
+        return closeAtTimeout(super.getInputStream(), this);
       }
     };
   }
@@ -46,6 +52,21 @@ final class Silence {
         int count = in.read(data, start, length);
         done.complete(null);
         return count;
+      }
+    };
+  }
+
+  /** Closing a TLS socket would otherwise wait for the silent server once more. */
+  private static InputStream closeAtTimeout(InputStream input, Socket socket) {
+    return new FilterInputStream(input) {
+      @Override
+      public int read(byte[] data, int start, int length) throws IOException {
+        try {
+          return in.read(data, start, length);
+        } catch (SocketTimeoutException error) {
+          socket.close();
+          throw error;
+        }
       }
     };
   }
