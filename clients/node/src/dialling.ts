@@ -6,18 +6,22 @@ import type { Place } from "./address.js";
 
 export type Open = (place: Place) => Socket;
 
-/** Returns options with which `dial` chooses the server of each connection. Every address of its name is tried. */
-export function dialling(options: RedisOptions, dial: (open: Open) => Socket | Promise<Socket>): RedisOptions {
+/** Returns options with which every address of a name is tried. `dial` can choose the server of each connection. */
+export function dialling(options: RedisOptions, dial?: (open: Open) => Promise<Socket>): RedisOptions {
   class Connector extends AbstractConnector {
+    #options: RedisOptions; // `duplicate` can change them
+
     constructor(current: unknown) {
       super((current as RedisOptions).disconnectTimeout ?? 0);
+      this.#options = current as RedisOptions;
     }
 
     async connect(): Promise<Socket> {
       this.connecting = true;
       this.firstError = undefined;
       try {
-        return await dial((place) => this.#open(place));
+        const { host, port } = this.#options;
+        return dial ? await dial((place) => this.#open(place)) : this.#open({ host: host || "localhost", port: port! });
       } catch (error) {
         this.firstError = error as Error;
         return new Socket().destroy(); // after a rejection, ioredis would never reconnect
@@ -26,9 +30,10 @@ export function dialling(options: RedisOptions, dial: (open: Open) => Socket | P
 
     #open(place: Place): Socket {
       if (!this.connecting) throw new Error("Connection is closed.");
-      const target = { ...place, autoSelectFamily: true };
+      const { tls, family } = this.#options;
+      const target = { ...place, family, autoSelectFamily: true };
       const servername = isIP(place.host) ? undefined : place.host;
-      this.stream = options.tls ? connectWithTls({ ...target, ...options.tls, servername }) : createConnection(target);
+      this.stream = tls ? connectWithTls({ ...target, servername, ...tls }) : createConnection(target);
       return this.stream.once("error", (error: Error) => (this.firstError = error));
     }
   }

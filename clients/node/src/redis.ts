@@ -25,11 +25,15 @@ export function opened(redis: Redis): Promise<Redis> {
   });
 }
 
-/** ioredis uses INFO to wait for a server that loads its data. It accepts a denied INFO, but not a removed one. */
+/** ioredis uses INFO to wait for a server that loads its data. It fails if INFO is removed, and warns if it is denied. */
 function tolerateMissingInfo(redis: Redis): void {
-  const inner = redis as unknown as { _readyCheck?: (done: (error: Error | null, info: unknown) => void) => void };
+  const inner = redis as unknown as { _readyCheck?: (done: (error: Error | null, info: object) => void) => void };
   const check = inner._readyCheck?.bind(redis);
-  inner._readyCheck = (done) => check?.((error, info) => done(error?.message.includes("unknown command") ? null : error, info));
+  inner._readyCheck = (done) => void redis.info("persistence", (error, info) => {
+    if (error) done(/^NOPERM|unknown command/.test(error.message) ? null : error, {});
+    else if (/^loading:1/m.test(info!)) check?.(done);
+    else done(null, {});
+  });
 }
 
 // The option `socketTimeout` would also end a slow upload.

@@ -43,7 +43,7 @@ export class Sentinels {
   async #askAll(): Promise<{ reports: Report[]; problems: string[] }> {
     const { name, places, options } = this.settings;
     const brief = { ...options, ...ONE_ATTEMPT, enableReadyCheck: false };
-    const clients = places.map((place) => createRedis(dialling(brief, (open) => open(place))));
+    const clients = places.map((place) => createRedis(dialling({ ...brief, ...place })));
     const reports: Report[] = [];
     const problems: string[] = [];
     const timers: NodeJS.Timeout[] = [];

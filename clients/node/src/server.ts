@@ -14,8 +14,7 @@ export function serverOf(url?: string): Address {
     const impatient = { ...options, connectTimeout: SENTINEL_MS }; // the next attempt may reach a new primary
     return { options: dialling(impatient, (open) => sentinels.dial(open)), replicas };
   }
-  const place = { host: options.host || "localhost", port: options.port! };
-  return { options: dialling(options, (open) => open(place)), replicas };
+  return { options: dialling(options), replicas };
 }
 
 /** Returns an ioredis client for the plain Redis API. Its blocking commands must wait for less than 8 seconds. */
