@@ -88,7 +88,7 @@ def test_they_decide_as_the_model_does():
             reached.add(quotas.exceeded(*request, name))
     assert len(reached - {None}) == 5
     page = (ROOT / "docs/reference/traffic.md").read_text(encoding="utf-8")
-    assert all(f"| {limit.name} |" in page for limit in reached - {None})
+    assert all(f"| {limit} |" in page for limit in reached - {None})
 
 
 def test_small_calls_pass_large_retries_until_they_pile_up_themselves():
@@ -96,7 +96,7 @@ def test_small_calls_pass_large_retries_until_they_pile_up_themselves():
     quotas.sender_bytes_max = lambda: 2**24
     quotas.charge_retries({(7, "a"): Retries(60, 2**25, 2**25)})
     assert quotas.exceeded(7, 4096, 1.0, "a") is None
-    assert quotas.exceeded(7, 4097, 1.0, "a").name == "sender room"
-    assert quotas.exceeded(7, 4096, 0.8, "a").name == "sender room"  # a durable message can wait at its sender
+    assert quotas.exceeded(7, 4097, 1.0, "a") == "sender room"
+    assert quotas.exceeded(7, 4096, 0.8, "a") == "sender room"  # a durable message can wait at its sender
     quotas.charge_retries({(7, "a"): Retries(100, 2**25 + PARTY_BYTES_MIN, 2**25)})
-    assert quotas.exceeded(7, 4096, 1.0, "a").name == "sender room"
+    assert quotas.exceeded(7, 4096, 1.0, "a") == "sender room"

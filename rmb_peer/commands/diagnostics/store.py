@@ -99,8 +99,7 @@ def examine_store(config: GatewayConfig) -> Iterator[Finding]:
     url = store_url(config)
     embedded = config.redis.startswith("embedded")
     if embedded and config.data.is_dir() and shutil.disk_usage(config.data).total < DISK_BYTES_MIN:
-        advice = "give it 1 GiB, or three times the largest backlog if that is more"
-        yield doubtful("disk", "the disk of the data directory is smaller than 1 GiB", advice)
+        yield doubtful("disk", "the data directory has a small disk", "give it 1 GiB, or three times its backlog")
     with open_synchronous_redis(url, answer_s_max=ANSWER_S_MAX) as redis:
         if embedded and _lacks_filter(redis):
             yield doubtful("disk", NO_FILTER, NO_FILTER_ADVICE)
