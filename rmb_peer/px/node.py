@@ -175,13 +175,12 @@ class Node:
         jobs = [asyncio.ensure_future(job) for job in work]
         try:
             done, _ = await asyncio.wait(jobs, return_when=asyncio.FIRST_COMPLETED)
-            if self._journal.is_deleted() and not self._stop.is_set():
-                await self._leave()
-                raise FolderDeleted(self._settings.data, self._pipes.printed())
-            for job in done:
-                job.result()
-            if self._failure:
-                raise NodeError(self._failure)
+            is_deleted = self._journal.is_deleted() and not self._stop.is_set()
+            if not is_deleted:
+                for job in done:
+                    job.result()
+                if self._failure:
+                    raise NodeError(self._failure)
             await self._leave()
         except OSError as error:
             raise NodeError(f"{self._settings.name} cannot serve: {error}") from None
@@ -191,8 +190,15 @@ class Node:
             await asyncio.gather(*jobs, return_exceptions=True)
             is_saved = self._pipes.save_uncommitted()
             self._journal.close()
+        if is_deleted and not self._pipes.has_cut_output:
+            raise FolderDeleted(self._settings.data, self._pipes.printed())
         if not is_saved:
             raise NodeError("the last input lines may be lost; compare them with `px tail`, and send the rest again")
+        if self._pipes.has_cut_output:
+            raise NodeError(
+                "the output hangs, and may end within a line; restart its reader. "
+                f"The first undelivered message is number {self._pipes.printed() + 1}"
+            )
 
     async def _leave(self) -> None:
         self._handle(ev.Stopping())

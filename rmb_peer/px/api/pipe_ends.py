@@ -4,20 +4,18 @@ A file is reopened when it is replaced or rotated. Calls may block.
 """
 
 import errno
-import fcntl
 import logging
 import os
 import select
 import stat
 import sys
-import termios
 import time
 from contextlib import suppress
 from pathlib import Path
 
+from rmb_peer.px.api.pipe_buffer import PIPE_BYTES_MAX, bytes_in_pipe, enlarge, room_bytes, take_back
 from rmb_peer.runtime.logs import event, get_logger
 
-PIPE_BYTES_MAX = 1 << 20
 STEP_S = 0.1
 """Seconds after which a write to a slow pipe returns to report how many bytes it has delivered."""
 
@@ -102,11 +100,9 @@ class Input(_End):
         The kernel keeps it for as long as a writer holds the pipe open, so it is not joined to a later writer's line.
         """
         data += self.read(PIPE_BYTES_MAX) or b""
-        if sys.platform == "linux":
-            with suppress(OSError):
-                fcntl.fcntl(self._file, fcntl.F_SETPIPE_SZ, PIPE_BYTES_MAX)
+        enlarge(self._file)
         try:
-            return os.write(self._file, data) == len(data) == _bytes_in_pipe(self._file)  # no other write came between
+            return os.write(self._file, data) == len(data) == bytes_in_pipe(self._file)  # no other write came between
         except OSError:
             return False
 
@@ -135,6 +131,9 @@ class Output(_End):
     """The destination to which a member prints committed messages: standard output, a file or a named pipe.
 
     After an error, writing resumes with the first undelivered line.
+
+    Attributes:
+        waits_for_reader: bytes in a pipe count as delivered only when its reader has read them.
     """
 
     def __init__(self, way: str) -> None:
@@ -144,6 +143,7 @@ class Output(_End):
             OSError: the path cannot be opened.
         """
         super().__init__(way)
+        self.waits_for_reader = True
         self._data = b""
         self._written = 0
         self._is_pipe = self._is_linked_file = self._is_end_unchecked = False
@@ -159,11 +159,13 @@ class Output(_End):
             self._fail(error)
 
     def write_at_once(self, data: bytes) -> bool:
-        """Try to write `data` to standard output without blocking, and return whether all of it was written.
+        """Try to deliver short `data` to standard output without blocking, and return whether that succeeded.
 
         If not, the caller must pass the same data to `write`, which writes the rest.
         """
-        if self.path is None and not self._is_linked_file and hasattr(os, "RWF_NOWAIT"):
+        if self._is_pipe or self._is_linked_file or len(data) > select.PIPE_BUF:
+            return False
+        if self.path is None and hasattr(os, "RWF_NOWAIT"):
             with suppress(OSError):  # would block, or unsupported; `write` reports other errors
                 written = os.pwritev(self._file, [data], -1, os.RWF_NOWAIT)
                 self._written = written if written < len(data) else 0
@@ -171,10 +173,7 @@ class Output(_End):
         return False
 
     def write(self, data: bytes) -> int:
-        """Write `data` and return the number of bytes delivered so far. Call again with the same data until all are.
-
-        Bytes in a named pipe count as delivered when its reader has read them.
-        """
+        """Write `data` and return how many bytes are delivered so far. Call again with the same data until all are."""
         self._data = data
         if self.check():
             try:
@@ -182,11 +181,22 @@ class Output(_End):
             except OSError as error:
                 self._fail(error)
         unread = self._unread()
-        if self._written < len(data) or (unread and self.path is not None):
+        if self._written < len(data) or (unread and (self.waits_for_reader or self.problem)):
             return max(0, self._written - unread)
         self._data = b""
         self._written = 0
         return len(data)
+
+    def shorten(self, data: bytes) -> bytes:
+        """Prepare for a stop: take the unread part of `data` out of a pipe, and cut `data` after the last begun line.
+
+        The caller must pass the result to `write`, which completes that line.
+        """
+        if self._is_pipe and self._file >= 0:
+            self._written -= take_back(self._file, data[: self._written])
+            enlarge(self._file)
+        self.waits_for_reader = False
+        return data[: data.index(b"\n", self._written - 1) + 1] if self._written else b""
 
     def check(self) -> bool:
         """Reopen the output file if it was replaced or rotated, and return whether the output can be written."""
@@ -207,21 +217,26 @@ class Output(_End):
         return bool(self.problem) and not self._lacks_reader
 
     def _advance(self, deadline_s: float) -> None:
-        if self._is_end_unchecked:
+        if self._is_end_unchecked and self._data:
             self._continue_last_line()
             self._is_end_unchecked = False
         while self._written < len(self._data) and (left_s := deadline_s - time.monotonic()) > 0:
-            try:
-                self._written += os.write(self._file, memoryview(self._data)[self._written :])
-            except BlockingIOError:
-                self._poll(select.POLLOUT, left_s)
+            if self._poll(select.POLLOUT, left_s):
+                self._write_what_fits()
         pause_s = 0.0005
-        while self.path is not None and self._unread() and time.monotonic() < deadline_s and not self._poll(0, 0):
+        while self.waits_for_reader and self._unread() and time.monotonic() < deadline_s and not self._poll(0, 0):
             time.sleep(pause_s := min(2 * pause_s, STEP_S / 4))  # there is no poll event for an empty pipe
         if self._is_deleted():
             self._written = 0
         self._verify()
         self._report("")
+
+    def _write_what_fits(self) -> None:
+        """Write whole lines if possible, so that a stop need not wait for the reader, and a kill cuts no line."""
+        limit = min(len(self._data), self._written + room_bytes(self._file))
+        end = self._data.rfind(b"\n", self._written, limit) + 1 or limit
+        with suppress(BlockingIOError):
+            self._written += os.write(self._file, memoryview(self._data)[self._written : end])
 
     def _continue_last_line(self) -> None:
         """Complete a file's unfinished last line if it is the start of the next one to write, and otherwise end it."""
@@ -249,7 +264,7 @@ class Output(_End):
     def _unread(self) -> int:
         if not self._is_pipe or self._file < 0:
             return 0
-        return _bytes_in_pipe(self._file)
+        return bytes_in_pipe(self._file)
 
     def _has_reader_left_within_line(self) -> bool:
         """Return whether the reader of the output pipe has disconnected in the middle of a line.
@@ -295,10 +310,6 @@ def check_fifo(path: Path) -> None:
     """
     if path.exists() and not path.is_fifo():
         raise ValueError(f"{path} is not a FIFO; remove it, or choose another path")
-
-
-def _bytes_in_pipe(file: int) -> int:
-    return int.from_bytes(fcntl.ioctl(file, termios.FIONREAD, bytes(4)), sys.byteorder)
 
 
 def _open_fifo(path: Path) -> int:

@@ -7,10 +7,11 @@ import os
 import queue
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
 from functools import partial
+from itertools import groupby
 from pathlib import Path
 from struct import Struct
 from typing import Any
@@ -18,7 +19,8 @@ from typing import Any
 from rmb_peer.px.api.bookmark import Bookmark
 from rmb_peer.px.api.clients import Clients, Lines
 from rmb_peer.px.api.formats import FORMS, LineSplitter
-from rmb_peer.px.api.pipe_ends import PIPE_BYTES_MAX, Input, Output
+from rmb_peer.px.api.pipe_buffer import PIPE_BYTES_MAX
+from rmb_peer.px.api.pipe_ends import Input, Output
 from rmb_peer.px.core.events import Deliver
 from rmb_peer.px.core.state import CLUSTER_ID_BYTES, Era
 from rmb_peer.px.settings import Settings
@@ -39,6 +41,9 @@ GATHER_S = 0.01
 Writes are batched because a switch to the output thread costs as much as committing a log entry.
 """
 
+FINISH_LINE_S = 30.0
+"""Maximum seconds that a stopping member waits for its output to take the rest of a begun line."""
+
 PORTION_BYTES = 4 << 20
 PRINTED = "printed"
 UNFINISHED = "unfinished-lines"
@@ -57,6 +62,9 @@ class Pipes:
     """A px member's pipe interface: submits lines from stdin or FIFOs to the log, and prints committed messages.
 
     After a restart, the output resumes after the last printed message.
+
+    Attributes:
+        has_cut_output: the stop could not complete the output's last line.
     """
 
     def __init__(self, settings: Settings, clients: Clients, history: History) -> None:
@@ -72,6 +80,8 @@ class Pipes:
         self._printed, self._reported_cluster = read_note(settings.data)
         if settings.first:
             self._printed = settings.first - 1
+        self.has_cut_output = False
+        self._is_stopping = False
         self._draining = False
         self._has_cut_line = False
         self._journal_problem = ""
@@ -119,7 +129,11 @@ class Pipes:
             tasks.create_task(self._forget_when_committed(earlier))
             printing = tasks.create_task(self._print())
             await asyncio.gather(*(self._read(source, lines) for source, lines in self._inputs))
-            await (self.drain() if self._settings.until_eof else asyncio.Event().wait())
+            if not self._settings.until_eof:
+                await asyncio.Event().wait()
+            if self._output is not None and self._output.path is None:
+                self._output.waits_for_reader = False  # a parent process may read only after the exit
+            await self.drain()
             printing.cancel()
 
     def save_uncommitted(self) -> bool:
@@ -279,25 +293,53 @@ class Pipes:
             if isinstance(last, Era) and last.cluster == self._reported_cluster.hex():
                 continue
             is_level = isinstance(last, Era) or last.last == self._history.last
-            await self._write(call, output, portion)
-            if isinstance(last, Era):
-                self._reported_cluster = bytes.fromhex(last.cluster)
-            self._save_position(self._printed if isinstance(last, Era) else last.last)
-            if bookmark:
-                await asyncio.shield(call(partial(bookmark.save, self._printed, self._reported_cluster)))
+            for part in _parts(portion):
+                await self._finish_despite_stop(self._print_part(call, output, part, bookmark))
             if is_level:
                 await asyncio.sleep(GATHER_S)
 
-    async def _write(self, call: Call, output: Output, portion: list[News]) -> None:
-        data = FORMS[self._settings.format](portion)
-        before = self._printed
-        if output.write_at_once(data):
-            return
-        while (delivered := await call(partial(output.write, data))) < len(data):
-            is_line_per_number = all(type(news) is Deliver for news in portion)
-            self._save_position(before + (data.count(b"\n", 0, delivered) if is_line_per_number else 0))
-            if output.problem:
+    async def _finish_despite_stop(self, work: Awaitable[None]) -> None:
+        """Await `work`. If cancelled, let it first complete its line and save the position."""
+        printing = asyncio.ensure_future(work)
+        try:
+            await asyncio.shield(printing)
+        except asyncio.CancelledError:
+            self._is_stopping = True
+            text = f"waiting up to {FINISH_LINE_S:g} s for the output to take the rest of a line"
+            notice = asyncio.get_running_loop().call_later(AGAIN_S, event, _log, logging.WARNING, text)
+            try:
+                await asyncio.wait_for(printing, FINISH_LINE_S)
+            except OSError:  # includes the timeout
+                self.has_cut_output = True
+            notice.cancel()
+            raise
+
+    async def _print_part(self, call: Call, output: Output, part: list[News], bookmark: Bookmark | None) -> None:
+        data = FORMS[self._settings.format](part)
+        last = part[-1]
+        if output.write_at_once(data) or await self._write(call, output, data, part[0]):
+            if isinstance(last, Era):
+                self._reported_cluster = bytes.fromhex(last.cluster)
+            self._save_position(self._printed if isinstance(last, Era) else last.last)
+        if bookmark:
+            await call(partial(bookmark.save, self._printed, self._reported_cluster))
+
+    async def _write(self, call: Call, output: Output, data: bytes, first: News) -> bool:
+        """Write `data`, which starts with `first`, and save the progress. Return False if a stop has left a rest."""
+        wanted = data
+        is_shortened = False
+        while (delivered := await call(partial(output.write, wanted))) < len(data):
+            if isinstance(first, Deliver):
+                self._save_position(first.first - 1 + data.count(b"\n", 0, delivered))
+            if is_shortened:
+                if delivered == len(wanted) or output.problem:
+                    return False
+            elif self._is_stopping:
+                wanted = await call(partial(output.shorten, data))
+                is_shortened = True
+            elif output.problem:
                 await asyncio.sleep(RETRY_WRITE_S)
+        return True
 
     def _save_position(self, printed: int) -> None:
         self._printed = printed
@@ -306,6 +348,15 @@ class Pipes:
             os.pwrite(self._position_file.fileno(), _POSITION.pack(printed, self._reported_cluster), 0)
         except OSError as error:
             event(_log, logging.WARNING, "cannot store the output position; a restart repeats lines", reason=str(error))
+
+
+def _parts(portion: list[News]) -> Iterator[list[News]]:
+    """Split a portion into single notices and runs of messages. In a run, each line has the next number."""
+    for kind, items in groupby(portion, type):
+        if kind is Deliver:
+            yield list(items)
+        else:
+            yield from ([notice] for notice in items)
 
 
 async def _watch(call: Call, output: Output) -> None:

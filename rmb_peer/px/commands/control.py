@@ -172,9 +172,14 @@ def tail(settings: Settings, first: int) -> int:
         if is_removed(talk.ask(status=True)):
             print(f"px: {REMOVED.format(settings.name)}", file=sys.stderr)
         talk.socket.sendall(json_line({"follow": first}))
+        unprinted = bytearray()  # the member may stop within a line
         while data := talk.socket.recv(READ_BYTES):
-            sys.stdout.buffer.write(data)
-            sys.stdout.flush()
+            lines, line_feed, begun = data.rpartition(b"\n")
+            if line_feed:
+                sys.stdout.buffer.write(unprinted + lines + line_feed)
+                sys.stdout.flush()
+                unprinted.clear()
+            unprinted += begun
     raise NoAnswer(f"the member {settings.name} has stopped")
 
 
