@@ -23,6 +23,8 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.problems import Problem, ProblemSource, Severity
 
 WARN_TICKS = 10
+FAR_BEHIND = 10_000
+"""The number of unread messages from which the status warns of a local reader."""
 _RELOADED = ("certificate", "key", "roots", "peers", "warnings")
 _log = get_logger("px")
 
@@ -31,7 +33,8 @@ class AdminHandler:
     """Executes an operator's requests to a running px member: report status, change the voters, reload settings.
 
     It reads the state of the Paxos state machine directly, but changes that state only by passing events to the
-    callback `tell`. The status also lists the problems of the components in `sources`.
+    callback `tell`. The status also lists the problems of the components in `sources`. `unread` returns how many
+    messages wait for the reader of the output, and for the slowest reader of the socket.
     """
 
     def __init__(
@@ -43,10 +46,12 @@ class AdminHandler:
         pipe_problems: Callable[[], list[str]] = list,
         *,
         sources: tuple[ProblemSource, ...] = (),
+        unread: Callable[[], dict[str, int]] = dict,
     ) -> None:
-        self._sources = (self._pipe_warnings, self._settings_problems, self._membership_problems, *sources)
+        self._sources = (self._local_warnings, self._settings_problems, self._membership_problems, *sources)
         self._reload_failure = ""
         self._pipe_problems = pipe_problems
+        self._unread = unread
         self._settings = settings
         self._replica = replica
         self._links = links
@@ -105,6 +110,7 @@ class AdminHandler:
             "slots": replica.acceptor.mark,
             "slots_synced": replica.synced_by_majority({}),
             "slots_behind": {name_of(m): max(0, replica.acceptor.mark - mark) for m, mark in replica.marks.items()},
+            "unread": self._unread(),
             "carriers": links.carriers(),
             "not_connected": links.why_not(),
             "guests_ms": {name: round(1000 * s, 1) for name, s in links.guests.round_trip_s.items()},
@@ -137,9 +143,13 @@ class AdminHandler:
                     event(_log, logging.WARNING, text)
         self._ticks += 1
 
-    def _pipe_warnings(self) -> Iterator[Problem]:
+    def _local_warnings(self) -> Iterator[Problem]:
         for cause in self._pipe_problems():
             yield Problem("pipe_unusable", Severity.WARNING, cause, "check log.in and log.out")
+        for way, count in self._unread().items():
+            if count >= FAR_BEHIND:
+                remedy = "check that program; it loses messages that outlast log.keep_bytes or log.keep_s"
+                yield Problem("reader_behind", Severity.WARNING, f"a reader of the {way} is far behind", remedy)
 
     def _settings_problems(self) -> Iterator[Problem]:
         for cause in self._settings.warnings:

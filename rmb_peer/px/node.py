@@ -109,6 +109,7 @@ class Node:
             self._handle,
             self._pipes.warnings,
             sources=(self._pipes.failures, self._safeguards.problems),
+            unread=self._unread,
         )
         self._links.removals = self._member.removals
         self._links.trusts = self._member.admission.trusts
@@ -377,6 +378,11 @@ class Node:
             for number, data in enumerate(messages, deliver.first):
                 self._application.apply(number, data)
         self._history.add(deliver)
+
+    def _unread(self) -> dict[str, int]:
+        last = self._history.last
+        positions = {"output": self._pipes.printed(), "socket": min(self._history.sent.values(), default=last)}
+        return {way: max(0, last - position) for way, position in positions.items()}
 
     def _delivered_number(self) -> int:
         return min([self._pipes.printed(), *self._numbers.values()])

@@ -65,6 +65,7 @@ KEEPS_RUNNING = {
     r"order listen(?!.*--(?:count|peek))|client\.order": ("reader", "12A"),
     r"^tail -f .* topic say": ("writer", has_logs),
     r"^tail -f .* order send": ("writer", has_bookings),
+    r"replica\.db": ("replica", "applied 1"),
     r"topic join": ("iroh", "neighbor up"),
     r"^remaphore -v": ("receiver", "Ready"),
     r"service\.run\(\)": ("service", adds),

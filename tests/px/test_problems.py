@@ -73,6 +73,12 @@ async def pipe_unusable(members, patch):
     await start(members, "a", out=f"file:{pipe}")
 
 
+async def reader_behind(members, patch):
+    await pipe_unusable(members, patch)
+    patch.setattr("rmb_peer.px.admin.FAR_BEHIND", 1)
+    await members["a"].submit(b"one")
+
+
 async def output_failed(members, patch):
     await start(members, "a", out="file:out")
     output = members.folder / "out"
@@ -149,6 +155,7 @@ ROWS = [
     (member_disconnected, "warning", 0),
     (messages_rejected, "warning", 0),
     (pipe_unusable, "warning", 0),
+    (reader_behind, "warning", 0),
     (setting_doubtful, "warning", 0),
     (certificate_doubtful, "warning", 0),
     (member_outdated, "warning", 0),

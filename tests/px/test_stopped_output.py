@@ -12,9 +12,10 @@ import pytest
 
 from rmb_peer.px.api import pipe_ends, pipes
 from rmb_peer.px.api.pipe_buffer import bytes_in_pipe
+from rmb_peer.px.commands import control
 from rmb_peer.px.node import Node, NodeError
 from rmb_peer.px.storage.history import History, Missing
-from tests.px.test_pipes import open_reader, printed, read
+from tests.px.test_pipes import open_reader, printed, read, warned
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs the pipes of Linux")]
@@ -106,6 +107,33 @@ async def test_a_parent_may_read_after_the_member_has_reached_the_end_of_its_inp
     reader = await start("pipe", SHORT[:3], until_eof=True)
     await until(members.tasks["a"].done)
     assert reader.read().split() == SHORT[:3]
+
+
+async def test_the_status_shows_how_far_readers_are_behind(members, start) -> None:
+    await read(await start("pipe", [b"one", *LONG]), 4)
+    await until(lambda: warned(members, "a reader of the output is 2 messages behind"))
+    async with members.socket("a") as (reader, writer):
+        writer.write(b'{"follow": 2}\n')
+        await until(lambda: warned(members, "a reader of the socket is 2 messages behind"))
+        reading = asyncio.ensure_future(reader.read())
+        await until(lambda: not warned(members, "socket"))
+    await reading
+    await until(lambda: not members["a"]._history.sent)
+
+
+async def test_tail_prints_no_part_of_a_line(members, tmp_path_factory, capsys) -> None:
+    async def stop_within_line(reader, writer):
+        with closing(writer):
+            for response in (b'{"member": "a"}\n', b'{"number": 1}\n{"num'):
+                await reader.readline()
+                writer.write(response)
+
+    members.make("a")
+    settings = replace(members.settings("a"), socket=tmp_path_factory.mktemp("px") / "s")
+    async with await asyncio.start_unix_server(stop_within_line, settings.socket):
+        with pytest.raises(control.NoAnswer):
+            await asyncio.to_thread(control.tail, settings, 1)
+    assert capsys.readouterr().out == '{"number": 1}\n'
 
 
 @pytest.mark.parametrize(("before", "after", "kept"), [(b"rest\n", b"", b""), (b"", b"log\n", b"one\n")])

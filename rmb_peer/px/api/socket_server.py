@@ -11,6 +11,7 @@ import orjson
 from rmb_peer.px.api.clients import Clients, Lines, Outcome
 from rmb_peer.px.api.formats import LineSplitter, as_json, json_line
 from rmb_peer.px.core.events import Agreed, Busy
+from rmb_peer.px.core.state import Era
 from rmb_peer.px.core.submissions import BATCH_MAX
 from rmb_peer.px.settings import Settings
 from rmb_peer.px.storage.history import History
@@ -133,12 +134,16 @@ class _ClientConnection:
             return
 
         async def stream() -> None:
+            self._history.sent[self] = max(0, first - 1)
             try:
                 with suppress(OSError):
                     async for portion in self._history.follow(max(1, first), cluster):
                         self._write(as_json(portion))
                         await self._writer.drain()
+                        if not isinstance(last := portion[-1], Era):
+                            self._history.sent[self] = last.last
             finally:
+                self._history.sent.pop(self, None)
                 self._writer.close()
 
         streaming = asyncio.ensure_future(stream())

@@ -275,6 +275,8 @@ def describe(answer: dict[str, Any]) -> list[str]:
     if answer["recovered"]:
         lines.append(f"the cluster {answer['cluster']} was recovered after number {answer['recovered']['number']}")
     lines += [f"{name} is {behind} batches behind" for name, behind in answer["slots_behind"].items() if behind]
+    unread = answer.get("unread", {})
+    lines += [f"a reader of the {way} is {count} messages behind" for way, count in unread.items() if count]
     lines += [f"{name} answers pings within {ms} ms" for name, ms in answer["guests_ms"].items()]
     return lines + problems
 

@@ -43,6 +43,7 @@ class History:
 
     Attributes:
         last: the number of the last committed message.
+        sent: for each socket client that follows the log, the number of the last message that was sent to it.
     """
 
     def __init__(self, journal: Journal, state: State) -> None:
@@ -53,6 +54,7 @@ class History:
         self._bytes = 0
         self._news = asyncio.Event()
         self.last = 0
+        self.sent: dict[object, int] = {}
 
     def add(self, deliver: Deliver) -> None:
         """Cache the newly committed messages in `deliver`, and wake the readers that wait for messages in `follow`."""
