@@ -38,7 +38,7 @@ _EXAMPLES = {
         "remaphore -s --durable -u upload_done       send a signal, and keep it for late receivers",
         "remaphore --durable --name download -u upload_done -t 1h    wait for that signal, and use it up",
     ),
-    "wait": ("remaphore wait --name start -u ready --count 5 --of 8",),
+    "wait": ("remaphore wait --name start -u ready-4711 --count 5 --of 8    use a new id for every attempt",),
     "lock": ("remaphore lock nightly --lease 30s -- ./backup.sh", "remaphore lock nightly -n -- ./backup.sh"),
     "keys": ("remaphore keys new -D com.example.us.left -v ping,deploy",),
     "check": ("remaphore check",),

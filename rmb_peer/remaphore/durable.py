@@ -55,6 +55,7 @@ REPLICAS = 3
 ELECTION_S = 30.0
 """Seconds for which a process retries a replicated bucket, whose servers may be electing a leader."""
 _ELECTION_RETRY_S = 0.2
+_SERVERS_MISSING = (10008, 10118)  # the server's error codes for a cluster without a leader, and an offline stream
 
 T = TypeVar("T")
 
@@ -64,6 +65,18 @@ class BucketFull(Denied):
 
     def __init__(self) -> None:
         super().__init__("JetStream: maximum bytes exceeded: raise the limit of the bucket")
+
+
+class NoQuorum(LinkError):
+    """A cluster has JetStream, but too few of its servers are running."""
+
+    def __init__(self) -> None:
+        super().__init__("JetStream has no quorum: start the other NATS servers of the cluster")
+
+
+def may_lack_quorum(connection: Connection, error: LinkError) -> bool:
+    """Return whether the return of other servers may end `error`. A cluster without a leader often does not respond."""
+    return isinstance(error, NoQuorum) or (isinstance(error, Unanswered) and connection.is_clustered)
 
 
 def message_bytes_max(config: StreamConfig) -> int:
@@ -99,8 +112,13 @@ async def ask(connection: Connection, call: Awaitable[T]) -> T:
     ) as error:
         if nats_cause(error) is NatsCause.STREAM_FULL:  # has the code of an outage
             raise BucketFull from None
+        code = getattr(error, "err_code", None)
+        if code in _SERVERS_MISSING or (code is None and connection.is_clustered and connection.has_jetstream):
+            raise NoQuorum from None
         raise LinkError("JetStream is not available on this server: --durable, wait and lock need it") from None
     except nats.js.errors.APIError as error:
+        if error.err_code in _SERVERS_MISSING:
+            raise NoQuorum from None
         raise LinkError(f"JetStream: {error.description or error}") from None
     except nats.errors.Error as error:
         raise LinkError(f"JetStream: {error}") from None

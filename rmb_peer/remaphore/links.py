@@ -126,6 +126,11 @@ class Connection:
         """Whether the server says that it belongs to a cluster."""
         return bool(self.client._server_info.get("cluster"))
 
+    @property
+    def has_jetstream(self) -> bool:
+        """Whether the server says that it runs JetStream itself."""
+        return bool(self.client._server_info.get("jetstream"))
+
     async def publish(self, subject: str, payload: bytes) -> None:
         """Queue a message for publishing; call `flush` to confirm that the server received it.
 

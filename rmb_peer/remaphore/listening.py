@@ -11,7 +11,7 @@ from typing import Any
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.settings import Settings
 from rmb_peer.remaphore.diagnostics import StderrWriter
-from rmb_peer.remaphore.durable import DurableMessages, T, despite_election
+from rmb_peer.remaphore.durable import DurableMessages, T, despite_election, may_lack_quorum
 from rmb_peer.remaphore.intake import Intake
 from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
 from rmb_peer.runtime.concurrency.tasks import is_set_within
@@ -32,6 +32,8 @@ class Listener:
         intake: Intake,
         notes: StderrWriter,
         retention_ns: int | None,
+        *,
+        has_timeout: bool = False,
     ) -> None:
         """Create a self-reconnecting NATS subscription; `run` connects it.
 
@@ -45,6 +47,7 @@ class Listener:
             notes: logs lost connections.
             retention_ns: the maximum age of stored messages to read; 0 for all that the bucket retains; `None` (without
                 `--durable`) to read none.
+            has_timeout: the caller limits the wait, so the start need not fail while NATS lacks a quorum.
         """
         self._settings = settings
         self._dialer = dialer
@@ -53,6 +56,8 @@ class Listener:
         self._intake = intake
         self._notes = notes
         self._retention_ns = retention_ns
+        self._has_timeout = has_timeout
+        self._has_connected = False
         self._server_behind_ns = 0
         self._may_read_next = True
         self._up = asyncio.Event()
@@ -68,12 +73,14 @@ class Listener:
         """
         while True:
             connection = await self._dialer.dial()
+            self._has_connected = True
             try:
                 await self._serve(connection)
             except Lost as error:
                 self._notes.log(f"Connection lost: {error}")
             except LinkError as error:
-                if isinstance(error, Denied) or not self.ready.is_set():
+                awaits_quorum = self._has_timeout and may_lack_quorum(connection, error)
+                if isinstance(error, Denied) or not (self.ready.is_set() or awaits_quorum):
                     raise
                 self._notes.log(f"Waiting for NATS: {error}")
                 await asyncio.sleep(AGAIN_S)  # before closing, so that live messages still arrive
@@ -156,6 +163,8 @@ class Listener:
     @property
     def why_not_ready(self) -> str:
         """The text for a timeout before `ready` is set."""
+        if self.kept is None and self._has_connected and self._retention_ns is not None:
+            return self._dialer.with_failure("JetStream was not available in time: check that most NATS servers run it")
         if self.kept is None:
             return self._dialer.with_failure("no server was reached in time")
         return self._dialer.with_failure("the stored messages did not arrive in time: allow more time with -t")

@@ -34,6 +34,7 @@ from rmb_peer.remaphore.durable import (
     WATCHER_IDLE_S,
     ask,
     knows_message_ttl,
+    may_lack_quorum,
     open_bucket,
 )
 from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost, Unanswered
@@ -55,6 +56,8 @@ A release is noticed at once, but the expiry of the holder's lease only by this 
 """
 RELEASE_S = 2.0
 """Seconds allowed for releasing a lock in NATS; after that, the lock is left to expire by itself."""
+FAILOVER_LEASE_S = 60
+"""A lease that leaves a NATS cluster time to replace a crashed or frozen server."""
 _WRONG_LAST_SEQUENCE = (10071, 10164)  # the server's error codes for a failed compare-and-set
 _NOT_RENEWED = "no renewal was confirmed in time"
 
@@ -183,16 +186,21 @@ class Lock:
             except Lost as error:
                 self._notes.log(f"Connection lost: {error}")
             except LinkError as error:
-                if self.failure is None:
+                awaits_quorum = self._awaits_quorum(error)
+                if self.failure is None or awaits_quorum:
                     give_up_s = loop.time() + ELECTION_S
                 may_be_electing = self._may_be_replicated and loop.time() <= give_up_s
                 is_paused = isinstance(error, Unanswered) and self._what.waits and opened is not None
-                if isinstance(error, Denied) or not (may_be_electing or is_paused):
+                if isinstance(error, Denied) or not (may_be_electing or is_paused or awaits_quorum):
                     raise
                 self.failure = error
                 self._notes.log(f"lock {self._what.name} could not be requested: {error}")
                 await self.close()
                 await asyncio.sleep(ASK_AGAIN_S)
+
+    def _awaits_quorum(self, error: LinkError) -> bool:
+        """Return whether to retry after `error` until the timeout `-t`."""
+        return self._what.timeout_ns > 0 and self._connection is not None and may_lack_quorum(self._connection, error)
 
     async def _acquire_here(self, connection: Connection, bucket: KeyValue) -> Lease:
         loop = asyncio.get_running_loop()
@@ -347,7 +355,9 @@ async def _run(what: LockOptions, path: str, held: Lock, lease: Lease, notes: St
     if why or program.expired:
         held.revision = 0  # nothing to release
         outcome = "parts of the command may still run" if program.may_have_survivors else "the command was stopped"
-        raise LinkError(f"lock {what.name} is lost: {why or _NOT_RENEWED}; {outcome}")
+        why = why or _NOT_RENEWED
+        advice = f". To outlast a failing NATS server, try --lease {max(FAILOVER_LEASE_S, 2 * what.lease_s)}s"
+        raise LinkError(f"lock {what.name} is lost: {why}; {outcome}{advice if why == _NOT_RENEWED else ''}")
     if program.has_killed_children:
         notes.say(f"children of the command were killed {what.grace_s:g}s after it ended: allow more with --grace")
     if program.error:

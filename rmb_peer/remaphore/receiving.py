@@ -109,7 +109,16 @@ class Receiver:
         intake = Intake(
             what.settings, what.passing, notes, self._accept, self._reply_with_time, accept_stored=self._accept_stored
         )
-        self.listener = Listener(what.settings, dialer, what.subject, what.passing, intake, notes, what.retention_ns)
+        self.listener = Listener(
+            what.settings,
+            dialer,
+            what.subject,
+            what.passing,
+            intake,
+            notes,
+            what.retention_ns,
+            has_timeout=what.timeout_ns > 0,
+        )
 
     def _accept(self, message: Message, encoded: bytes) -> None:
         if len(self._live) >= WAITING_MAX or self._live_bytes + len(encoded) > WAITING_BYTES_MAX:

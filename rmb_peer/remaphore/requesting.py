@@ -12,7 +12,7 @@ from rmb_peer.remaphore.core.envelopes import Refused, open_reply
 from rmb_peer.remaphore.core.settings import Peer, Settings
 from rmb_peer.remaphore.core.text import to_text
 from rmb_peer.remaphore.diagnostics import StderrWriter
-from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
+from rmb_peer.remaphore.links import Connection, Dialer, Lost
 from rmb_peer.remaphore.sending import Outgoing, PendingPublish, timed_out
 from rmb_peer.remaphore.timeouts import RunDeadlines
 from rmb_peer.runtime.former_names import keep_former_names
@@ -144,7 +144,9 @@ async def request(
     if answers.failure is not None:
         raise answers.failure
     if not sending.published:
-        raise LinkError(timed_out(dialer))
+        raise sending.unconfirmed(timed_out(dialer))
+    if answers.expected:
+        notes.say(f"no response in time from: {_names(answers.expected)}")
     return 0 if printer.count else 1
 
 
@@ -173,5 +175,8 @@ async def _wait(connection: Connection, answers: ReplyCollector) -> None:
 
 async def _report_missing(answers: ReplyCollector, notes: StderrWriter) -> None:
     await asyncio.sleep(TELL_AFTER_S)
-    names = ", ".join(to_text(peer.destination) for peer in answers.expected)
-    notes.say(f"waiting without a limit (no -t) for: {names}")
+    notes.say(f"waiting without a limit (no -t) for: {_names(answers.expected)}")
+
+
+def _names(peers: list[Peer]) -> str:
+    return ", ".join(to_text(peer.destination) for peer in peers)

@@ -8,8 +8,8 @@ from rmb_peer.remaphore.core import durations, envelopes, wire
 from rmb_peer.remaphore.core.envelopes import MessageDraft
 from rmb_peer.remaphore.core.settings import Identity, Settings
 from rmb_peer.remaphore.diagnostics import StderrWriter
-from rmb_peer.remaphore.durable import DEFAULT_RETENTION_NS, DurableMessages, despite_election
-from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost
+from rmb_peer.remaphore.durable import DEFAULT_RETENTION_NS, DurableMessages, NoQuorum, despite_election
+from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost, Unanswered
 from rmb_peer.remaphore.timeouts import RunDeadlines
 from rmb_peer.runtime.former_names import keep_former_names
 
@@ -72,13 +72,22 @@ class PendingPublish:
             Lost: the outcome is unknown; it may be retried on another connection.
         """
         out = self._outgoing
-        if (retention_ns := out.retention_ns) is None:
-            encoded = self.sign()
-        else:
-            encoded = await despite_election(connection, lambda: self._store(connection, retention_ns))
-        await connection.publish(out.subject, encoded)
-        await connection.flush()
+        try:
+            if (retention_ns := out.retention_ns) is None:
+                encoded = self.sign()
+            else:
+                encoded = await despite_election(connection, lambda: self._store(connection, retention_ns))
+            await connection.publish(out.subject, encoded)
+            await connection.flush()
+        except (Unanswered, NoQuorum) as error:
+            raise self.unconfirmed(str(error)) from None
         self.published = True
+
+    def unconfirmed(self, reason: str) -> Unanswered:
+        """Return the error for a missing confirmation, which says whether the message may have gone out."""
+        if self.encoded:
+            return Unanswered(f"{reason}; the message may still arrive, so check the receivers before you repeat it")
+        return Unanswered(f"{reason}; the message was not sent")
 
     async def _store(self, connection: Connection, retention_ns: int) -> bytes:
         out = self._outgoing
@@ -113,7 +122,7 @@ async def send(outgoing: Outgoing, dialer: Dialer, timeout_ns: int, notes: Stder
                 finally:
                     await connection.close()
     except TimeoutError:
-        raise LinkError(timed_out(dialer)) from None
+        raise sending.unconfirmed(timed_out(dialer)) from None
     return 0
 
 

@@ -53,7 +53,16 @@ class _Barrier:
         self._changed = asyncio.Event()
         self._stop = asyncio.Event()
         intake = Intake(what.settings, what.passing, notes, self._accept)
-        self.listener = Listener(what.settings, dialer, what.subject, what.passing, intake, notes, what.retention_ns)
+        self.listener = Listener(
+            what.settings,
+            dialer,
+            what.subject,
+            what.passing,
+            intake,
+            notes,
+            what.retention_ns,
+            has_timeout=what.timeout_ns > 0,
+        )
 
     def _accept(self, message: Message, _encoded: bytes) -> None:
         if message.sender in self._members:

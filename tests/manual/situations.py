@@ -528,7 +528,7 @@ async def certificates(reader):
         await reader.world.command("px", "certs", "new", reader.directory / "cluster", *members)
 
 
-@before(r"--order |rmb-peer order|client\.order|\"grp\"|px (recover|backup|send)|\"seq\"")
+@before(r"--order |rmb-peer order|client\.order|\"grp\"|px (recover|backup|send)|px\.sock|\"seq\"")
 async def a_px_cluster_runs(reader, code):
     if "alpha" not in reader.terminals and "--yes" not in code:
         await certificates(reader)
@@ -598,7 +598,7 @@ async def nine_machines_know_each_other(reader, code):
 @before(r"^remaphore wait")
 async def five_machines_are_ready(reader, code):
     for name in "abcde":
-        await reader.run(f"remaphore -c {name}.conf -s --durable -u ready")
+        await reader.run(f"remaphore -c {name}.conf -s --durable -u ready-4711")
 
 
 @before(r"^rhio ", once=True)

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 import nats as nats_library
 import pytest
 
-from rmb_peer.remaphore import checking, durable, links, locking
+from rmb_peer.remaphore import checking, durable, links, listening, locking
 from rmb_peer.remaphore.core.settings import Peer
 from tests.support.ports import CLOSED, server_port
 from tests.support.remaphore import Nodes, Running, nats
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 LOCKS = "KV_remaphore-remaphore-locks"
 KEPT = "KV_remaphore-remaphore-kept"
@@ -131,3 +131,40 @@ async def test_a_lock_waits_for_a_leader_behind_a_single_address(tmp_path, monke
     alone = f'cluster {{ name: c, listen: "127.0.0.1:{server_port()}", routes: ["nats://127.0.0.1:{CLOSED}"] }}'
     async with nats(tmp_path, alone) as server:
         assert await retries_of_lock(tmp_path, [server.url.replace("//", "//u:p@")], "JetStream|timeout")
+
+
+def start_waiter(kind, folder, url, lines):
+    """Start a lock or a durable receiver that has a timeout, and logs to `lines`."""
+    settings = Nodes(folder, url, ["a"]).settings("a")
+    dialer = links.Dialer([url], "")
+    notes = SimpleNamespace(log=lines.append)
+    if kind == "lock":
+        options = locking.LockOptions(settings, "job", 30, int(NEVER_S * 1e9), ["true"])
+        return asyncio.ensure_future(locking.lock(options, dialer, notes))
+    intake = SimpleNamespace(subscribing=list, arrived=print)
+    return asyncio.ensure_future(
+        listening.Listener(settings, dialer, "s", None, intake, notes, 0, has_timeout=True).run()
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["lock", "receiver"])
+async def test_a_waiter_with_a_timeout_outlasts_a_missing_quorum(tmp_path, monkeypatch, kind):
+    for constant in ("durable.ELECTION_S", "locking.ELECTION_S", "locking.ASK_AGAIN_S", "listening.AGAIN_S"):
+        monkeypatch.setattr(f"rmb_peer.remaphore.{constant}", 0)
+    monkeypatch.setattr(durable, "JETSTREAM_S", 0.1)
+    alone = f'cluster {{ name: c, listen: "127.0.0.1:{server_port()}", routes: ["nats://127.0.0.1:{CLOSED}"] }}'
+    async with nats(tmp_path, alone) as server:
+        waiter = start_waiter(kind, tmp_path, server.url.replace("//", "//u:p@"), lines := [])
+        await until(lambda: len(lines) >= 3 or waiter.done())
+        assert waiter.cancel()
+        await asyncio.wait({waiter})
+
+
+@pytest.mark.slow
+async def test_a_waiter_with_a_timeout_fails_at_once_without_jetstream(tmp_path):
+    async with nats(tmp_path, "accounts { A { users: [{user: u, password: p}] } }") as server:
+        for kind in ("lock", "receiver"):
+            with pytest.raises(links.LinkError, match="JetStream is not available"):
+                await start_waiter(kind, tmp_path, server.url.replace("//", "//u:p@"), lines := [])
+            assert not lines

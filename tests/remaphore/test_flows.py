@@ -136,6 +136,8 @@ async def a_silent_responder_is_waited_for_until_the_end(tmp_path: Path) -> None
         )
         assert (some.code, some.out) == (0, b"b,0,NO_DATA\n")
         assert (none.code, none.out) == (1, b"")
+        assert some.err.endswith("no response in time from: a, silent\n")
+        assert none.err.endswith("no response in time from: silent\n")
         await responder.kill()
 
 
@@ -403,6 +405,17 @@ async def test_a_server_that_is_killed_and_comes_back(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+async def test_a_send_that_is_not_confirmed_says_that_it_may_still_arrive(tmp_path: Path) -> None:
+    async with nats(tmp_path) as server, HoldingProxy(int(server.url.rpartition(":")[2])) as proxy:
+        proxy.trap = re.compile(rb"PUB ")
+        nodes = Nodes(tmp_path, f"nats://127.0.0.1:{proxy.port}", [A])
+        while not proxy.holding.is_set():  # a busy machine may not even connect in time
+            ended = await nodes.run(A, "-s", "-t", "1s", "x")
+        proxy.release()
+    assert (ended.code, "nats: timeout; the message may still arrive" in ended.err) == (3, True)
+
+
+@pytest.mark.slow
 async def test_a_requester_that_lost_its_connection_while_it_published_says_that_it_is_back(tmp_path: Path) -> None:
     async with nats(tmp_path) as server, HoldingProxy(int(server.url.rpartition(":")[2])) as proxy:
         proxy.trap = re.compile(rb"PUB ")
@@ -466,6 +479,7 @@ async def no_server_at_all(tmp_path: Path) -> None:
     )
     assert [end.code for end in ended] == [3, 3, 1]
     assert all(f"ERROR: nats: timeout (nats://127.0.0.1:{CLOSED}: " in end.err for end in ended[:2])
+    assert all("the message was not sent" in end.err for end in ended[:2])
     assert "no server was reached in time" in ended[2].err
 
 

@@ -163,6 +163,7 @@ async def a_lease_that_is_lost_stops_the_command_in_time(server, nodes: Nodes, l
         ended = await holder.end()
     assert ended.code == 3
     assert f"lock L is lost: {NOT_RENEWED}; the command was stopped" in ended.err
+    assert "try --lease 60s" in ended.err
     in_time(b"asked" in ended.out, "SIGKILL came before SIGTERM was handled")
 
 
