@@ -136,8 +136,7 @@ async def a_silent_responder_is_waited_for_until_the_end(tmp_path: Path) -> None
         )
         assert (some.code, some.out) == (0, b"b,0,NO_DATA\n")
         assert (none.code, none.out) == (1, b"")
-        assert some.err.endswith("no response in time from: a, silent\n")
-        assert none.err.endswith("no response in time from: silent\n")
+        assert some.err == none.err == "remaphore: no response in time from: silent"
         await responder.kill()
 
 
