@@ -92,7 +92,10 @@ class TopicStore:
     def __init__(self, address: StoreAddress, *, capacity: Capacity | None = None) -> None:
         self._client = StoreClient(address)
         self._store = RetryingStore(self._client)
-        source = script_source("list_room.lua") + script_source("topic_deliver.lua")
+        reader = script_source("topic_reader.lua")
+        check = DESPITE_FULL + reader + script_source("topic_check.lua")
+        self._check = Script(check, (keys.TOPIC_WRITES,), (keys.LIST_ENTRIES_MAX,))
+        source = script_source("list_room.lua") + reader + script_source("topic_deliver.lua")
         self._deliver = Script(source, (keys.TOPIC_WRITES,), (keys.LIST_ENTRIES_MAX,))
         self._deliver_anyway = Script(DESPITE_FULL + source, (keys.TOPIC_WRITES,))
         self._reserve = Reserve(call_of(self._client))
@@ -276,6 +279,12 @@ class TopicStore:
         except exceptions.OutOfMemoryError as error:
             entries_max = keys.LIST_ENTRIES_MAX if await self._reserve.allows(error) else 0
         return await self._client.run(self._deliver_anyway, (entries_max, *arguments), large)
+
+    async def check_reader(self, list_name: str, notice: bytes) -> tuple[int, int]:
+        """Run `topic_check.lua`. Return how many entries it has dropped, and how many stay beyond the length limit."""
+        arguments = list_name, keys.TOPIC_READ_PREFIX + list_name, notice
+        dropped, excess = await self._store.until_done(partial(self._client.run, self._check, arguments))
+        return dropped, excess
 
     async def close(self) -> None:
         """Close all Redis connections."""

@@ -56,6 +56,9 @@ class Subscriber:
         known_since_s: monotonic time at which the subscription started or was loaded from Redis.
         named: the subscription's `from`, if that has site names.
         overflows: whether the list takes no messages, because of its length or size.
+        dropped: how many messages this process has dropped for lack of room.
+        dropped_at_s: monotonic time of the latest.
+        has_ended: whether the subscription has expired or was cancelled.
     """
 
     wants: Subscription
@@ -69,6 +72,9 @@ class Subscriber:
     known_since_s: float = field(default_factory=time.monotonic)
     named: NamedAuthors | None = None
     overflows: bool = False
+    dropped: int = 0
+    dropped_at_s: float = 0.0
+    has_ended: bool = False
 
     def accepts(self, author: PeerId) -> bool:
         """Return whether the subscription's `from` includes a publisher."""
@@ -225,6 +231,12 @@ class Subscribers:
             value = topic_message(topic, source=str(author), number=push.number, now_s=now_s, run=push.run)
             self._add(subscriber, author, push._replace(kind="n", value=value))
 
+    def count_dropped(self, subscriber: Subscriber, count: int) -> None:
+        """Record for the metrics and the status that a subscriber has lost `count` messages."""
+        self.counts["not delivered"] += count
+        subscriber.dropped += count
+        subscriber.dropped_at_s = time.monotonic()
+
     def _add(self, subscriber: Subscriber, author: PeerId, push: Push, of: Publication | None = None) -> None:
         large = of.data if of and len(of.data) > PAYLOAD_BYTES_MAX and of.schema and may_be_json(of.schema) else b""
         self._waiting.append(_PendingPush(subscriber, author, push, large))
@@ -253,7 +265,7 @@ class Subscribers:
         last = subscriber.behind.get(author)
         if last is None or _is_later(push, last):
             if push.kind != "n":  # a notice is tried again every second
-                self.counts["not delivered"] += 1
+                self.count_dropped(subscriber, 1)
             subscriber.behind[author] = push
 
 

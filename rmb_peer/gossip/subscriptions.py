@@ -10,6 +10,7 @@ from typing import Any
 
 import orjson
 
+from rmb_peer.gossip.abandoned_lists import AbandonedLists
 from rmb_peer.gossip.core.messages import PeerId, Stamp
 from rmb_peer.gossip.core.publication import Publication, decode_batch
 from rmb_peer.gossip.large_data import LargeData
@@ -81,6 +82,7 @@ class Subscriptions:
         self._wall_clock = wall_clock
         self._refusals = Refusals(queues, keys.SUBSCRIPTIONS)
         self._lists = Subscribers(store, self._end, lambda name: bool(membership.closed.closed_by(name)), share)
+        self._abandoned = AbandonedLists(store, self._lists)
         self._ended: set[tuple[str, str]] = set()
         self._expired: set[tuple[str, str]] = set()
         self._filling: TaskSet[asyncio.Task[None]] = TaskSet()
@@ -146,7 +148,7 @@ class Subscriptions:
 
     async def rewrite(self) -> None:
         """Write the subscriptions again after Redis has lost data, and warn each subscriber of possible gaps."""
-        subscribers = [each for topic in self._membership.topics.values() for each in topic.subscribers.values()]
+        subscribers = list(self._subscribers())
         await self._store.rewrite_subscribers({_field(*each.key): self._stored(each) for each in subscribers})
         for subscriber in subscribers:
             subscriber.behind = subscriber.given | subscriber.behind  # the script skips what Redis still has
@@ -164,6 +166,7 @@ class Subscriptions:
 
         Tell each remaining subscriber that has fallen behind which messages it missed.
         """
+        await self._abandoned.look_after(self._subscribers())
         clock_s = time.monotonic()
         for topic in self._membership.topics.values():
             for subscriber in list(topic.subscribers.values()):
@@ -180,6 +183,10 @@ class Subscriptions:
             left = {name for topic in self._membership.topics.values() for name in topic.subscribers}
             unused = {name for name, _ in ended} - left
             await self._store.ended([_field(*key) for key in ended], unused, {name for name, _ in expired})
+
+    def _subscribers(self) -> Iterator[Subscriber]:
+        for topic in self._membership.topics.values():
+            yield from topic.subscribers.values()
 
     async def _process_requests(self) -> None:
         while batch := await self._store.subscriptions.take(wait=False):
@@ -328,6 +335,7 @@ class Subscriptions:
         topic = self._membership.topics.get(topic_name)
         if topic is not None and topic.subscribers.get(name) is subscriber:
             del topic.subscribers[name]
+            subscriber.has_ended = True
             self._ended.add(subscriber.key)
 
 

@@ -2,11 +2,13 @@
 
 import pytest
 
-from rmb_peer.gateway.configuration.topic_problems import SETTLE_S, TopicProblems
+from rmb_peer.gateway.configuration.topic_problems import DROPPED_S, SETTLE_S, TopicProblems
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.core.tickets import SECRET_BYTES, Ticket
 from rmb_peer.gossip.membership import JoinedTopic
+from rmb_peer.gossip.subscribers import Subscriber
 from rmb_peer.protocol.directory.facts import Membership
+from rmb_peer.queues.codec.topic_messages import Subscription
 from tests.gateway.test_network_groups import OWN, Site
 
 RULE = '"*:rmb.topic*"'
@@ -63,3 +65,11 @@ def test_a_ticket_that_reaches_no_other_site(neighbors, codes):
     watch = TopicProblems(iter([0, SETTLE_S]).__next__)
     _, found = (watch.find([topic], closed, Site().rules.access, OWN) for _ in range(2))
     assert [problem.code for problem in found] == codes
+
+
+def test_dropped_messages_are_reported_for_a_day():
+    rules = Site().rules
+    topic = JoinedTopic("news", rules.closed_topics.id_of("news"))
+    topic.subscribers["mine"] = Subscriber(Subscription(None, "news", "mine"), 0, dropped=3, dropped_at_s=1)
+    watch = TopicProblems(iter([DROPPED_S, DROPPED_S + 1]).__next__)
+    assert [len(watch.find([topic], rules.closed_topics, rules.access, OWN)) for _ in range(2)] == [1, 0]

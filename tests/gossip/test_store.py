@@ -9,6 +9,7 @@ import pytest
 import pytest_asyncio
 from redis.asyncio import Redis
 
+from rmb_peer.gossip import abandoned_lists
 from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.store import FULL, NO_LIST, PUSHED, REPEATED, TOO_OLD, Push, TopicStore
 from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
@@ -128,3 +129,50 @@ async def test_subscribers_get_large_json(redis: Any, store: TopicStore) -> None
     for name in ("live", "held"):
         entries = map(json.loads, await redis.lrange(name, 0, -1))
         assert [one.get("json") or one["json_omitted"] for one in entries] == [7, "not_json", text]
+
+
+@pytest_asyncio.fixture
+async def small_store(redis, monkeypatch):
+    """Lists without a reader hold three entries, and a check is always due."""
+    monkeypatch.setattr(keys, "LIST_ENTRIES_MAX", 3)
+    monkeypatch.setattr(abandoned_lists, "CHECK_S", 0)
+    made = TopicStore(StoreAddress.of(redis))
+    yield made
+    await made.close()
+
+
+async def test_only_a_list_that_is_read_takes_a_backlog(redis, small_store):
+    assert await small_store.push([push(number) for number in (1, 2, 3, 4)]) == [PUSHED] * 3 + [FULL]
+    await redis.rpop("mine")
+    for author in ("8 news", "9 news"):
+        assert await small_store.push([push(number, author=author) for number in range(1, 9)]) == [PUSHED] * 8
+
+
+async def test_a_reader_of_a_quiet_topic_may_be_restarting_when_a_backlog_comes(redis, small_store):
+    await small_store.push([push(1)])
+    await redis.rpop("mine")
+    for _ in range(20):
+        await small_store.check_reader("mine", b"")
+    assert await small_store.push([push(number) for number in range(2, 10)]) == [PUSHED] * 8
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+async def test_an_abandoned_backlog_gives_its_room_back(redis, small_store, has_expired):
+    lists = Subscribers(small_store, None)
+    watch = abandoned_lists.AbandonedLists(small_store, lists)
+    reader = Subscriber(Subscription(None, "news", "mine"), 0.0)
+    await watch.look_after([reader])
+    reader.has_ended = has_expired
+    await small_store.push([push(1)])
+    await redis.rpop("mine")
+    await small_store.push([push(number) for number in range(2, 10)])
+    for length in (7, 6):
+        await redis.rpop("mine")
+        for _ in range(9):
+            await watch.look_after([] if has_expired else [reader, reader])
+        assert await redis.llen("mine") == length
+    await watch.look_after([])
+    assert [number for number, _ in await missed(redis)] == [4, 5, 6, 0]
+    assert json.loads(await redis.lindex("mine", 0))["err"]["code"] == 410
+    assert reader.dropped == lists.counts["not delivered"] == 3
+    assert await small_store.push([push(10)]) == [FULL]

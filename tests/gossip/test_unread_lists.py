@@ -70,6 +70,14 @@ async def test_unread_lists_leave_room_and_learn_what_they_missed(redis, store, 
     assert (await redis.rpop("unread")).endswith(b"[%d,%d]}" % (kept + 1, last))
 
 
+async def test_a_backlog_takes_half_of_the_room(redis, store):
+    await store.push([push("slow", 0)])
+    await redis.rpop("slow")
+    await store.push([push("slow", 1)._replace(author="8 news")])
+    await redis.lpush("slow", *["{}"] * keys.LIST_ENTRIES_MAX)
+    assert LIMIT_BYTES / 3 < await fill(store, "slow") * ENTRY_BYTES < LIMIT_BYTES / 2
+
+
 async def test_a_list_without_room_is_reported_and_keeps_its_subscription(redis, store):
     await fill(store, "unread")
     await redis.config_set("maxmemory", int(0.9 * LIMIT_BYTES))

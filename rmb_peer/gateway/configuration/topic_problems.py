@@ -15,6 +15,9 @@ from rmb_peer.runtime.problems import Problem, Severity
 SETTLE_S = 4.0
 """Seconds for which a problem must last. A gateway that starts has yet to resolve names and to find neighbors."""
 
+DROPPED_S = 86_400.0
+"""Seconds for which dropped messages are reported."""
+
 _ANY_SITE = -1
 """A twin that only the rules for all sites match."""
 
@@ -31,11 +34,13 @@ class TopicProblems:
         self._logged: set[Problem] = set()
 
     def find(self, topics: Iterable[JoinedTopic], closed: ClosedTopics, access: Access, me: int) -> list[Problem]:
-        """Return the problems that have lasted for `SETTLE_S`."""
+        """Return the problems that have lasted for `SETTLE_S`, and recent losses."""
         now_s = self._clock()
         lenient = access.lenient()
         found: list[Problem] = []
+        losses: list[Problem] = []
         for topic in topics:
+            losses += _dropped_messages(topic, now_s)
             found += _full_lists(topic)
             found += _obstacles(topic, closed, lenient, me)
         self._since_s = {problem: self._since_s.get(problem, now_s) for problem in found}
@@ -44,7 +49,7 @@ class TopicProblems:
             if problem not in self._logged and problem.severity is Severity.ERROR:
                 event(_LOG, logging.WARNING, "a topic does not work", reason=problem.cause, advice=problem.remedy)
         self._logged = set(lasting)
-        return lasting
+        return lasting + losses
 
 
 def warning_for_author(topic: JoinedTopic, closed: ClosedTopics, access: Access, me: int) -> str | None:
@@ -83,6 +88,14 @@ def _full_lists(topic: JoinedTopic) -> Iterator[Problem]:
             cause = f"The list {name!r} has no room, and misses messages of the topic {topic.name!r}"
             remedy = 'check the program that reads it, or end the subscription with "exp":0 and delete the list'
             yield Problem("topic_list_full", Severity.ERROR, cause, remedy)
+
+
+def _dropped_messages(topic: JoinedTopic, now_s: float) -> Iterator[Problem]:
+    for name, subscriber in topic.subscribers.items():
+        if subscriber.dropped and now_s - subscriber.dropped_at_s < DROPPED_S:
+            cause = f"The list {name!r} has lost {subscriber.dropped} of the messages of the topic {topic.name!r}"
+            remedy = "keep its reader running, make it faster, or give Redis more memory and disk space"
+            yield Problem("topic_messages_dropped", Severity.WARNING, cause, remedy)
 
 
 def _reasons_for_isolation(name: str, members: Members | None, access: Access, me: int) -> Iterator[Problem]:

@@ -12,6 +12,7 @@ from rmb_peer.gateway.monitoring.status import PUBLISH_EVERY_S
 from rmb_peer.protocol.errors import BadRequest
 from tests.gateway.stories.steps import (
     comes,
+    eventually,
     healthy,
     manage,
     publish,
@@ -106,4 +107,7 @@ async def test_topics_cannot_reach_their_sites(network):
     await publish(shop, "news", 1)
     await comes(hq, "topic_list_full")
     await hq.redis.delete("news")
+    await eventually(lambda: [problem.code for problem in hq.listed()], equals=["topic_messages_dropped"])
+    assert "has lost 1 of" in (await comes(hq, "topic_messages_dropped")).cause
+    await restart(hq)
     await healthy(hq)
