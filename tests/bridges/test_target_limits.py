@@ -10,6 +10,7 @@ import pytest
 
 from rmb_peer.bridges.configuration import toml_settings
 from rmb_peer.bridges.configuration.fields import BadSetting
+from rmb_peer.bridges.core import subject_waits
 from rmb_peer.bridges.core.headers import serialize
 from rmb_peer.bridges.messages import subscriber, target_sizes
 from rmb_peer.bridges.messages.message_server import Publication
@@ -26,7 +27,7 @@ from tests.bridges.test_packed_streams import response
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream
 from tests.support.scripted_streams import SavedPositions
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -143,6 +144,33 @@ async def test_a_job_that_pushes_out_one_of_several_on_its_subject_is_reported(n
     await store(target, [signed(number, f"plant.{key}") for number, key in enumerate("aaab", 1)])
     assert target.overflowing == []
     await store(target, [signed(5, "plant.a")])
+    assert (target.counts, target.overflowing) == ({"may have pushed out older messages": 1}, ["T"])
+
+
+async def test_a_backlog_waits_for_the_only_consumer_of_its_subject(sites, monkeypatch):
+    monkeypatch.setattr(subject_waits, "TRIAL_S", NEVER_S)
+    await sites.offer(["s.a"] * 10)
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", max_msgs_per_subject=3)
+    await add_consumer(sites.here.connection, "w")
+    async with sites.following({}):
+        await until(lambda: list(sites.problems()), equals=["jobs_waiting"])
+        await until(sites.work, equals=list(range(10)))
+        await until(sites.problems, equals={})
+
+
+@pytest.mark.parametrize("reason", ["no progress", "second consumer"])
+async def test_the_wait_for_a_subject_ends(nats, monkeypatch, reason):
+    await make_stream(nats, "T", "plant.*", retention="interest", max_msgs_per_subject=2)
+    await add_consumer(nats, "w")
+    target = Target(nats)
+    jobs = [signed(number, f"plant.{key}") for number, key in enumerate("aaab", 1)]
+    with pytest.raises(MustWait):
+        await store(target, jobs)
+    if reason == "no progress":
+        monkeypatch.setattr(subject_waits, "TRIAL_S", 0)
+    else:
+        await add_consumer(nats, "other")
+    await store(target, jobs[2:])
     assert (target.counts, target.overflowing) == ({"may have pushed out older messages": 1}, ["T"])
 
 

@@ -100,13 +100,15 @@ def counted_limits(config: Mapping[str, Any]) -> dict[str, int]:
 def overflow_at(limit: str, info: Mapping[str, Any]) -> Overflow:
     """Return what becomes of a job beyond one of a queue's `counted_limits`, by its `STREAM.INFO`.
 
-    It waits only if that holds back no reader that keeps up. A wait for one subject would stop the others, and a wait
-    for one consumer of an interest stream would stop the other consumers.
+    It waits only if that holds back no reader that keeps up. A wait for one subject, or for one consumer of an
+    interest stream, would stop the other consumers. `SubjectWaits` limits the wait for a subject.
     """
     if limit not in evicting_limits(info["config"]):
         return "rejected"
     if limit == "max_msgs_per_subject":
-        return "replaces" if info["config"][limit] == 1 else "pushes out"
+        if info["config"][limit] == 1:
+            return "replaces"
+        return "waits" if info["state"]["consumer_count"] == 1 else "pushes out"
     return (
         "waits" if info["config"]["retention"] == "workqueue" or info["state"]["consumer_count"] < 2 else "pushes out"
     )

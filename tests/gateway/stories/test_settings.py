@@ -12,7 +12,6 @@ from rmb_peer.gateway.monitoring.status import PUBLISH_EVERY_S
 from rmb_peer.protocol.errors import BadRequest
 from tests.gateway.stories.steps import (
     comes,
-    eventually,
     healthy,
     manage,
     publish,
@@ -22,7 +21,7 @@ from tests.gateway.stories.steps import (
     subscribe,
 )
 from tests.support.processes import run_here
-from tests.support.stepped.stories import story
+from tests.support.stepped.stories import eventually, story
 
 pytestmark = pytest.mark.slow
 
