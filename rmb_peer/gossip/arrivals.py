@@ -24,7 +24,8 @@ keep_former_names(__name__)
 GAP_S = 60.0
 """Seconds to wait for a restarted publisher's missing messages from before the restart.
 
-Its new messages are held back meanwhile. The wait is extended while the missing ones are still being fetched.
+Its new messages are held back meanwhile. The wait is extended while the missing ones are still being fetched. If
+fetching them has already failed, only that extension applies.
 """
 
 WAITING_BYTES_MAX = 64 * 1024 * 1024
@@ -146,9 +147,8 @@ class Arrivals:
         moved_s = clock()
         while waiting:
             first = waiting[0][-1]
-            if _is_early(topic.positions.get(author), first) and (
-                clock() < moved_s + GAP_S or self._lacks(topic.id, author)
-            ):
+            may_appear = author not in topic.given_up and clock() < moved_s + GAP_S
+            if _is_early(topic.positions.get(author), first) and (may_appear or self._lacks(topic.id, author)):
                 await asyncio.sleep(0.05)
                 continue
             heapq.heappop(waiting)
@@ -158,6 +158,7 @@ class Arrivals:
             )
             if publication is None:
                 topic.counts["not found"] += 1
+                topic.give_up(author)
                 self._not_found(topic, author, first)
             else:
                 self._deliver(topic, author, first, publication)
@@ -188,8 +189,11 @@ class Arrivals:
         now = Position(publication.epoch, publication.number, arrival.life, arrival.batch)
         last = topic.positions.pop(author, now)
         topic.positions[author] = max(last, now) if now.epoch == last.epoch else now  # epochs have no order
+        topic.given_up.discard(author)
         if len(topic.positions) > AUTHORS_MAX:
-            del topic.positions[next(iter(topic.positions))]
+            oldest = next(iter(topic.positions))
+            del topic.positions[oldest]
+            topic.given_up.discard(oldest)
         if now.epoch == last.epoch and now.number > last.number + 1:
             topic.counts["missed"] += now.number - last.number - 1
 

@@ -191,6 +191,7 @@ class GapNotices:
         watch.had_contact = True
         watch.contact_s = now_s - now_s % CONTACT_STEP_S
         for loss in watch.ledger.settle(partial(self._lacks, topic.id)):
+            topic.give_up(loss.author)
             self._owe(topic, loss)
 
     def _owe(self, topic: JoinedTopic, loss: Loss, owed: dict[str, str] | None = None) -> None:

@@ -62,6 +62,7 @@ class JoinedTopic:
         waiting: the batches of our publications that the `Outbox` has not broadcast yet, oldest first.
         has_audience: whether the topic has had a neighbor, also in an earlier run, and no publication has since expired
             without one.
+        given_up: the publishers whose messages after their position could not be fetched.
     """
 
     name: str
@@ -78,11 +79,17 @@ class JoinedTopic:
     claims: IncarnationLimiter = field(default_factory=IncarnationLimiter)
     waiting: deque[list[Publication]] = field(default_factory=deque)
     has_audience: bool = False
+    given_up: set[PeerId] = field(default_factory=set)
 
     @property
     def said(self) -> int:
         """Number of publications sent or received since the topic was joined."""
         return self.counts["published"] + self.counts["received"]
+
+    def give_up(self, author: PeerId) -> None:
+        """Note that fetching a publisher's latest messages has failed, so that its next ones need not wait again."""
+        if author in self.positions:
+            self.given_up.add(author)
 
     def seal(self, content: bytes) -> bytes:
         """Encrypt content with the key derived from the topic's ticket (shared secret).

@@ -87,3 +87,13 @@ async def test_it_does_not_wait_for_ever(monkeypatch: pytest.MonkeyPatch) -> Non
         made.came(there.topic, 7, arrival(4, life=2))
         await there.until(1, 4)
     assert there.topic.counts["missed"] == 2
+
+
+async def test_data_that_nobody_has_is_not_awaited_again_after_a_restart() -> None:
+    there = Subscribers()
+    there.there.set()
+    async with asyncio.TaskGroup() as tasks:
+        made = Arrivals(cast(LargeData, there), there.give, tasks)
+        for each in (arrival(12), arrival(13, reference=REFERENCE), arrival(14, life=2)):
+            made.came(there.topic, 7, each)
+        await there.until(12, 14)

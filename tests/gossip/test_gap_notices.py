@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from rmb_peer.gossip import arrivals
 from rmb_peer.gossip.arrivals import ReceivedPublication
 from rmb_peer.gossip.clock_lags import ClockLags
 from rmb_peer.gossip.core.messages import Digest, Held, Stamp
@@ -16,9 +17,12 @@ from rmb_peer.gossip.membership import JoinedTopic
 from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
 from rmb_peer.queues.base import DeliveryResult
 from rmb_peer.queues.codec.topic_messages import Subscription
+from tests.gossip.test_arrivals import Subscribers as Recipients
+from tests.gossip.test_arrivals import arrival
 from tests.gossip.test_store import redis as redis
 from tests.gossip.test_store import redis_url as redis_url
 from tests.gossip.test_store import store as store
+from tests.support.waiting import NEVER_S
 
 AUTHOR = 7
 
@@ -215,3 +219,17 @@ async def test_the_first_message_names_those_since_the_subscription(redis, store
         await lists.written()
         pushing.cancel()
     assert json.loads(await redis.rpop("mine"))["missed"] == missed
+
+
+async def test_a_reported_loss_does_not_hold_back_an_author_that_has_joined_again(site, monkeypatch):
+    monkeypatch.setattr(arrivals, "GAP_S", NEVER_S)
+    there = Recipients()
+    async with asyncio.TaskGroup() as tasks:
+        buffer = arrivals.Arrivals(there, there.give, tasks)
+        buffer.came(site.topic, AUTHOR, arrival(1))
+        site.deliver(1, 1)
+        site.claim(1, 2)
+        assert await site.run() == 1
+        buffer.came(site.topic, AUTHOR, arrival(3, life=2))
+        await there.until(1, 3)
+    assert not site.topic.given_up
