@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import AsyncExitStack
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -18,6 +19,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.codec.topic_messages import Subscription
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.store.address import StoreAddress
+from rmb_peer.store.capacity import Capacity, DiskRoom
 from tests.support.services import valkey
 
 pytestmark = pytest.mark.slow
@@ -68,6 +70,16 @@ async def test_unread_lists_leave_room_and_learn_what_they_missed(redis, store, 
     await redis.delete("unread")
     assert await store.push([push("unread", last, "n")]) == [PUSHED]
     assert (await redis.rpop("unread")).endswith(b"[%d,%d]}" % (kept + 1, last))
+
+
+async def test_much_memory_does_not_let_a_list_fill_a_small_disk(redis):
+    await redis.config_set("maxmemory", 16 << 30)
+    capacity = Capacity(redis.execute_command)
+    capacity.disk = lambda: DiskRoom(space_bytes=64 << 20, left_bytes=0)
+    async with AsyncExitStack() as stack:
+        store = TopicStore(StoreAddress.of(redis), capacity=capacity)
+        stack.push_async_callback(store.close)
+        assert await fill(store, "unread") * ENTRY_BYTES < 6 << 20
 
 
 async def test_a_backlog_takes_half_of_the_room(redis, store):

@@ -18,7 +18,10 @@ USABLE_FRACTION = 0.9
 
 SHORT_FRACTION = 0.005
 SHORT_BYTES_MIN = RESERVE_BYTES
-"""What any list may hold, so that a program that keeps up gets a burst, even from a full Redis."""
+"""What any list may hold, so that a program that keeps up gets a burst, even from a full Redis.
+
+The fraction applies to the capacity: the lesser of the memory and the disk.
+"""
 
 REREAD_S = 1.0
 REREAD_BYTES = 128 * 1024
@@ -44,7 +47,9 @@ class ListRoom:
         limit_bytes = self._memory[0] or sys.maxsize
         used_bytes = self._memory[1] + self._pushed_bytes
         self._pushed_bytes += size_bytes
-        short_bytes = max(SHORT_BYTES_MIN, int(limit_bytes * SHORT_FRACTION))
+        disk = self._capacity.disk()
+        capacity_bytes = limit_bytes if disk is None else min(limit_bytes, disk.space_bytes)
+        short_bytes = max(SHORT_BYTES_MIN, int(capacity_bytes * SHORT_FRACTION))
         left_bytes = self._capacity.left_bytes(int(limit_bytes * USABLE_FRACTION) - used_bytes)
         return left_bytes, used_bytes, short_bytes
 
