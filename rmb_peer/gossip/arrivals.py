@@ -141,6 +141,13 @@ class Arrivals:
             else:
                 self._report_dropped(topic, author, arrival)
 
+    def is_crowded(self, topic: JoinedTopic, author: PeerId, life: int) -> bool:
+        """Return whether more of an incarnation should stay packed. An earlier one may be what the buffer waits for."""
+        if not self._quota.is_crowded(topic, author):
+            return False
+        _, _, first = self._waiting[topic, author][0]
+        return life >= first.life
+
     async def _deliver_in_order(self, topic: JoinedTopic, author: PeerId) -> None:
         waiting = self._waiting[topic, author]
         clock = asyncio.get_running_loop().time

@@ -12,6 +12,9 @@ ENTRY_BYTES = 600
 tuples, integers and dict entries.
 """
 
+CROWDED_FRACTION = 1 / 16
+"""The part of a budget from which further messages should wait elsewhere. The rest is for bursts."""
+
 Key = TypeVar("Key", bound=Hashable)
 
 
@@ -47,11 +50,19 @@ class Quota(Generic[Key]):
         `bytes_max` for all open topics together, and the same again for all closed topics. The exact rule is:
         publisher's bytes + topic's bytes < unused bytes of the budget.
         """
+        return self._fits(topic, author, self._bytes_max)
+
+    def is_crowded(self, topic: Key, author: PeerId) -> bool:
+        """Return whether a publisher has messages here, and would exceed `CROWDED_FRACTION` of the budget."""
+        has_messages = topic in self._topics and author in self._topics[topic].authors
+        return has_messages and not self._fits(topic, author, CROWDED_FRACTION * self._bytes_max)
+
+    def _fits(self, topic: Key, author: PeerId, bytes_max: float) -> bool:
         usage = self._topics.get(topic) or _Usage(self._is_closed(topic))
         own_bytes = usage.authors.get(author, 0)
         if (share := self._share(author)) != author:
             own_bytes = sum(size for one, size in usage.authors.items() if self._share(one) == share)
-        return usage.size_bytes + own_bytes < 3 * self._bytes_max - self._pools[usage.closed]
+        return usage.size_bytes + own_bytes < 3 * bytes_max - self._pools[usage.closed]
 
     def to_evict(self) -> tuple[Key, PeerId] | None:
         """Return the (topic, publisher) whose cached messages should be evicted, or None if memory use is within

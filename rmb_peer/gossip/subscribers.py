@@ -163,6 +163,10 @@ class Subscribers:
             self._progress.clear()
             await self._progress.wait()
 
+    def is_crowded(self, topic: str, author: PeerId) -> bool:
+        """Return whether so much waits for Redis that a publisher's further messages should stay packed."""
+        return self._quota.is_crowded(topic, author)
+
     def give(
         self,
         subscriber: Subscriber,

@@ -135,6 +135,10 @@ class Subscriptions:
             old = replayed and subscriber.began_after(publication.sent_at_s + self._lag_s(author), self._wall_clock())
             self._lists.give(subscriber, author, publication, value, old=old)
 
+    def is_crowded(self, topic: JoinedTopic, author: PeerId) -> bool:
+        """See `Subscribers.is_crowded`."""
+        return self._lists.is_crowded(topic.name, author)
+
     def missed(self, topic: JoinedTopic, author: PeerId, publication: Publication) -> None:
         """Record that a published message could not be delivered to the local subscribers of `topic`, so that each of
         them later gets a notice of the gap.

@@ -25,7 +25,9 @@ from rmb_peer.gossip.gap_notices import GapNotices
 from rmb_peer.gossip.gateway_transport import GatewayCarrier
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.membership import JoinedTopic, JoinedTopics
+from rmb_peer.gossip.packed_batches import PACKED_BYTES_MAX, PackedBatches
 from rmb_peer.gossip.publisher import Publisher
+from rmb_peer.gossip.quota import Quota
 from rmb_peer.gossip.signatures import Signatures, author_of
 from rmb_peer.gossip.store import TopicStore
 from rmb_peer.gossip.subscribers import count_too_old
@@ -200,7 +202,7 @@ class Topics:
             queues,
             store,
             wall_clock,
-            node.lacks,
+            self._expects,
             lambda author: author == me or self._denies(author),
             self._lags,
         )
@@ -214,6 +216,8 @@ class Topics:
             not_found=self._gaps.not_found,
             share=share,
         )
+        quota = Quota[JoinedTopic](PACKED_BYTES_MAX, lambda topic: self._is_closed(topic.id), share)
+        self._packed = PackedBatches(self._delivered, self._is_crowded, quota, tasks)
         relays.arrived = carrier.arrived
         relays.lost = self._lost
         relays.dated = self._lags.note
@@ -348,9 +352,17 @@ class Topics:
         if found is None:
             return
         if type(event) is Delivered:
-            self._delivered(found, event)
+            self._packed.add(found, event)
         elif isinstance(event, NeighborUp | NeighborDown):
             self._membership.changed(found, event)
+
+    def _is_crowded(self, topic: JoinedTopic, author: PeerId, life: int) -> bool:
+        return self._subscriptions.is_crowded(topic, author) or self._arrivals.is_crowded(topic, author, life)
+
+    def _expects(self, topic: TopicId, author: PeerId) -> bool:
+        """Return whether batches of a publisher are still being fetched, or wait to be unpacked."""
+        found = self._membership.by_id(topic)
+        return found is not None and (self._swarm.node.lacks(topic, author) or self._packed.holds(found, author))
 
     def _lost(self, peer: PeerId) -> None:
         self._bundles.discard(peer)
