@@ -37,6 +37,11 @@ class PackedBatches:
         self._waiting: dict[tuple[JoinedTopic, PeerId], list[tuple[int, int, Delivered]]] = {}
         self._order = count()
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether no batch waits."""
+        return not self._waiting
+
     def holds(self, topic: JoinedTopic, author: PeerId) -> bool:
         """Return whether batches of a publisher wait here."""
         return (topic, author) in self._waiting

@@ -7,7 +7,7 @@ import random
 import time
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Container, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.endpoint.endpoint import Endpoint
@@ -25,7 +25,7 @@ from rmb_peer.gossip.gap_notices import GapNotices
 from rmb_peer.gossip.gateway_transport import GatewayCarrier
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.membership import JoinedTopic, JoinedTopics
-from rmb_peer.gossip.packed_batches import PACKED_BYTES_MAX, PackedBatches
+from rmb_peer.gossip.packed_batches import PACKED_BYTES_MAX, POLL_S, PackedBatches
 from rmb_peer.gossip.publisher import Publisher
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.gossip.signatures import Signatures, author_of
@@ -52,6 +52,9 @@ if TYPE_CHECKING:
     from rmb_peer.gossip.partner_topics import TopicBorder
 
 TICK_S = 1.0
+
+FINISH_S_MAX = 3.0
+"""Seconds that a stop waits for received messages to reach their lists."""
 
 RATE_TICKS = 10
 """Number of maintenance intervals (`TICK_S`) over which a topic's message rate is averaged."""
@@ -147,6 +150,7 @@ class Topics:
         who = endpoint.who
         me = endpoint.who.twin_id
         self._me = me
+        self._is_stopping = False
         self._store = store
         self._excluded = registry.exclusions.current
         self._denies: Callable[[PeerId], bool] = lambda author: (
@@ -254,6 +258,15 @@ class Topics:
         self._publisher.flush()
         self._swarm.close()
         self._bundles.flush()
+
+    async def finish_deliveries(self) -> None:
+        """Let a received backlog reach the lists before a stop: its authors regard it as delivered."""
+        self._is_stopping = True
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FINISH_S_MAX):
+                while not self._packed.is_empty:  # noqa: ASYNC110 - it has a task for each publisher
+                    await asyncio.sleep(POLL_S)
+                await self._subscriptions.written()
 
     def use_peers(self, peers: Sequence[PeerId]) -> None:
         """Replace the bootstrap peers for every topic."""
@@ -404,6 +417,8 @@ class Topics:
             self._swarm.received(peer, message)  # the core declines it, so no key lookup is needed
             return
         if type(body) is Gossip:
+            if self._is_stopping:  # unconfirmed, it stays with its author
+                return
             if self._swarm.node.has_seen(topic.id, body.id):
                 self._count_duplicate(topic, body)
         elif type(body) is Digest and peer in topic.neighbors:

@@ -12,6 +12,7 @@ from rmb_peer.endpoint.answers import Answer
 from rmb_peer.gossip.core import codec
 from rmb_peer.gossip.core.messages import Join, Message
 from rmb_peer.gossip.core.publication import Publication, Reference, encode_batch, topic_id
+from rmb_peer.gossip.packed_batches import PACKED_BYTES_MAX
 from rmb_peer.protocol.pb import gossip_pb2 as pb
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.topic_messages import Subscription, read_message, write_subscription
@@ -98,6 +99,11 @@ async def test_a_flood_in_an_open_topic_costs_only_its_author(world):
     for batch in range(480):
         references = [Publication(1, 250 * batch + n, 1, None, b"", NOWHERE) for n in range(1, 251)]
         outsider.send(flooded, outsider.signed(flooded, 1, batch + 1, references))
+    # The flood stays packed until that quota is full too. Each of these batches then pushes out about one of it.
+    for batch in range(481, 481 + PACKED_BYTES_MAX // 12_000):
+        outsider.send(flooded, outsider.signed(flooded, 1, batch, [text(120_000 + batch, bytes(12_000))]))
+        if batch % 100 == 0:
+            assert await outsider.request("rmb.topic.data", bytes(31) + b"x") == 404  # paces the sender
     await until_counted(lambda counts: counts["received"] >= before + 120_000, site)
     for name, topic in (("payroll", closed), ("flooded", flooded)):
         member.send(topic, member.signed(topic, 1, 1, [large(member, 1, b"x" * 20_000), text(2)]))

@@ -114,6 +114,7 @@ async def test_who_does_not_read(net: Network) -> None:
     await subscribe(b, "slow")
     await joined(a, b, topic="slow")
     await b.redis.lpush(LIST, *["{}"] * keys.LIST_ENTRIES_MAX)
+    await b.redis.hdel(keys.TOPIC_READ_PREFIX + LIST, "reader")  # as if `joined` had read it long ago
     before = (await counted(b))["not delivered"]
     await publish(a, "slow", *"abc")
     assert len(await heard(a, 3)) == 3
