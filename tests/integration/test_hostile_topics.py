@@ -3,6 +3,7 @@
 import asyncio
 import os
 from pathlib import Path
+from unittest.mock import patch
 
 import blake3
 import pytest
@@ -12,12 +13,12 @@ from rmb_peer.endpoint.answers import Answer
 from rmb_peer.gossip.core import codec
 from rmb_peer.gossip.core.messages import Join, Message
 from rmb_peer.gossip.core.publication import Publication, Reference, encode_batch, topic_id
-from rmb_peer.gossip.packed_batches import PACKED_BYTES_MAX
 from rmb_peer.protocol.pb import gossip_pb2 as pb
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.topic_messages import Subscription, read_message, write_subscription
 from tests.support import hostile
 from tests.support.hostile_gossip import hostile_body
+from tests.support.processes import with_constants
 from tests.support.programs import network
 from tests.support.topic_peer import topic_peer
 from tests.support.topics import HTTP, counted, heard, publish, subscribe, until_counted
@@ -29,8 +30,16 @@ MEMBER, DENIED = 2, 4
 NOWHERE = Reference(bytes(32), 20_000)
 
 
+@pytest.fixture(scope="module")
+def small_quota(tmp_path_factory):
+    """Only a few batches can wait packed, so that a flood reaches the buffers behind them."""
+    constants = {"rmb_peer.gossip.packed_batches.PACKED_BYTES_MAX": 30_000}
+    with patch.dict(os.environ, with_constants(tmp_path_factory.mktemp("constants"), constants)):
+        yield
+
+
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def world(tmp_path_factory):
+async def world(tmp_path_factory, small_quota):
     """A gateway and three twins: a member of its closed topics, an outsider, and one that it denies."""
     lists = [word for name in ("payroll", "secrets", "staff") for word in ("--topic-members", f"{name}=1,{MEMBER}")]
     async with network(tmp_path_factory.mktemp("topics"), (*HTTP, *lists, "--deny", f"{DENIED}:*")) as net:
@@ -96,14 +105,9 @@ async def test_a_flood_in_an_open_topic_costs_only_its_author(world):
     flooded, closed = await enter(site, "flooded", outsider, member), await enter(site, "payroll", member)
     before = (await counted(site))["received"]
     outsider.responsive.clear()
-    for batch in range(480):
+    for batch in range(485):
         references = [Publication(1, 250 * batch + n, 1, None, b"", NOWHERE) for n in range(1, 251)]
         outsider.send(flooded, outsider.signed(flooded, 1, batch + 1, references))
-    # The flood stays packed until that quota is full too. Each of these batches then pushes out about one of it.
-    for batch in range(481, 481 + PACKED_BYTES_MAX // 12_000):
-        outsider.send(flooded, outsider.signed(flooded, 1, batch, [text(120_000 + batch, bytes(12_000))]))
-        if batch % 100 == 0:
-            assert await outsider.request("rmb.topic.data", bytes(31) + b"x") == 404  # paces the sender
     await until_counted(lambda counts: counts["received"] >= before + 120_000, site)
     for name, topic in (("payroll", closed), ("flooded", flooded)):
         member.send(topic, member.signed(topic, 1, 1, [large(member, 1, b"x" * 20_000), text(2)]))

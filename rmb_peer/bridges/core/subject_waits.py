@@ -9,8 +9,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from rmb_peer.runtime.lru import Lru
-
 TAKEN_S = 300.0
 """Seconds without progress that end a wait, if the consumer has been seen to take the subject's jobs."""
 
@@ -21,6 +19,7 @@ TRIAL_PAUSE_S = 3600.0
 """Seconds without trials after a wait has failed. Otherwise each subject of a stopped worker would cost a wait."""
 
 SUBJECTS_MAX = 10_000
+"""The number of recently used subjects that are remembered."""
 
 
 @dataclass(slots=True)
@@ -58,7 +57,7 @@ class SubjectWaits:
     """The progress of one queue's only consumer, by subject."""
 
     def __init__(self) -> None:
-        self._subjects: Lru[str, _Subject] = Lru(SUBJECTS_MAX)
+        self._subjects: dict[str, _Subject] = {}
         self._failed_s = -math.inf
 
     def counted(self, name: str, count: int, now_s: float) -> None:
@@ -92,6 +91,8 @@ class SubjectWaits:
         return False
 
     def _subject(self, name: str) -> _Subject:
-        subject = self._subjects.get(name) or _Subject()
-        self._subjects.put(name, subject)
+        subject = self._subjects.pop(name, None) or _Subject()
+        self._subjects[name] = subject
+        if len(self._subjects) > SUBJECTS_MAX:
+            del self._subjects[next(iter(self._subjects))]
         return subject
