@@ -24,7 +24,8 @@ keep_former_names(__name__)
 GAP_S = 60.0
 """Seconds to wait for a restarted publisher's missing messages from before the restart.
 
-Its new messages are held back meanwhile. The wait is extended while the missing ones are still being fetched.
+Its new messages are held back meanwhile. The wait is extended while the missing ones are still being fetched. If
+fetching them has already failed, only that extension applies.
 """
 
 WAITING_BYTES_MAX = 64 * 1024 * 1024
@@ -140,15 +141,21 @@ class Arrivals:
             else:
                 self._report_dropped(topic, author, arrival)
 
+    def is_crowded(self, topic: JoinedTopic, author: PeerId, life: int) -> bool:
+        """Return whether more of an incarnation should stay packed. An earlier one may be what the buffer waits for."""
+        if not self._quota.is_crowded(topic, author):
+            return False
+        _, _, first = self._waiting[topic, author][0]
+        return life >= first.life
+
     async def _deliver_in_order(self, topic: JoinedTopic, author: PeerId) -> None:
         waiting = self._waiting[topic, author]
         clock = asyncio.get_running_loop().time
         moved_s = clock()
         while waiting:
             first = waiting[0][-1]
-            if _is_early(topic.positions.get(author), first) and (
-                clock() < moved_s + GAP_S or self._lacks(topic.id, author)
-            ):
+            may_appear = author not in topic.given_up and clock() < moved_s + GAP_S
+            if _is_early(topic.positions.get(author), first) and (may_appear or self._lacks(topic.id, author)):
                 await asyncio.sleep(0.05)
                 continue
             heapq.heappop(waiting)
@@ -158,6 +165,7 @@ class Arrivals:
             )
             if publication is None:
                 topic.counts["not found"] += 1
+                topic.give_up(author)
                 self._not_found(topic, author, first)
             else:
                 self._deliver(topic, author, first, publication)
@@ -188,8 +196,11 @@ class Arrivals:
         now = Position(publication.epoch, publication.number, arrival.life, arrival.batch)
         last = topic.positions.pop(author, now)
         topic.positions[author] = max(last, now) if now.epoch == last.epoch else now  # epochs have no order
+        topic.given_up.discard(author)
         if len(topic.positions) > AUTHORS_MAX:
-            del topic.positions[next(iter(topic.positions))]
+            oldest = next(iter(topic.positions))
+            del topic.positions[oldest]
+            topic.given_up.discard(oldest)
         if now.epoch == last.epoch and now.number > last.number + 1:
             topic.counts["missed"] += now.number - last.number - 1
 

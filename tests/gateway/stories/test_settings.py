@@ -21,7 +21,7 @@ from tests.gateway.stories.steps import (
     subscribe,
 )
 from tests.support.processes import run_here
-from tests.support.stepped.stories import story
+from tests.support.stepped.stories import eventually, story
 
 pytestmark = pytest.mark.slow
 
@@ -106,4 +106,7 @@ async def test_topics_cannot_reach_their_sites(network):
     await publish(shop, "news", 1)
     await comes(hq, "topic_list_full")
     await hq.redis.delete("news")
+    await eventually(lambda: [problem.code for problem in hq.listed()], equals=["topic_messages_dropped"])
+    assert "has lost 1 of" in (await comes(hq, "topic_messages_dropped")).cause
+    await restart(hq)
     await healthy(hq)
