@@ -36,9 +36,13 @@ class Machine:
         return self.program_pids | {self.redis_pid}
 
     async def stored_bytes(self) -> int:
-        """Return the memory that Redis uses, without its buffers for clients and for the append-only file."""
-        info = await self.redis.info("memory")
-        return info["used_memory"] - info["mem_clients_normal"] - info["mem_aof_buffer"]
+        return await stored_bytes(self.redis)
+
+
+async def stored_bytes(redis: Redis) -> int:
+    """Return the memory that Redis uses, without its buffers for clients and for the append-only file."""
+    info = await redis.info("memory")
+    return info["used_memory"] - info["mem_clients_normal"] - info["mem_aof_buffer"]
 
 
 class ReadmeNetwork:

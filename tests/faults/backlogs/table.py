@@ -1,0 +1,60 @@
+"""The rows, and the sizes of their backlogs. tests/faults/README.md names the counts that each full size exceeds."""
+
+import asyncio
+import time
+from collections.abc import Iterable
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.faults.backlogs import gateway_rows, nats_rows, px_rows
+from tests.faults.backlogs.row import Row
+
+AT_ONCE = 3
+
+
+class Sized(NamedTuple):
+    row: type[Row]
+    small: int
+    full: int
+
+
+ROWS = {
+    "retries": Sized(gateway_rows.Retries, 1200, 54_000),
+    "durable": Sized(gateway_rows.Durable, 2500, 54_000),
+    "remaphore": Sized(nats_rows.Signals, 500, 10_500),
+    "scheduled": Sized(gateway_rows.Scheduled, 1200, 24_900),
+    "topics": Sized(gateway_rows.Topics, 12_000, 70_000),
+    "ordered-list": Sized(gateway_rows.OrderedList, 1200, 70_000),
+    "limited-queue": Sized(nats_rows.LimitedQueue, 1200, 10_500),
+    "bridged-queue": Sized(nats_rows.BridgedQueue, 1200, 105_000),
+    "bridged-log": Sized(nats_rows.BridgedLog, 2500, 105_000),
+    "px-pipe": Sized(px_rows.Pipe, 2500, 70_000),
+    "px-named-pipe": Sized(px_rows.NamedPipe, 2500, 70_000),
+    "px-file": Sized(px_rows.File, 2500, 70_000),
+    "px-socket": Sized(px_rows.Socket, 2500, 70_000),
+    "px-tail": Sized(px_rows.Tail, 2500, 70_000),
+}
+"""The slowest come first, because several run at once."""
+
+
+async def check(name: str, folder: Path, turns: asyncio.Semaphore, *, is_small: bool) -> list[str]:
+    """Run a row in a new directory below `folder`. Print its outcome, and return what went wrong."""
+    row, small, full = ROWS[name]
+    count, restarts_at = (small, [0]) if is_small else (full, [0, 0.5])
+    (folder / name).mkdir(parents=True)
+    async with turns:
+        began_s = time.monotonic()
+        failures = await row(folder / name).run(count, restarts_at)
+    outcome = "; ".join(failures) or "passed"
+    print(f"{name}, {count:,} messages, {time.monotonic() - began_s:.0f} s: {outcome}", flush=True)
+    return failures
+
+
+async def failed_rows(
+    names: Iterable[str], folder: Path, *, is_small: bool, at_once: int = AT_ONCE
+) -> dict[str, list[str]]:
+    """Run these rows, and return the failures by row."""
+    turns = asyncio.Semaphore(at_once)
+    async with asyncio.TaskGroup() as group:
+        tasks = {name: group.create_task(check(name, folder, turns, is_small=is_small)) for name in names}
+    return {name: task.result() for name, task in tasks.items() if task.result()}
