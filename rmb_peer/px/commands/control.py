@@ -172,9 +172,14 @@ def tail(settings: Settings, first: int) -> int:
         if is_removed(talk.ask(status=True)):
             print(f"px: {REMOVED.format(settings.name)}", file=sys.stderr)
         talk.socket.sendall(json_line({"follow": first}))
+        unprinted = bytearray()  # the member may stop within a line
         while data := talk.socket.recv(READ_BYTES):
-            sys.stdout.buffer.write(data)
-            sys.stdout.flush()
+            lines, line_feed, begun = data.rpartition(b"\n")
+            if line_feed:
+                sys.stdout.buffer.write(unprinted + lines + line_feed)
+                sys.stdout.flush()
+                unprinted.clear()
+            unprinted += begun
     raise NoAnswer(f"the member {settings.name} has stopped")
 
 
@@ -270,6 +275,8 @@ def describe(answer: dict[str, Any]) -> list[str]:
     if answer["recovered"]:
         lines.append(f"the cluster {answer['cluster']} was recovered after number {answer['recovered']['number']}")
     lines += [f"{name} is {behind} batches behind" for name, behind in answer["slots_behind"].items() if behind]
+    unread = answer.get("unread", {})
+    lines += [f"a reader of the {way} is {count} messages behind" for way, count in unread.items() if count]
     lines += [f"{name} answers pings within {ms} ms" for name, ms in answer["guests_ms"].items()]
     return lines + problems
 
