@@ -17,15 +17,15 @@ ALWAYS = r"tests/(test_(?!helm|parsing_memory|forks)|runtime/test_former_names|m
 
 FEATURES = {
     # the start of a path below rmb_peer/: words in the names of its tests, pages and help texts
-    "bridges/|commands/(bridge|rhio|shared/bridge)": "bridge|rhio|s3",
+    "bridges/|commands/(bridge|rhio|shared/bridge)": "bridge|rhio|s3|faults/backlogs",
     "bao/|commands/bao": "bao|bridges/objects",
-    "remaphore/": "remaphore",
-    "px/|commands/px": "px|order|replicated|shared.registry",
-    "order/|(commands|sdk)/order": "order",
-    "gossip/|(commands|sdk)/topic": "gossip|topic|direct",
+    "remaphore/": "remaphore|faults/backlogs",
+    "px/|commands/px": "px|order|replicated|shared.registry|faults/backlogs",
+    "order/|(commands|sdk)/order": "order|faults/backlogs",
+    "gossip/|(commands|sdk)/topic": "gossip|topic|direct|faults/backlogs",
     "direct/": "direct",
     "http/|connections/|commands/(proxy|forward|tunnel)": "(?<!relay/)(http|connections)|proxy|forward|tunnel|tcp",
-    "durable/|commands/(send|cancel)": "durable|send|cancel|dead|full_redis|tests/clients/",
+    "durable/|commands/(send|cancel)": "durable|send|cancel|dead|full_redis|tests/clients/|faults/backlogs",
     "streaming/": "(?<!bridges/test_)stream|tests/http|tests/connections",
     "apps/|commands/app": "app|workers|tests/clients/",
     "testing/": "testing",

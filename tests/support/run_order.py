@@ -22,6 +22,7 @@ _WHOLLY_SLOW = re.compile(r"^pytestmark = [^#\n]*pytest\.mark\.(slow|long_simula
 SLOW_FIRST = (
     "direct/test_on_loopback.py",
     "faults/shops/test_day.py",
+    "faults/backlogs",
     "manual",
     "workers",
     "clients",
