@@ -45,6 +45,7 @@ class Figures:
 class System(Row):
     """`senders` are the programs at the site where the backlog waits."""
 
+    absent = OFFICE
     senders: tuple[str, ...]
 
     async def stored_bytes(self) -> int:
@@ -94,7 +95,6 @@ class Gateways(System):
 
 
 class Bridges(BridgedLog, System):
-    absent = OFFICE
     senders = ("source", "shop")
 
 

@@ -2,16 +2,17 @@
 
 import asyncio
 import os
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import nats
 from nats.js import JetStreamContext
 
-from rmb_peer.remaphore.core.envelopes import MessageDraft
-from rmb_peer.remaphore.diagnostics import StderrWriter
+from rmb_peer.remaphore.core import subjects, wire
+from rmb_peer.remaphore.core.envelopes import MessageDraft, sign
+from rmb_peer.remaphore.durable import DurableMessages
 from rmb_peer.remaphore.links import Dialer
-from rmb_peer.remaphore.sending import Outgoing, PendingPublish
 from tests.faults.backlogs.programs import OFFICE, Programs
 from tests.faults.backlogs.records import PAUSE_S
 from tests.faults.backlogs.row import Row
@@ -88,7 +89,7 @@ class LimitedQueue(BridgedQueue):
 
 
 class Signals(Row):
-    """A named receiver runs a script for each durable signal. The sender is the code of `-s`, without its start."""
+    """A named receiver runs a script for each durable signal. The test sends as `-s` does, but over one connection."""
 
     absent = "reader"
 
@@ -113,16 +114,14 @@ class Signals(Row):
     async def send(self, author: str, texts: list[str]) -> None:
         settings = self._nodes.settings(author)
         connection = await asyncio.wait_for(Dialer(settings.servers, settings.credentials).dial(), PATIENCE_S)
+        subject = subjects.subject(settings.subject, "")
         try:
+            bucket = await DurableMessages.open(connection, settings, 0, sends=True)
             for text in texts:
-                draft = MessageDraft(
-                    destination=OFFICE.encode(),
-                    verb=b"ping",
-                    payload=text.encode(),
-                    wants_reply=False,
-                    uuid=os.urandom(12),
-                )
-                outgoing = Outgoing(settings, settings.identities[0], draft, f"{settings.subject}.all", 0)
-                await PendingPublish(outgoing, StderrWriter("remaphore")).publish(connection)
+                draft = MessageDraft(OFFICE.encode(), b"ping", text.encode(), wants_reply=False, uuid=os.urandom(12))
+                encoded = sign(settings.identities[0], draft, time.time_ns())
+                await bucket.keep(subject, wire.parse(encoded), encoded)
+                await connection.publish(subject, encoded)
+            await connection.flush()
         finally:
             await connection.close()

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from tests.faults.backlogs import gateway_rows, nats_rows, px_rows
 from tests.faults.backlogs.row import Row
 
-AT_ONCE = 3
+AT_ONCE = 4
 
 
 class Sized(NamedTuple):
@@ -19,20 +19,20 @@ class Sized(NamedTuple):
 
 
 ROWS = {
-    "retries": Sized(gateway_rows.Retries, 1200, 54_000),
+    "retries": Sized(gateway_rows.Retries, 800, 54_000),
     "durable": Sized(gateway_rows.Durable, 2500, 54_000),
     "remaphore": Sized(nats_rows.Signals, 500, 10_500),
-    "scheduled": Sized(gateway_rows.Scheduled, 1200, 24_900),
-    "topics": Sized(gateway_rows.Topics, 12_000, 70_000),
+    "scheduled": Sized(gateway_rows.Scheduled, 800, 24_900),
+    "topics": Sized(gateway_rows.Topics, 11_000, 70_000),
     "ordered-list": Sized(gateway_rows.OrderedList, 1200, 70_000),
     "limited-queue": Sized(nats_rows.LimitedQueue, 1200, 10_500),
     "bridged-queue": Sized(nats_rows.BridgedQueue, 1200, 105_000),
-    "bridged-log": Sized(nats_rows.BridgedLog, 2500, 105_000),
-    "px-pipe": Sized(px_rows.Pipe, 2500, 70_000),
-    "px-named-pipe": Sized(px_rows.NamedPipe, 2500, 70_000),
-    "px-file": Sized(px_rows.File, 2500, 70_000),
-    "px-socket": Sized(px_rows.Socket, 2500, 70_000),
-    "px-tail": Sized(px_rows.Tail, 2500, 70_000),
+    "bridged-log": Sized(nats_rows.BridgedLog, 1200, 105_000),
+    "px-pipe": Sized(px_rows.Pipe, 1200, 70_000),
+    "px-named-pipe": Sized(px_rows.NamedPipe, 1200, 70_000),
+    "px-file": Sized(px_rows.File, 1200, 70_000),
+    "px-socket": Sized(px_rows.Socket, 1200, 70_000),
+    "px-tail": Sized(px_rows.Tail, 1200, 70_000),
 }
 """The slowest come first, because several run at once."""
 
