@@ -19,9 +19,10 @@ from tests.benchmarks.machine import children, resident_bytes
 from tests.benchmarks.readme_network import stored_bytes
 from tests.faults.backlogs.gateway_rows import DURABLE, redis_of, submit
 from tests.faults.backlogs.nats_rows import BridgedLog, add_stream, jetstream, start_worker
-from tests.faults.backlogs.programs import OFFICE, PYTHON, command
+from tests.faults.backlogs.programs import OFFICE, PYTHON
 from tests.faults.backlogs.row import ALL, Row
 from tests.support.ports import server_port
+from tests.support.processes import run_peer
 
 GROWTH_MAX = 1.2
 """Ten times the backlog may take twelve times the memory and time."""
@@ -91,7 +92,13 @@ class Gateways(System):
 
     async def time_commands(self) -> dict[str, float]:
         lines = (["status"], ["queues"], ["where", self._last_uid])
-        return {line[0]: await seconds(command("rmb_peer", *line, "--config", self.folder / "shop")) for line in lines}
+        return {line[0]: await seconds(self._inspect(*line)) for line in lines}
+
+    async def _inspect(self, *words: str) -> None:
+        """The output must name the destination. The exit code is not 0 for a message that still waits."""
+        ended = await run_peer(*words, "--config", str(self.folder / "shop"))
+        if OFFICE.encode() not in ended.out:
+            raise BenchmarkFailed(f"{words[0]} does not show the backlog: {ended}")
 
 
 class Bridges(BridgedLog, System):
