@@ -70,6 +70,7 @@ class System(Row):
 
 class Gateways(System):
     senders = ("shop",)
+    reader_stops_with = OFFICE
 
     async def set_up(self) -> None:
         await self.programs.start_network("shop", OFFICE)

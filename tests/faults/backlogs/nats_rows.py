@@ -55,6 +55,7 @@ class BridgedLog(Row):
     The reader stops for as long as its server does, because NATS itself repeats a job whose acknowledgement it missed.
     """
 
+    reader_stops_with = "target"
     retention = "limits"
     per_subject_max = -1
 
@@ -68,16 +69,6 @@ class BridgedLog(Row):
 
     async def send(self, author: str, texts: list[str]) -> None:
         await publish(self._source_url, texts)
-
-    async def stop(self, name: str) -> None:
-        if name == "target":
-            await super().stop("reader")
-        await super().stop(name)
-
-    async def start(self, name: str) -> None:
-        await super().start(name)
-        if name == "target":
-            await super().start("reader")
 
 
 class BridgedQueue(BridgedLog):

@@ -20,11 +20,13 @@ class Row(ABC):
         authors: who sends. They share the backlog equally.
         absent: the program that is down while the backlog grows.
         is_ordered: whether each author's order is promised.
+        reader_stops_with: a program without which the reader must not run.
     """
 
     authors: Sequence[str] = ("shop",)
     absent = "relay"
     is_ordered = True
+    reader_stops_with = ""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -43,10 +45,14 @@ class Row(ABC):
         """Return when all these messages are accepted."""
 
     async def stop(self, name: str) -> None:
+        if name == self.reader_stops_with:
+            await self.programs["reader"].stop()
         await self.programs[name].stop()
 
     async def start(self, name: str) -> None:
         await self.programs[name].start()
+        if name == self.reader_stops_with:
+            await self.programs["reader"].start()
 
     async def build_backlog(self, count: int) -> None:
         await self.stop(self.absent)
