@@ -337,6 +337,8 @@ class Pipes:
             elif self._is_stopping:
                 wanted = await call(partial(output.shorten, data))
                 is_shortened = True
+                if len(wanted) < len(data):
+                    event(_log, logging.WARNING, "the output has unread lines; the next start prints them")
             elif output.problem:
                 await asyncio.sleep(RETRY_WRITE_S)
         return True
