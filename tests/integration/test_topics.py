@@ -131,9 +131,9 @@ async def test_who_does_not_read(net: Network) -> None:
 async def test_the_end_of_a_subscription(net: Network) -> None:
     """`exp` 0 ends it."""
     a = net.sites[0]
-    await subscribe(a, "end")
     await subscribe(a, "end", "other")
     await a.redis.lpush(keys.SUBSCRIPTIONS, b'{"ver":1,"top":"end","ret":"other","exp":0}')
+    await subscribe(a, "end")  # subscriptions are in order with each other, but not with publications
     await publish(a, "end", "x")
     assert len(await heard(a, 1)) == 1
     assert await a.redis.llen("other") == 0
