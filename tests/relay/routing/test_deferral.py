@@ -190,7 +190,11 @@ async def test_a_burst_waits_for_the_outbox_to_another_relay(tmp_path: Path) -> 
 async def test_a_burst_waits_for_a_mailbox_at_another_relay_and_delays_nobody_else(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, entries_max: int
 ) -> None:
-    """The office reads between two batches, because room that appears during one can reorder it (a known limit)."""
+    """The office reads between two batches, because room that appears during one can reorder it (a known limit).
+
+    Batches must not overlap, or the gate could hold one that was chosen before the rejection of another.
+    """
+    monkeypatch.setattr("relay.federation.outbound.batches.OVERLAP_AFTER_S", 3600)
     monkeypatch.setattr(queue_load, "STALLED_S", 3600)
     monkeypatch.setitem(LIMITS, "count", (LIMITS["count"][0], 1))
     batches = Gate(monkeypatch, Batches, "_deliver")
