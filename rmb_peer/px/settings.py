@@ -27,7 +27,7 @@ KEEP_S = 7 * 24 * 3600
 NUMBER_MAX = 1 << 53
 LOG_KEYS = (
     *("data", "in", "out", "socket", "format", "carrier", "beat_ms", "message_bytes_max"),
-    *("keep_bytes", "keep_s", "reader", "changes_need_majority", "guests", "compression"),
+    *("keep_bytes", "keep_s", "reader", "changes_need_majority", "guests", "compression", "wait_for_reader"),
 )
 _COMMENT_PREFIXES = ("_", "#", "//", "$", "comment")
 CARRIERS = ("quic", "tcp")
@@ -66,6 +66,7 @@ class Settings:
         output: where committed messages are printed: `-` for standard output, empty for nowhere, or the path of a file.
         first: the message number at which the output starts; 0 resumes after the last printed message.
         until_eof: whether the member stops once all its input lines have been committed and printed.
+        wait_for_reader: whether a line in an output pipe counts as printed only once it has been read.
         guests: whether nodes of the older px implementation, which present no certificate, may connect.
         compression: `auto` compresses messages to other members on slow links; `off` neither sends nor accepts them.
         warnings: probable mistakes in the file that do not prevent startup.
@@ -97,6 +98,7 @@ class Settings:
     guests: bool = True
     warnings: tuple[str, ...] = field(default=(), compare=False)
     compression: str = "auto"
+    wait_for_reader: bool = True
 
     def readers(self) -> frozenset[str]:
         """Return the names of the other members that this file marks as read-only (non-voting)."""
@@ -290,6 +292,7 @@ def read_settings(path: Path) -> Settings:
         keep_s=log.number("keep_s", 1, NUMBER_MAX, KEEP_S),
         reader=log.get("reader", bool, "true or false", False),
         changes_need_majority=log.get("changes_need_majority", bool, "true or false", False),
+        wait_for_reader=log.get("wait_for_reader", bool, "true or false", True),
         guests=log.get("guests", bool, "true or false", True),
         compression=log.choice("compression", COMPRESSIONS),
     )

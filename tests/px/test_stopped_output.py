@@ -103,6 +103,15 @@ async def test_a_stop_fails_if_the_reader_never_takes_the_rest_of_a_line(members
     assert printed(members) == 0
 
 
+@pytest.mark.parametrize("count", [10, len(SHORT)])
+async def test_unread_lines_stay_in_the_pipe_on_request(members, start, count) -> None:
+    reader = await start("pipe", SHORT[:count], wait_for_reader=False)
+    await until(lambda: bytes_in_pipe(reader.fileno()) >= 10_000)
+    await members.stop("a")
+    assert printed(members) >= 10
+    assert reader.read().splitlines() == SHORT[: printed(members)]
+
+
 async def test_a_parent_may_read_after_the_member_has_reached_the_end_of_its_input(members, start) -> None:
     reader = await start("pipe", SHORT[:3], until_eof=True)
     await until(members.tasks["a"].done)

@@ -193,7 +193,8 @@ class Output(_End):
         The caller must pass the result to `write`, which completes that line.
         """
         if self._is_pipe and self._file >= 0:
-            self._written -= take_back(self._file, data[: self._written])
+            if self.waits_for_reader:
+                self._written -= take_back(self._file, data[: self._written])
             enlarge(self._file)
         self.waits_for_reader = False
         return data[: data.index(b"\n", self._written - 1) + 1] if self._written else b""
