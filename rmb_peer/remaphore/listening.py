@@ -58,6 +58,7 @@ class Listener:
         self._retention_ns = retention_ns
         self._has_timeout = has_timeout
         self._has_connected = False
+        self.last_error: LinkError | None = None
         self._server_behind_ns = 0
         self._may_read_next = True
         self._up = asyncio.Event()
@@ -215,7 +216,7 @@ async def until_ready(listener: Listener, running: asyncio.Future[None], deadlin
         deadline_s: the deadline in event loop time; `None` waits forever.
 
     Raises:
-        LinkError: `listener.run` ended with a fatal NATS error.
+        LinkError: `listener.run` ended with a fatal NATS error, or has waited in vain for a quorum.
     """
     ready = asyncio.ensure_future(listener.ready.wait())
     try:
@@ -225,6 +226,8 @@ async def until_ready(listener: Listener, running: asyncio.Future[None], deadlin
         if running.done():
             running.result()
             raise LinkError("nats: connection closed")
+        if listener.last_error is not None and not listener.ready.is_set():
+            raise listener.last_error
         return listener.ready.is_set()
     finally:
         ready.cancel()

@@ -133,7 +133,7 @@ async def test_a_lock_waits_for_a_leader_behind_a_single_address(tmp_path, monke
         assert await retries_of_lock(tmp_path, [server.url.replace("//", "//u:p@")], "JetStream|timeout")
 
 
-def start_waiter(kind, folder, url, lines):
+def start_waiter(kind, folder, url, lines, listeners=None):
     """Start a lock or a durable receiver that has a timeout, and logs to `lines`."""
     settings = Nodes(folder, url, ["a"]).settings("a")
     dialer = links.Dialer([url], "")
@@ -142,9 +142,10 @@ def start_waiter(kind, folder, url, lines):
         options = locking.LockOptions(settings, "job", 30, int(NEVER_S * 1e9), ["true"])
         return asyncio.ensure_future(locking.lock(options, dialer, notes))
     intake = SimpleNamespace(subscribing=list, arrived=print)
-    return asyncio.ensure_future(
-        listening.Listener(settings, dialer, "s", None, intake, notes, 0, has_timeout=True).run()
-    )
+    listener = listening.Listener(settings, dialer, "s", None, intake, notes, 0, has_timeout=True)
+    if listeners is not None:
+        listeners.append(listener)
+    return asyncio.ensure_future(listener.run())
 
 
 @pytest.mark.slow
@@ -155,8 +156,11 @@ async def test_a_waiter_with_a_timeout_outlasts_a_missing_quorum(tmp_path, monke
     monkeypatch.setattr(durable, "JETSTREAM_S", 0.1)
     alone = f'cluster {{ name: c, listen: "127.0.0.1:{server_port()}", routes: ["nats://127.0.0.1:{CLOSED}"] }}'
     async with nats(tmp_path, alone) as server:
-        waiter = start_waiter(kind, tmp_path, server.url.replace("//", "//u:p@"), lines := [])
+        waiter = start_waiter(kind, tmp_path, server.url.replace("//", "//u:p@"), lines := [], listeners := [])
         await until(lambda: len(lines) >= 3 or waiter.done())
+        for listener in listeners:  # its timeout is an error of NATS, and not a missing signal
+            with pytest.raises(links.LinkError):
+                await listening.until_ready(listener, waiter, 0)
         assert waiter.cancel()
         await asyncio.wait({waiter})
 
