@@ -2,6 +2,7 @@
 
 import argparse
 import base64
+import re
 import sys
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
@@ -18,6 +19,7 @@ from rmb_peer.commands.shared.command_line import (
 )
 from rmb_peer.commands.shared.payload_text import as_text, json_field, one_line, printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, is_confirmed, print_json, with_store
+from rmb_peer.durable.endings import Ending
 from rmb_peer.runtime.configuration.quantities import read_duration
 from rmb_peer.runtime.configuration.settings import flag_type
 from rmb_peer.runtime.display.durations import span_text
@@ -45,6 +47,9 @@ TABLE_ROWS_MAX = 1000
 COMPLAINTS_MAX = 10
 """Number of letters that were not retried for which the reason is printed."""
 
+ACKNOWLEDGED = ("failed", "dropped", "rollback", "count-limit", "bytes-limit", "durable-limit", "copies-limit")
+"""The choices of `acknowledge --only`."""
+
 _EPILOG = f"""\
 examples:
   rmb-peer dead list
@@ -55,6 +60,7 @@ examples:
   rmb-peer dead retry 1760000000000-0
   rmb-peer dead retry --all --kind response
   rmb-peer dead retry --all --site lisbon --command orders.new
+  rmb-peer dead retry --all --unacknowledged --ending undelivered
   rmb-peer dead purge --older-than 604800
   rmb-peer dead purge --all --command ping --dry-run
   rmb-peer dead purge --all
@@ -70,6 +76,10 @@ retry atomically moves a dead letter back to its source or target list. A reques
 `exp` still apply. A message from another gateway that could not be verified cannot be retried: its
 sender has to send it again. Durable messages are retried in their original order. With --all, retry waits for room in
 lists and quotas; letters that get none stay.
+
+retry --all also resends what you have acknowledged, what the receiver has cancelled, and work that may be done. The
+command that `status` offers is narrower. list and show have each durable message's ending, and the state of its work:
+not run, failed, or may be done. A received message stays if another one has taken its idempotency key.
 
 When a site is removed or no longer shared, its unfinished requests become dead letters. retry leaves them, unless you
 add --any-sender. After a restore, retry --all leaves earlier messages, which may have run, unless you add --restored.
@@ -101,13 +111,18 @@ def build_parser() -> argparse.ArgumentParser:
             action.add_argument(
                 "--group",
                 action=argparse.BooleanOptionalAction,
-                help="one row for each site, command and reason (default: only on a terminal, and without --json)",
+                help="one row for each site, command, ending and reason (default: on a terminal, without --json)",
             )
-        elif name != "acknowledge":
+        elif name == "acknowledge":
+            action.add_argument(
+                "--only", metavar="REPORT", choices=ACKNOWLEDGED, help=f"only one of: {', '.join(ACKNOWLEDGED)}"
+            )
+            action.add_argument("--until", metavar="ID", type=_letter_id, help="no failed message after this letter")
+        else:
             action.add_argument("--dry-run", action="store_true", help="change nothing, only count")
             which = action.add_mutually_exclusive_group(required=True)
             which.add_argument("ids", metavar="ID", nargs="*", default=[], help="ids shown by `list`")
-            which.add_argument("--all", action="store_true", help="every dead letter (of --kind, --site and --command)")
+            which.add_argument("--all", action="store_true", help="every dead letter that the other flags select")
             if name == "purge":
                 which.add_argument(
                     "--older-than",
@@ -128,12 +143,30 @@ def build_parser() -> argparse.ArgumentParser:
                 help=f"with --all: how long to wait for a full list or quota to move (default {TIMEOUT_S_DEFAULT:g})",
             )
         if name in ("list", "retry", "purge"):
-            add_selection_flags(action, "only messages to or from these sites")
-            action.add_argument(
-                "--kind", choices=("request", "response", "received", "record", "unfinished"), help="only this kind"
-            )
+            _add_filters(action)
         add_store_flags(action)
     return parser
+
+
+def _add_filters(action: argparse.ArgumentParser) -> None:
+    add_selection_flags(action, "only messages to or from these sites")
+    action.add_argument(
+        "--kind", choices=("request", "response", "received", "record", "unfinished"), help="only this kind"
+    )
+    endings = [ending.value.label for ending in Ending if ending.value.letter_at]
+    action.add_argument(
+        "--ending", metavar="ENDING", choices=endings, help=f"only durable messages that ended as: {', '.join(endings)}"
+    )
+    action.add_argument(
+        "--unacknowledged", action="store_true", help="only the failed durable messages that `status` counts"
+    )
+    action.add_argument("--until", metavar="ID", type=_letter_id, help="no letter that was stored after this one")
+
+
+def _letter_id(text: str) -> str:
+    if not re.fullmatch(r"[1-9][0-9]{0,19}-(0|[1-9][0-9]{0,19})", text):
+        raise argparse.ArgumentTypeError(f"not a dead letter's id; `{PROG} list --no-group` shows them")
+    return text
 
 
 def main(argv: list[str]) -> int:
@@ -161,12 +194,12 @@ def _list(store: "StoreReader", arguments: argparse.Namespace) -> int:
         for letter in letters:
             print_json(_as_json(letter))
     else:
-        heads = ("id", "time", "kind", "bytes", "reason")
+        heads = ("id", "time", "kind", "bytes", "ending", "work", "reason")
         rows = map(_row, letters)
         first = list(islice(rows, TABLE_ROWS_MAX + 1))
         if len(first) > TABLE_ROWS_MAX:
             for row in chain([heads], first, rows):
-                print("{:17}  {:23}  {:10}  {:>8}  {}".format(*row))
+                print("{:17}  {:23}  {:10}  {:>8}  {:11}  {:11}  {}".format(*row))
         elif first:
             print_table(heads, first, numbers={3})
         else:
@@ -186,27 +219,30 @@ def _print_groups(store: "StoreReader", letters: "Iterator[Letter]", as_json: bo
         rows = [
             (
                 str(one.letters),
-                *(printable(text) or "-" for text in (one.site, one.command, one.reason)),
+                *(printable(text) or "-" for text in (one.site, one.command, one.reason, one.ending, one.work)),
                 span_text(max(0.0, now_s - one.at_s)),
                 one.id,
             )
             for one in groups
         ]
-        print_table(("letters", "site", "command", "reason", "age", "newest"), rows, numbers={0})
+        print_table(("letters", "site", "command", "reason", "ending", "work", "age", "newest"), rows, numbers={0})
         print(f"\n`{PROG} list --no-group` lists each letter, with its id.")
     else:
         print("no dead letters")
 
 
 def _row(letter: "Letter") -> tuple[str, ...]:
+    from rmb_peer.inspection.dead_groups import ending_texts
     from rmb_peer.inspection.store_reader import clock_text
 
     reason = printable(without_wire_prefix(letter.reason))
     short = reason if len(reason) <= REASON_CHARS else reason[: REASON_CHARS - 1] + "…"
-    return letter.id, clock_text(letter.at_s), printable(letter.kind), str(len(letter.raw)), short
+    ending, work = (text or "-" for text in ending_texts(letter))
+    return letter.id, clock_text(letter.at_s), printable(letter.kind), str(len(letter.raw)), ending, work, short
 
 
 def _show(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    from rmb_peer.inspection.dead_groups import ending_texts
     from rmb_peer.inspection.store_reader import clock_text
 
     letter = store.letter(arguments.ids[0])
@@ -215,12 +251,14 @@ def _show(store: "StoreReader", arguments: argparse.Namespace) -> int:
     if arguments.json:
         print_json(_as_json(letter))
         return EXIT_OK
+    ending, work = ending_texts(letter)
     print_fields(
         {
             "id": letter.id,
             "time": clock_text(letter.at_s),
             "kind": letter.kind,
             "reason": printable(without_wire_prefix(letter.reason)),
+            **({"ending": ending, "work": work} if ending else {}),
             "message": printable(letter.uid) or "unknown",
             "retry puts it into": printable(letter.goes_back_to or "nothing: only its sender can send it again"),
             "content": one_line(letter.raw),
@@ -267,27 +305,24 @@ def _acknowledge(store: "StoreReader", arguments: argparse.Namespace) -> int:
     from rmb_peer.queues.dead.dead_totals import FAILED_FIELD, ROLLBACK_FIELD
 
     totals = store.dead_totals()
-    fields: dict[str, int | str] = {**totals.acknowledgement()}
-    failed, latest = store.dead.durable_after(totals.text(FAILED_FIELD))
-    if failed:
-        fields[FAILED_FIELD] = latest
-    if (mark := rollback_mark(store.gateway_state()["live"])) and mark != totals.text(ROLLBACK_FIELD):
+    fields: dict[str, int | str] = {**totals.acknowledgement(arguments.only)}
+    dropped = {cause: count for cause, count in totals.unacknowledged().items() if f"acknowledged:{cause}" in fields}
+    near = [name for name in totals.near_limits() if f"accepted:{name}" in fields]
+    failed = 0
+    if arguments.only in (None, "failed"):
+        failed, newest = store.dead.failures(totals.text(FAILED_FIELD), 1, arguments.until)
+        if newest:
+            fields[FAILED_FIELD] = newest[0]
+    mark = rollback_mark(store.gateway_state()["live"])
+    if arguments.only in (None, "rollback") and mark and mark != totals.text(ROLLBACK_FIELD):
         fields[ROLLBACK_FIELD] = mark
     store.dead.acknowledge(fields)
     if arguments.json:
-        print_json(
-            {
-                "dropped": totals.unacknowledged(),
-                "near_limits": totals.near_limits(),
-                "failed": failed,
-                "rollback": ROLLBACK_FIELD in fields,
-            }
-        )
+        print_json({"dropped": dropped, "near_limits": near, "failed": failed, "rollback": ROLLBACK_FIELD in fields})
     else:
-        dropped = sum(totals.unacknowledged().values())
-        near = len(totals.near_limits())
+        counts = f"{sum(dropped.values())} dropped, {len(near)} of the limits nearly reached, {failed} failed"
         rollback = ", and that Redis lost data" if ROLLBACK_FIELD in fields else ""
-        print(f"acknowledged: {dropped} dropped, {near} of the limits nearly reached, {failed} failed{rollback}")
+        print(f"acknowledged: {counts}{rollback}")
     return EXIT_OK if not fields or is_confirmed(PROG, store, arguments.redis) else EXIT_FAILED
 
 
@@ -295,7 +330,8 @@ def _chosen(
     store: "StoreReader", arguments: argparse.Namespace, missing: list[str], label: str = ""
 ) -> "Iterator[Letter]":
     """Yield the selected letters, with a progress bar for a `label`. Unknown ids and sites go to `missing`."""
-    from rmb_peer.commands.bulk.letters import is_selected
+    from rmb_peer.commands.bulk.letters import is_selected, passes_filters
+    from rmb_peer.queues.dead.dead_totals import FAILED_FIELD
     from rmb_peer.queues.keys import DEAD
 
     def named() -> "Iterator[Letter]":
@@ -308,13 +344,15 @@ def _chosen(
 
     selection = selection_of(arguments, store.site_names())
     has_ids = getattr(arguments, "ids", ())
+    acknowledged = store.dead_totals().text(FAILED_FIELD)
     is_empty = True
     older_than = getattr(arguments, "older_than", None)
     until_s = float("inf") if older_than is None else store.now_s() - older_than
     with progress(label, store.call("XLEN", DEAD), bool(label) and not has_ids, counts_items=True) as advance:
         for letter in named() if has_ids else store.letters():
             advance(1)
-            if letter.at_s < until_s and arguments.kind in (None, letter.kind) and is_selected(letter, selection):
+            passes = letter.at_s < until_s and passes_filters(letter, arguments, acknowledged)
+            if passes and is_selected(letter, selection):
                 is_empty = False
                 yield letter
     if is_empty and selection.hint:
@@ -350,11 +388,16 @@ def _missing(name: str) -> int:
 def _as_json(letter: "Letter") -> dict[str, Any]:
     import json
 
+    from rmb_peer.inspection.dead_groups import ending_texts
+
+    ending, work = ending_texts(letter)
     return {
         "id": letter.id,
         "at_s": letter.at_s,
         "kind": letter.kind,
         "reason": letter.reason,
+        "ending": ending or None,
+        "work": work or None,
         "uid": letter.uid or None,
         "ref": letter.reference,
         "list": letter.list_name or None,

@@ -1,4 +1,4 @@
-"""What dead letters say about their messages, and their groups by site, command and reason. No I/O."""
+"""What dead letters say about their messages, and their groups by site, command, ending and reason. No I/O."""
 
 import re
 import shlex
@@ -26,11 +26,12 @@ _TWIN = re.compile(r"[1-9][0-9]{0,9}")
 
 
 class LetterGroup(NamedTuple):
-    """Dead letters with the same site, command and reason. The texts are untrusted, and empty if unknown.
+    """Dead letters with the same site, command, ending and reason. The texts are untrusted, and empty if unknown.
 
     Attributes:
         letters: their number.
         reason, id, at_s: those of the newest.
+        ending, work: see `ending_texts`.
     """
 
     letters: int
@@ -39,6 +40,14 @@ class LetterGroup(NamedTuple):
     reason: str
     id: str
     at_s: float
+    ending: str = ""
+    work: str = ""
+
+
+def ending_texts(letter: Letter) -> tuple[str, str]:
+    """Return a letter's ending, and what handlers have done with its message; empty unless that was durable."""
+    ending = letter.ending
+    return ("", "") if ending is None else (ending.value.label, ending.value.work)
 
 
 def fields_of(letter: Letter) -> dict[str, Any]:
@@ -58,32 +67,37 @@ def sites_of(letter: Letter, fields: dict[str, Any]) -> list[str]:
 
 def letter_groups(letters: Iterable[Letter], names: Mapping[int, str]) -> list[LetterGroup]:
     """Group letters that are given oldest first, and return the largest group first. No letter's content is kept."""
-    counts: Counter[tuple[str, str, str]] = Counter()
+    counts: Counter[tuple[str, ...]] = Counter()
     newest = {}
     for letter in letters:
         fields = fields_of(letter)
         sites = ",".join(_named(site, names) for site in sites_of(letter, fields))
         texts = sites, str(fields.get("cmd", "")), without_wire_prefix(letter.reason)
         site, command, reason = (text[:TEXT_CHARS_MAX] for text in texts)
-        key = site, command, _VARYING.sub("", reason)
+        ending, work = ending_texts(letter)
+        key: tuple[str, ...] = site, command, ending, _VARYING.sub("", reason)
         if key not in counts and len(counts) >= GROUPS_MAX:
             key = site, command, reason = OTHER, OTHER, OTHER
+            ending = work = ""
         counts[key] += 1
-        newest[key] = site, command, reason, letter.id, letter.at_s
+        newest[key] = site, command, reason, letter.id, letter.at_s, ending, work
     return [LetterGroup(count, *newest[key]) for key, count in counts.most_common()]
 
 
-def selection_text(letter: Letter, names: Mapping[int, str]) -> str:
-    """Return the arguments of `dead retry` for the letters with this one's site and command, quoted for a shell.
+def selection_text(letter: Letter, names: Mapping[int, str], until: str = "") -> str:
+    """Return the arguments of `dead retry` for the unacknowledged letters with this one's site, command and ending.
 
-    If those are unknown, or could end the backticks around a command, return only its id.
+    They are quoted for a shell, and select no letter after the id `until`, or else after this one. If one of the three
+    is unknown, or could end the backticks around a command, return only the letter's id.
     """
     fields = fields_of(letter)
     command = fields.get("cmd")
+    ending, _ = ending_texts(letter)
     match sites_of(letter, fields):
-        case [site] if (names_a_site(site) or _TWIN.fullmatch(site)) and _is_plain(command):
+        case [site] if (names_a_site(site) or _TWIN.fullmatch(site)) and _is_plain(command) and ending:
             name = _named(site, names)
-            return shlex.join(("--all", "--site", name if names_a_site(name) else site, "--command", str(command)))
+            alike = "--site", name if names_a_site(name) else site, "--command", str(command), "--ending", ending
+            return shlex.join(("--all", *alike, "--unacknowledged", "--until", until or letter.id))
     return letter.id
 
 

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 
+from rmb_peer.durable.endings import Ending, ending_named
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec import json_fields
@@ -16,6 +17,7 @@ class Letter:
         at_s: the time at which it was stored, in Unix seconds.
         kind, reason, raw, uid, list_name: see `queues.DeadLetter`.
         order: for a durable message, digits that sort like the order in which it was accepted; else empty.
+        group, ending_label: its fields `group` and `ending`; empty if it lacks them.
     """
 
     id: str
@@ -26,6 +28,26 @@ class Letter:
     uid: str
     list_name: str
     order: str = field(default="", kw_only=True)
+    group: str = field(default="", kw_only=True)
+    ending_label: str = field(default="", kw_only=True)
+
+    @property
+    def is_failure(self) -> bool:
+        """Whether the problem `durable_failed` counts it until it is acknowledged."""
+        return self.group in (keys.DEAD_DURABLE, keys.DEAD_RESPONSE)
+
+    @property
+    def ending(self) -> Ending | None:
+        """How its durable message has ended; `None` for any other letter, such as that of a response."""
+        if self.ending_label:
+            return ending_named(self.ending_label)
+        if self.group == keys.DEAD_DURABLE:  # up to 0.8.0, letters had no label
+            return Ending.SECOND_COPY if self.kind == "received" else Ending.UNCONFIRMED
+        return Ending.UNCONFIRMED if self.is_failure and self.kind == "unfinished" else None
+
+    def follows(self, entry: str) -> bool:
+        """Return whether it was stored after the letter with the id `entry`. Every letter follows an empty id."""
+        return _numbers(self.id) > _numbers(entry)
 
     @property
     def goes_back_to(self) -> str | None:
@@ -50,3 +72,7 @@ class Letter:
             return json_fields.optional_text(json_fields.object_of(self.raw), "ref")
         except BadRequest:
             return None
+
+
+def _numbers(entry: str) -> list[int]:
+    return [int(part) for part in entry.split("-") if part.isdecimal()]

@@ -7,6 +7,7 @@ of a component needs no rule: the component yields it; see `StatusCollector.prob
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from rmb_peer.inspection.dead_offers import failure_problem
 from rmb_peer.inspection.store_reader import Queue
 from rmb_peer.inspection.waiting_work import stuck_queues
 from rmb_peer.queues.dead.dead_totals import CAUSES, LIMITS
@@ -191,15 +192,13 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
         )
     if rollback_mark(live) not in (None, live.get("acknowledged_rollback")):
         text = f"Redis was flushed or rolled back to an earlier state ({live['store_rollbacks']} since the start)"
-        advice = "messages may be lost or duplicated; the gateway's log says when. Then run `rmb-peer dead acknowledge`"
+        advice = (
+            "messages may be lost or duplicated; the gateway's log says when. "
+            "Then run `rmb-peer dead acknowledge --only rollback`"
+        )
         yield Problem("data_rolled_back", Severity.ERROR, text, advice)
     if failed := live.get("failed_durable"):
-        text = f"Failed durable messages: {failed['count']}. The latest: {failed['latest']}"
-        advice = (
-            "see `rmb-peer dead list`, and remove the cause. Then run "
-            f"`rmb-peer dead retry {failed.get('selection', 'ID')}`, or give up with `rmb-peer dead acknowledge`"
-        )
-        yield Problem("durable_failed", Severity.WARNING, text, advice)
+        yield failure_problem(failed)
     for command in live.get("unserved") or ():
         text = f"Requests for {command!r} keep ending before a worker takes them"
         yield Problem("service_too_slow", Severity.ERROR, text, "start the service, or give it more workers", command)
@@ -298,18 +297,19 @@ def _dead_letter_problems(summary: Mapping[str, Any]) -> Iterator[Problem]:
         causes = "; ".join(f"{count} {CAUSES[cause]}" for cause, count in dropped.items())
         advice = (
             "retry or purge the others in `rmb-peer dead list`, or raise the limit; "
-            "then run `rmb-peer dead acknowledge`"
+            "then run `rmb-peer dead acknowledge --only dropped`"
         )
         yield Problem("dead_letters_dropped", Severity.ERROR, f"Dead letters were dropped: {causes}", advice)
     for limit in summary.get("near_limits", ()):
         percent = summary["used_percent"][limit]
+        acknowledge = f"`rmb-peer dead acknowledge --only {limit}-limit`"
         if limit == "copies":  # a site whose services never respond is always there
             text = f"Unfinished one-way messages use {percent} % of their room; above it, failed ones can lack content"
-            advice = "let the services respond, raise --durable-bytes-max, or run `rmb-peer dead acknowledge`"
+            advice = f"let the services respond, raise --durable-bytes-max, or run {acknowledge}"
             yield Problem("copies_near_limit", Severity.WARNING, text, advice)
         else:
             text = f"Dead letters use {percent} % of {LIMITS[limit]}; above it the oldest are deleted"
-            advice = "retry or purge those in `rmb-peer dead list`, or accept that with `rmb-peer dead acknowledge`"
+            advice = f"retry or purge those in `rmb-peer dead list`, or accept that with {acknowledge}"
             yield Problem("dead_letters_near_limit", Severity.ERROR, text, advice)
 
 

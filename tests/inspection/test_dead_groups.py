@@ -13,7 +13,7 @@ NAMES = {7: "lisbon", 8: "8@acme"}
 
 
 def letter(reason="expired", entry="1-0", **fields):
-    return Letter(entry, 1.0, "request", reason, json.dumps(fields).encode(), "", "")
+    return Letter(entry, 1.0, "request", reason, json.dumps(fields).encode(), "", "", ending_label="failed")
 
 
 def test_a_group_ignores_how_its_site_is_written_and_ids_and_durations_in_its_reason():
@@ -59,4 +59,4 @@ def test_other_texts_stay_out_of_the_command(fields):
 def test_a_site_with_a_long_id_has_its_name_too():
     one = letter(dst=[2077926231], cmd="a")
     assert letter_groups([one], {2077926231: "faro"})[0].site == "faro"
-    assert selection_text(one, {2077926231: "faro"}) == "--all --site faro --command a"
+    assert selection_text(one, {2077926231: "faro"}).startswith("--all --site faro --command a ")

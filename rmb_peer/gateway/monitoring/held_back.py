@@ -61,8 +61,10 @@ def destination_problems(
             yield Problem("destination_nearly_full", Severity.WARNING, cause, remedy, site)
             continue
         cause = f"New durable messages for site {site} are rejected: unsent, unfinished or failed ones fill a quota"
+        argument = site if names_a_site(site) else destination
         remedy = (
-            "start that site, let its workers respond, run `rmb-peer dead retry`, or see --durable-bytes-max. "
-            f"To drop unsent messages, run `rmb-peer cancel --site {site if names_a_site(site) else destination}`"
+            "start that site, let its workers respond, retry or purge the letters in "
+            f"`rmb-peer dead list --site {argument}`, or see --durable-bytes-max. "
+            f"To drop unsent messages, run `rmb-peer cancel --site {argument}`"
         )
         yield Problem("destination_held_back", Severity.WARNING, cause, remedy, site)

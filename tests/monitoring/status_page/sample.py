@@ -10,7 +10,8 @@ from typing import Any
 
 from rmb_peer.gateway.monitoring.status_tables import Activity
 from rmb_peer.gateway.monitoring.status_view import SERIES, view_of
-from rmb_peer.inspection.dead_groups import letter_groups, selection_text
+from rmb_peer.inspection.dead_groups import letter_groups
+from rmb_peer.inspection.dead_offers import failure_facts
 from rmb_peer.inspection.recent_messages import RecentMessage
 from rmb_peer.inspection.store_reader import Letter, Queue
 from rmb_peer.monitoring.http import serve_pages
@@ -70,11 +71,11 @@ def sample_view(trick: str = "") -> View:
         RecentMessage(trick or "u3", NOW_S - 80, "out", (12,), ("oslo",), trick or "report", "failed", trick or late),
     ]
     raw = b'{"dst": [9], "cmd": "stock.order"}'
-    letter = Letter("1799999400000-0", NOW_S - 600, "request", trick or "its worker died 3 times", raw, "u4", "")
+    reason = trick or "its worker died 3 times"
+    letter = Letter("1799999400000-0", NOW_S - 600, "request", reason, raw, "u4", "", ending_label="interrupted")
     names = {7: "porto", 9: "lisbon", 12: "oslo"}
     activity = Activity(names, {"calc.add": 4, "stock.count": 2}, recent, [letter], letter_groups([letter], names))
-    latest = "'stock.order' for lisbon (its worker died 3 times)"
-    live = {**live, "failed_durable": {"count": 1, "latest": latest, "selection": selection_text(letter, names)}}
+    live = {**live, "failed_durable": failure_facts(1, [letter], names, 0)}
     return view_of(live, 7, (True, {"relay_ms": 19.2}), queues, None, activity)
 
 

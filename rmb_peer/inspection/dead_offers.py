@@ -1,0 +1,87 @@
+"""The problem `durable_failed`, and the commands that it offers. No I/O.
+
+A command selects only letters that the problem has counted, so it is safe to run later, or twice. Only the newest
+letters are examined. Of those with the same advice, the newest decides the site, command and ending of the offer.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from rmb_peer.durable.endings import Ending
+from rmb_peer.inspection.dead_groups import fields_of, selection_text
+from rmb_peer.inspection.dead_letter import Letter
+from rmb_peer.inspection.durable_messages import failure_text
+from rmb_peer.runtime.problems import Problem, Severity
+
+_RETRY = "Then resend {count} with `rmb-peer dead retry {selection}`"
+_RETRY_WITH_WARNING = (
+    "Warning: the work of {count} may be done already. Only if the receiver has not done it, or can safely do it "
+    "twice, run `rmb-peer dead retry {selection}`"
+)
+_NO_RETRY = "No retry is offered for {count} (letter {id}): "
+
+_NO_CONTENT = "the content is not stored here. Unless the reason names a site that has it, its program must resend it"
+_RESTORED = "it is from before a restore, and may have run since the backup. Check that, and retry it by its id"
+_WHY_NOT = {
+    Ending.DECLINED: "the receiver has cancelled it. Ask its operator before you retry it by its id",
+    Ending.GIVEN_UP: "the receiver has cancelled it after a handler had it. Ask its operator whether the work is done",
+    Ending.KEY_TAKEN: "an earlier message has its key, and may have run. If you need this one too, use a new key",
+    Ending.SECOND_COPY: "its sender has a dead letter too. Let the sender retry it, and purge this copy",
+}
+_ENDED = "it needs no further run"
+
+
+def failure_facts(count: int, newest: Sequence[Letter], names: Mapping[int, str], restored_s: int) -> dict[str, Any]:
+    """Return the field `failed_durable` of a status.
+
+    Args:
+        count: the number of unacknowledged letters of durable messages.
+        newest: at least one of them, the newest first.
+        names: the site names, by twin id.
+        restored_s: the time of the latest restore, or 0.
+    """
+    by_advice: dict[str, list[Letter]] = {_RETRY: [], _RETRY_WITH_WARNING: []}
+    for letter in newest:
+        by_advice.setdefault(_advice(letter, restored_s), []).append(letter)
+    facts: dict[str, Any] = {
+        "count": count,
+        "latest": failure_text(fields_of(newest[0]), newest[0].reason, names),
+        "latest_id": newest[0].id,
+        "advice": [],
+        "without_advice": count,
+    }
+    for advice, letters in by_advice.items():
+        if not letters:
+            continue
+        selections = [selection_text(letter, names, letters[0].id) for letter in letters]
+        covered = len(letters) if advice.startswith(_NO_RETRY) else selections.count(selections[0])
+        is_exact = len(newest) == count or selections[0] == letters[0].id
+        amount = str(covered) if is_exact else f"{covered} or more"
+        facts["advice"].append(advice.format(count=amount, selection=selections[0], id=letters[0].id))
+        facts["without_advice"] -= covered
+        if advice == _RETRY:
+            facts["selection"] = selections[0]
+    return facts
+
+
+def failure_problem(facts: Mapping[str, Any]) -> Problem:
+    """Return the problem for the result of `failure_facts`."""
+    sentences = ["see `rmb-peer dead list --unacknowledged`, and remove the cause", *facts["advice"]]
+    if facts["without_advice"]:
+        sentences.append("Advice on the others follows when these are retried or purged")
+    acknowledge = f"rmb-peer dead acknowledge --only failed --until {facts['latest_id']}"
+    sentences.append(f"To give up all that are left, run `{acknowledge}`")
+    cause = f"Failed durable messages: {facts['count']}. The latest: {facts['latest']}"
+    return Problem("durable_failed", Severity.WARNING, cause, ". ".join(sentences))
+
+
+def _advice(letter: Letter, restored_s: int) -> str:
+    """Return the template of the advice on a letter."""
+    ending = letter.ending
+    if ending is not None and ending.value.offer is None:
+        return _NO_RETRY + _WHY_NOT.get(ending, _ENDED)
+    if letter.goes_back_to is None:
+        return _NO_RETRY + _NO_CONTENT
+    if letter.predates(restored_s):
+        return _NO_RETRY + _RESTORED
+    return _RETRY if ending is None or ending.value.offer == "retry" else _RETRY_WITH_WARNING
