@@ -30,7 +30,7 @@ _SEE_LOG = "The relay's log names the server"
 STORE_PROBLEMS = {
     "slot_move_stuck": (
         "A slot of the Redis cluster has been moving for a minute, and messages for its sites wait",
-        f"{_SEE_LOG}. Finish the move with `valkey-cli --cluster fix`",
+        f"{_SEE_LOG}. Finish the move with `valkey-cli --cluster fix HOST:PORT`",
     ),
     "replicas_missing": ("Redis lacks a replica", f"{_SEE_LOG}. Start it, and check its `masterauth`"),
     "replicas_unsafe": ("A failover of Redis can lose acknowledged messages", "The relay's log names the setting"),

@@ -142,7 +142,7 @@ class NetworkStatus:
             yield notice(
                 "network_name_lost",
                 f"Twin {unnamed.twin_id} has lost the name {unnamed.name} to a later site",
-                "Give one of them another name with `rmb-relay rename`, or remove it",
+                f"Give it another name with `rmb-relay rename {unnamed.twin_id} NAME`, or remove one of them",
             )
         for twin_id, name in ((one.twin_id, one.name) for one in self.unconfirmed):
             yield notice(

@@ -26,7 +26,7 @@ _WHY_NOT = {
     Ending.DECLINED: "the receiver has cancelled it. Ask its operator before you retry it by its id",
     Ending.GIVEN_UP: "the receiver has cancelled it after a handler had it. Ask its operator whether the work is done",
     Ending.KEY_TAKEN: "an earlier message has its key, and may have run. If you need this one too, use a new key",
-    Ending.SECOND_COPY: "its sender has a dead letter too. Let the sender retry it, and purge this copy",
+    Ending.SECOND_COPY: "only its sender should retry it. Purge this copy once the message has run or is given up",
 }
 _ENDED = "it needs no further run"
 

@@ -139,7 +139,7 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
         advice = f"if no worker is running it, run `rmb-peer queues --requeue {held}` once; see docs/guides/leases.md"
         yield Problem("lease_stranded", Severity.ERROR, text, advice)
     if problem := live.get("pins_problem"):
-        advice = "compare the sites' fingerprints, then run `rmb-peer twin accept --all` and restart the gateway"
+        advice = "compare the sites' fingerprints, run `rmb-peer twin accept --new-address`, and restart the gateway"
         yield Problem("pins_reset", Severity.ERROR, f"The pins have started again: {problem}", advice)
     for twin_id in live.get("pin_conflicts") or ():
         text = f"The registry's record of twin {twin_id} contradicts its pin, so messages to and from it fail"

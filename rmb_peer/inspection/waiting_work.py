@@ -69,7 +69,12 @@ def _durable_problems(queue: DurableQueue, has_relay: bool) -> Iterator[Problem]
     text = f"Durable messages for {queue_label(queue.site, queue.twin)}: {_waiting_text(queue)} ({queue.reason})"
     action = "remove that cause" if queue.has_error else "check the link's capacity"
     site = queue.site if names_a_site(queue.site) else queue.twin or "SITE"
-    advice = f"{action} before their `keep` ends, or give them all up with `rmb-peer cancel --site {site}`"
+    commands = []
+    if queue.entries > queue.responses:
+        commands.append(f"`rmb-peer cancel --site {site}`")
+    if queue.responses:
+        commands.append(f"`rmb-peer cancel --responses --site {site}`")
+    advice = f"{action} before their `keep` ends, or give them all up with {' and '.join(commands)}"
     if _is_near_deadline(queue, is_moving=has_relay and not queue.has_error):
         yield Problem("durable_stuck", Severity.ERROR, text, advice, queue.site)
     elif queue.has_error and (queue.twin is None or (queue.oldest_s or 0) >= AWAY_S):

@@ -200,7 +200,7 @@ class KnownTwins:
         if not others:
             return None
         problem = f"keys and names that were pinned for {', '.join(others)} are not checked at {self._names[0]}"
-        advice = f"compare the sites' fingerprints, then run `rmb-peer twin accept --all{self._flags}`"
+        advice = f"compare the sites' fingerprints, then run `rmb-peer twin accept --new-address{self._flags}`"
         event(_LOG, level, "the pins have started again at a new address", reason=problem, advice=advice)
         return problem
 
@@ -371,6 +371,10 @@ class KnownTwins:
         """Delete a twin's cached record in this registry, or raise `RegistryUnavailable`. Its pin stays."""
         async with storage("the cached records"):
             await self.cached_table().delete(str(twin_id))
+
+    async def accept_address(self) -> None:
+        """End the warning of `check_address`, and keep all pins. Raises the errors of `forget`."""
+        await self._scope.accept_unrelated()
 
     async def forget(self) -> int:
         """Delete the pinned keys, pinned names and saved records of all registries; return the number of keys.

@@ -59,7 +59,7 @@ class Scope:
     async def unrelated(self, pins: PinTable) -> list[str]:
         """Return the other names that had all of the `pins` when this registry was first used, if it still has them.
 
-        Call it before anything is pinned. The result is stored, so it lasts until the operator resets the pins.
+        Call it before anything is pinned. The result is stored, so it lasts until the operator ends the report.
         """
         await self.load()
         field = _UNRELATED + self.names[0]
@@ -69,8 +69,13 @@ class Scope:
             await self._aliases.put(field, stored.decode())
         return [name for name in stored.decode(errors="replace").split() if name not in self.names]
 
+    async def accept_unrelated(self) -> None:
+        """End the reports of `unrelated` for all registries, although the earlier pins stay."""
+        for field in await self._aliases.matching(f"{_UNRELATED}*"):
+            await self._aliases.put(field, "")
+
     async def forget_unrelated(self) -> None:
-        """End the reports of `unrelated` for all registries."""
+        """Let `unrelated` decide again for all registries."""
         for field in await self._aliases.matching(f"{_UNRELATED}*"):
             await self._aliases.delete(field)
 

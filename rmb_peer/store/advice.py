@@ -6,7 +6,7 @@ from typing import Any
 from rmb_peer.store.disk_alarm import DISK_ADVICE, DISK_FULL
 
 NOT_PERSISTENT = "has no append-only file, so durable messages are not durable: a crash of Redis can lose them"
-PERSISTENCE_ADVICE = "run `redis-cli CONFIG SET appendonly yes`, and set the same in its configuration file"
+PERSISTENCE_ADVICE = "run `CONFIG SET appendonly yes` on that server, and set the same in its configuration file"
 
 
 def advice_if_full(reason: str) -> str | None:

@@ -26,7 +26,7 @@ STUCK_S = 60.0
 MOVES_MAX = 10
 """Maximum number of moving slots that are examined on one server."""
 
-_FINISH_MOVE = "finish the move with `valkey-cli --cluster fix`"
+_FINISH_MOVE = "finish the move with `valkey-cli --cluster fix HOST:PORT`"
 _RESTORE_SERVER = "start the server, and check `masterauth`; after removing a server, run CLUSTER FORGET on the others"
 _SETTING = ("CONFIG", "GET", "appendonly")
 _REPLICA = re.compile(r"ip=([^,]+),port=(\d+)")

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import re
 
 import pytest
 from redis.asyncio import Redis
@@ -12,6 +11,7 @@ from rmb_peer.apps.logins import LOGINS, SEEN, Login
 from rmb_peer.embedded.valkey import url_in
 from rmb_peer.queues import keys
 from rmb_peer.registry.known_twins import KNOWN_TWINS
+from tests.support.offers import offered
 from tests.support.programs import GatewayProgram, RelayProgram, new_secret, payload, running, site
 from tests.support.services import put_back, snapshot, valkey
 from tests.support.standby_site import STANDBY, site_on
@@ -95,7 +95,7 @@ async def test_a_gateway_warns_of_embedded_logins_in_an_own_redis_until_they_are
             await gateway.connected()
             [warning] = await until(warnings)
             assert (warning["severity"], warning["cause"].endswith(": shop")) == ("warning", True)
-            await redis.execute_command(re.findall("`(.+?)`", warning["remedy"])[-1])
+            await redis.execute_command(*offered(warning["remedy"], "DEL"))
         assert not await warnings()
 
 

@@ -11,6 +11,7 @@ import aiohttp
 from relay.cli import main
 from relay.network.monitor import GAUGES_S
 from tests.support.network import Relay
+from tests.support.offers import offered
 from tests.support.processes import ROOT, run_here
 from tests.support.stepped.stories import eventually
 from tests.support.waiting import until
@@ -93,6 +94,16 @@ class Machine(Relay):
         """Run `rmb-relay LINE`."""
         found, _, errors = await self.now.command(*line.split())
         assert found == code, errors
+
+    async def remedies(self):
+        """Return the remedies of all problems, one per line."""
+        status = await _status_with_redis(self.now, "--json")
+        return "\n".join(one["remedy"] for one in json.loads(status.out)["problems"])
+
+    async def paste(self, start, text=None, **placeholders):
+        """Run the command that begins with `start`, from `text` or else from the present `remedies`."""
+        words = offered(text or await self.remedies(), start, **placeholders)
+        await self.run(" ".join(words[1:]))
 
     async def shows(self, *codes):
         await assert_everywhere(self.now, *codes, wait=partial(eventually, pause_s=GAUGES_S))

@@ -59,6 +59,7 @@ SLOW_FIRST = (
     "sdk",
     "contracts",
     "gateway",
+    "test_offers.py",
 )
 """Files and folders whose tests start real processes or compute long, roughly by what they cost. A worker takes a whole
 file at a time (`--dist loadfile`), so what takes 20 s must not be what the last worker finds at the end."""

@@ -161,8 +161,8 @@ class PartnerStatus:
             yield notice(
                 "partner_down",
                 f"No contact with the partner {name}, so its changes do not arrive here",
-                "If neither network has a relay left at an address that the other knows, both run `rmb-relay partner "
-                "end`, and then use `rmb-relay partner invite`, `join` and `share` again",
+                "If neither network has a relay left at an address that the other knows, run "
+                f"`rmb-relay partner end {name}`. Its operator ends it too, and then you invite, join and share again",
                 detail=f"Last error: {_quoted(state.error)}" if state.error else "Check that this relay is running",
             )
         if self.link(now_s) == "one-way":
@@ -218,7 +218,8 @@ class PartnerStatus:
             yield notice("partner_import_limit", cause, "Ask its operator to share fewer sites", joint=None)
         if state.not_exported:
             cause = f"{state.not_exported} sites are not shared with {name}, because {limit}"
-            yield notice("partner_export_limit", cause, "Share fewer, with `rmb-relay partner unshare`", joint=None)
+            remedy = f"Share fewer, with `rmb-relay partner unshare {name} SITE`; SITE can be a shared @group"
+            yield notice("partner_export_limit", cause, remedy, joint=None)
         for text in state.problems:
             cause = f"A part of the data of {name} is not used: {_quoted(text)}"
             yield notice("partner_data_unused", cause, "If this lasts, tell its operator", joint=None)

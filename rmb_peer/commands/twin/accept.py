@@ -40,6 +40,11 @@ def add_accept(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="delete all pinned keys and names after the registry was recreated; then restart the gateway",
     )
+    who.add_argument(
+        "--new-address",
+        action="store_true",
+        help="end the warning that the registry's address has changed, and keep all pins; then restart the gateway",
+    )
     add_store_flags(parser)
 
 
@@ -96,6 +101,10 @@ def with_pins(
 async def _accept(known: "KnownTwins", arguments: argparse.Namespace) -> int:
     if arguments.all:
         return await _forget(known, arguments.json)
+    if arguments.new_address:
+        await known.accept_address()
+        print(json.dumps({"forgotten": 0}) if arguments.json else "the address is accepted: restart the gateway now")
+        return EXIT_OK
     if isinstance(arguments.id, str):
         return await _accept_name(known, arguments.id, arguments)
     return await _accept_twin(known, arguments.id, f"twin {arguments.id}", arguments.json)

@@ -4,10 +4,12 @@ import asyncio
 import json
 from dataclasses import replace
 
+from rmb_peer.cli import main
 from rmb_peer.gateway.monitoring import status_gauge, status_source
 from rmb_peer.gateway.monitoring.status import PUBLISH_EVERY_S
 from rmb_peer.queues import keys
 from tests.gateway.stories.outputs import SEVERITIES, gauge, outputs_without
+from tests.support.offers import offered
 from tests.support.ports import server_port
 from tests.support.processes import run_here
 from tests.support.stepped.stories import eventually
@@ -73,6 +75,13 @@ async def restart(site, **changes):
 async def run(site, command, *words):
     ended = await run_here(command.main, *words, "--redis", site.config.redis)
     assert ended.code == 0
+
+
+async def paste(site, problem, start, **placeholders):
+    """Run the command of a problem's remedy that begins with `start`."""
+    words = offered(problem.remedy, start, **placeholders)
+    ended = await run_here(main, *words[1:], "--redis", site.config.redis)
+    assert ended.code == 0, ended
 
 
 async def manage(network, *words):

@@ -1,7 +1,6 @@
 """Problems come and go as a network's sites, relays, keys and partners change."""
 
 import os
-import re
 from dataclasses import replace
 
 import pytest
@@ -10,6 +9,7 @@ from rmb_peer.commands import keys as keys_command
 from rmb_peer.commands import twin
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.protocol.identity import Identity
+from rmb_peer.registry.known_twins import KNOWN_TWINS
 from tests.gateway.stories.steps import (
     WEEK_S,
     address,
@@ -17,25 +17,41 @@ from tests.gateway.stories.steps import (
     comes,
     healthy,
     manage,
+    paste,
     reload,
     restart,
-    run,
     sites,
     subscribe,
 )
 from tests.support.named_network import relay_on
 from tests.support.network import Network, Site
+from tests.support.offers import offered
 from tests.support.partners import make_partners, share
 from tests.support.ports import server_port
 from tests.support.processes import run_here
-from tests.support.stepped.stories import clock, story
+from tests.support.stepped.stories import clock, eventually, story
 
 pytestmark = pytest.mark.slow
 
 
+async def accept_one_by_one(site, code, start):
+    """Wait for two problems with this code. The command of the first must leave the second."""
+
+    def listed():
+        return [one for one in site.listed() if one.code == code]
+
+    await eventually(lambda: len(listed()), equals=2)
+    first, second = listed()
+    await paste(site, first, start)
+    await eventually(listed, equals=[second])
+    await paste(site, second, start)
+
+
 @story
 async def test_sites_and_relays_change(network):
-    hq, shop = await sites(network, "hq", "shop")
+    hq, shop, depot = await sites(network, "hq", "shop", "depot")
+    await call(hq, "depot", depot)
+    await depot.stop()
     await call(hq, "shop", shop)
     await manage(network, "twins", "suspend", "shop")
     await comes(shop, "membership_ended")
@@ -43,17 +59,20 @@ async def test_sites_and_relays_change(network):
     await healthy(shop)
 
     await shop.stop()
-    await manage(network, "rename", "shop", "old-shop")
-    await (await network.site("shop", folder="new")).stop()
+    for name in ("shop", "depot"):
+        await manage(network, "rename", name, f"old-{name}")
+        await (await network.site(name, folder=f"new-{name}")).stop()
     await comes(hq, "name_conflict")
-    await run(hq, twin, "accept", "shop")
+    await accept_one_by_one(hq, "name_conflict", "rmb-peer twin accept")
     await healthy(hq)
 
     await restart(hq, no_update=True)
     second = await network.relay("second")
     problem = await comes(hq, "relays_not_followed")
-    relays = re.search("--relay [^`]+", problem.cause)[0].split()
-    updated = await run_here(twin.main, "update", *hq.flags(network.folder), *relays)
+    _, file, *root_key = hq.flags(network.folder)
+    updated = await run_here(
+        twin.main, *offered(problem.cause, "rmb-peer twin update --config", FILE=file)[2:], *root_key
+    )
     assert updated.code == 0
     await healthy(hq)
 
@@ -124,6 +143,9 @@ async def test_a_registry_without_a_network_is_lost_and_replaced(network):
         await restart(shop, name="shop")
         await healthy(shop)
         await call(hq, shop.id, shop)
+        depot = await site("depot", relay)
+        await call(hq, depot.id, depot)
+        await depot.stop()
         await shop.stop()
         await hq.stop()
 
@@ -131,13 +153,14 @@ async def test_a_registry_without_a_network_is_lost_and_replaced(network):
     async with relay_on(redis, server.url, network.folder, port=port) as relay:
         await hq.start()
         await healthy(hq)
-        newcomer = await site("newcomer", relay)
-        assert newcomer.id == shop.id
-        await newcomer.stop()
+        for former in (shop, depot):
+            newcomer = await site(f"newcomer{former.id}", relay)
+            assert newcomer.id == former.id
+            await newcomer.stop()
         clock().leap(3600)
-        await hq.send(shop.id, "price", exp=5)
+        await hq.send([shop.id, depot.id], "price", exp=5)
         await comes(hq, "pins_conflict")
-        await run(hq, twin, "accept", str(shop.id))
+        await accept_one_by_one(hq, "pins_conflict", "rmb-peer twin accept")
         await healthy(hq)
         await hq.stop()
 
@@ -145,7 +168,12 @@ async def test_a_registry_without_a_network_is_lost_and_replaced(network):
     async with relay_on(redis, server.url, network.folder) as relay:
         hq.config = replace(hq.config, relay=(relay.url,))
         await hq.start()
-        await comes(hq, "pins_reset")
-        await run(hq, twin, "accept", "--all")
+        problem = await comes(hq, "pins_reset")
+        compared = await site("compared", relay)
+        await call(hq, compared.id, compared)
+        await compared.stop()
+        pins = await hq.redis.hgetall(KNOWN_TWINS)
+        await paste(hq, problem, "rmb-peer twin accept --new-address")
+        assert await hq.redis.hgetall(KNOWN_TWINS) == pins != {}
         await restart(hq)
         await healthy(hq)

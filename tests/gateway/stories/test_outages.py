@@ -5,7 +5,6 @@ import json
 
 import pytest
 
-from rmb_peer.commands import dead
 from rmb_peer.queues import keys
 from tests.gateway.stories.steps import (
     WEEK_S,
@@ -13,11 +12,12 @@ from tests.gateway.stories.steps import (
     comes,
     comes_in_gauge,
     healthy,
+    paste,
     restart,
-    run,
     serve,
     sites,
 )
+from tests.support.offers import offered
 from tests.support.px_members import cluster_files, member
 from tests.support.services import put_back, snapshot
 from tests.support.stepped.stories import clock, story
@@ -81,8 +81,7 @@ async def test_redis_is_set_up_badly_crashes_and_loses_data(network):
     await call(hq, "hq", hq)
     await asyncio.sleep(10)
     await put_back(hq.redis, backup)
-    await comes(hq, "data_rolled_back")
-    await run(hq, dead, "acknowledge")
+    await paste(hq, await comes(hq, "data_rolled_back"), "rmb-peer dead acknowledge")
     await healthy(hq)
 
     clock().servers_ahead_s = -3600
@@ -93,8 +92,8 @@ async def test_redis_is_set_up_badly_crashes_and_loses_data(network):
     await hq.redis.config_set("appendonly", "no")
     await hq.send("hq", "order", keep=WEEK_S, one_way=True)
     await serve(hq, "order")
-    await comes(hq, "disk_not_persistent")
-    await hq.redis.config_set("appendonly", "yes")
+    problem = await comes(hq, "disk_not_persistent")
+    await hq.redis.execute_command(*offered(problem.remedy, "CONFIG SET"))
     await healthy(hq)
 
 

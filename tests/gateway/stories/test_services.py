@@ -1,14 +1,13 @@
 """Problems come and go with the faults of local programs."""
 
 import asyncio
-import re
 import socket
 from dataclasses import replace
 
 import pytest
 from redis.asyncio import Redis
 
-from rmb_peer.commands import app, cancel, dead, queues
+from rmb_peer.commands import app, cancel, dead
 from rmb_peer.inspection.waiting_work import LISTED_MAX
 from rmb_peer.monitoring.failure_run import REPORTED_S, SPAN_S_MIN
 from rmb_peer.queues import keys
@@ -19,6 +18,7 @@ from tests.gateway.stories.steps import (
     call,
     comes,
     healthy,
+    paste,
     pop,
     reload,
     restart,
@@ -34,6 +34,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.slow
 
 LEASE = "rmb:lease:worker:1:export"
+OTHER_LEASE = "rmb:lease:worker:2:export"
 
 
 @story
@@ -63,7 +64,9 @@ async def test_workers_are_absent_or_lose_a_request(network):
     await asyncio.sleep(10)
     await hq.redis.lpop(LEASE)
     problem = await comes(hq, "lease_stranded")
-    await run(hq, queues, *re.search(r"--requeue \w+", problem.remedy)[0].split())
+    await take_job(hq, OTHER_LEASE)
+    await paste(hq, problem, "rmb-peer queues --requeue")
+    assert await hq.redis.lpop(OTHER_LEASE)
     await serve(hq, "export")
     await healthy(hq)
 
@@ -151,9 +154,17 @@ async def test_a_sender_and_a_destination_reach_their_quotas(network):
     await restart(shop, durable_bytes_max=400_000)
     for _ in range(12):
         await shop.send("hq", "photo", keep=WEEK_S, json="x" * 30_000)
-    assert "site hq" in (await comes(shop, "destination_held_back")).cause
+    problem = await comes(shop, "destination_held_back")
+    assert "site hq" in problem.cause
     assert "site shop" in (await comes(hq, "sender_held_back")).cause
-    await run(shop, cancel, "--site", "hq")
+    [depot] = await sites(network, "depot")
+    await depot.stop()
+    await shop.send("depot", "photo", keep=WEEK_S, json="unrelated")
+    await asyncio.sleep(5)
+    await paste(shop, problem, "rmb-peer cancel --site")
+    await depot.start()
+    assert await serve(depot, "photo") == "unrelated"
+    await depot.stop()
     await asyncio.sleep(GAP_S)
     while await hq.redis.llen("msgbus.photo"):
         await serve(hq, "photo")
@@ -162,11 +173,11 @@ async def test_a_sender_and_a_destination_reach_their_quotas(network):
     await healthy(shop)
 
 
-async def take_job(site):
+async def take_job(site, lease=LEASE):
     await site.send("hq", "export", exp=900)
     await site.redis.set("rmb:alive:worker", 1, ex=900)
-    await site.redis.sadd(keys.LEASES, LEASE)
-    assert await site.redis.blmove("msgbus.export", LEASE, 60, "RIGHT", "LEFT")
+    await site.redis.sadd(keys.LEASES, lease)
+    assert await site.redis.blmove("msgbus.export", lease, 60, "RIGHT", "LEFT")
 
 
 @story
@@ -175,8 +186,8 @@ async def test_dead_letters_and_unfinished_messages_fill_their_room(network):
     await hq.redis.lpush(keys.LOCAL_REQUESTS, *["x" * 3000] * 6)
     await comes(hq, "dead_letters_near_limit")
     await hq.redis.lpush(keys.LOCAL_REQUESTS, *["x" * 3000] * 3)
-    await comes(hq, "dead_letters_dropped")
-    await run(hq, dead, "acknowledge")
+    await paste(hq, await comes(hq, "dead_letters_dropped"), "rmb-peer dead acknowledge")
+    await paste(hq, await comes(hq, "dead_letters_near_limit"), "rmb-peer dead acknowledge")
     await healthy(hq)
 
     for _ in range(12):

@@ -20,6 +20,7 @@ from tests.gateway.stories.steps import (
     sites,
     subscribe,
 )
+from tests.support.offers import offered
 from tests.support.processes import run_here
 from tests.support.stepped.stories import eventually, story
 
@@ -68,6 +69,11 @@ async def test_rules_are_wrong(network):
     await restart(hq, name="head-office")
     await comes(hq, "name_ignored")
     await restart(hq)
+    await healthy(hq)
+
+    await restart(hq, name="head-office")
+    problem = await comes(hq, "name_ignored", everywhere=False)
+    await manage(network, *offered(problem.remedy, "rmb-relay rename")[1:])
     await healthy(hq)
 
     hq.config = replace(hq.config, standby=True)

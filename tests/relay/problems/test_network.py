@@ -1,6 +1,7 @@
 """Problems of a network's relays and sites come and go."""
 
 import asyncio
+import re
 
 import pytest
 
@@ -38,7 +39,9 @@ async def test_relays_stop_move_and_are_replaced(network):
     async with first.now.client(office) as client:
         await send(client, request(office.id, shop.id, "waits"))
         await first.shows("network_relay_silent", "remote_relay_failing")
+    remedies = await first.remedies()
     await second.start()
+    await first.paste("rmb-relay federation retry", remedies)
     await first.is_healthy()
     async with second.now.client(shop) as client:
         assert (await receive(client)).uid == "waits"
@@ -59,6 +62,15 @@ async def test_relays_stop_move_and_are_replaced(network):
     await replacement.is_healthy()
     await first.is_healthy()
 
+    gone = await machine(network, "gone", joins=first)
+    await gone.stop()
+    await replacement.stop()
+    await first.shows("network_relay_silent", "network_relay_silent")
+    await first.paste(f"rmb-relay relays remove {gone.name}")
+    await first.shows("network_relay_silent")
+    await replacement.start()
+    await first.is_healthy()
+
 
 @story
 async def test_a_promoted_relay_has_missed_a_change(network):
@@ -68,11 +80,14 @@ async def test_a_promoted_relay_has_missed_a_change(network):
     await first.run("rename faro lagos")
     await first.stop()
     await second.start()
-    await second.run("promote")
-    await second.now.join("lagos")
+    await second.shows("network_primary_silent")
+    await second.paste("rmb-relay promote")
+    lagos = await second.now.join("lagos")
     await first.start()
     await second.shows("network_changes_dropped", "network_name_lost")
-    await second.run(f"rename {faro.id} tavira")
+    await second.paste("rmb-relay rename", NAME="tavira")
+    _, listed, _ = await second.now.command("sites")
+    assert re.search(rf"(?ms)^lagos +{lagos.id} .*^tavira +{faro.id} ", listed), listed
     await second.shows("network_changes_dropped")
     clock().leap(DROPPED_KEEP_S)
     await second.is_healthy()
@@ -83,16 +98,19 @@ async def test_a_promoted_relay_has_missed_a_change(network):
 async def test_a_site_is_removed_while_a_restore_has_lost_it(network):
     first, second = await two_relays(network)
     await first.run(f"backup {network.folder}/backup")
-    await copied(second, shop := await first.now.join("shop"))
+    for name in ("shop", "depot", "office"):
+        await copied(second, await first.now.join(name))
     await second.stop()
     await first.stop()
     await first.now.redis.flushall()
     await first.run(f"restore {network.folder}/backup")
     await first.start()
-    await first.run("remove shop", code=1)
+    for name in ("shop", "depot", "office"):
+        await first.run(f"remove {name}", code=1)
     await second.start()
-    await first.shows("network_removal_unconfirmed")
-    await first.run(f"remove {shop.id}")
+    for left, start in ((3, "rmb-relay remove"), (2, "rmb-relay twins resume"), (1, "rmb-relay remove")):
+        await first.shows(*["network_removal_unconfirmed"] * left)
+        await first.paste(start)
     await first.is_healthy()
 
 
@@ -110,5 +128,5 @@ async def test_the_keys_of_a_site_and_of_the_network_are_used_elsewhere(network)
 
     await give_back(relay.now, await lost(relay.now, Membership(shop.id, "admins")))
     await relay.shows("network_foreign_changes")
-    await relay.run("history --acknowledge")
+    await relay.paste("rmb-relay history --acknowledge")
     await relay.is_healthy()

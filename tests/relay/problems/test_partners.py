@@ -1,5 +1,7 @@
 """Problems of partnerships come and go."""
 
+import asyncio
+
 import pytest
 
 from relay.network.status import PARTNER_PROBLEMS_SHOWN
@@ -7,6 +9,7 @@ from rmb_peer.protocol.directory.facts import Membership, Site
 from rmb_peer.protocol.directory.partner_facts import SHARED_MAX
 from tests.support.directory import key_of
 from tests.support.named_network import named_relay
+from tests.support.offers import offered
 from tests.support.partners import make_partners, share
 from tests.support.ports import server_port
 from tests.support.relay import request, send
@@ -35,8 +38,21 @@ async def test_a_partner_stops_throttles_and_cannot_be_reached(network):
     async with acme.now.client(shop) as client:
         await send(client, request(shop.id, plant.id))
         await acme.shows("partner_down", "partner_outbox_stuck")
+        remedies = await acme.remedies()
+        await acme.run("federation pause 127.0.0.1:1")  # an unrelated outbox
         await globex.start("--partner-rate=2")
+        await acme.paste("rmb-relay federation retry", remedies)
         await acme.is_healthy()
+
+        outbox = offered(remedies, "rmb-relay federation retry")[-1]
+        await acme.run(f"federation pause {outbox}")
+        await asyncio.sleep(5)
+        await send(client, request(shop.id, plant.id, "paused"))
+        await acme.shows("partner_outbox_stuck")
+        await acme.paste("rmb-relay federation resume")
+        await acme.is_healthy()
+        _, listed, _ = await acme.now.command("federation", "list")
+        assert [line.split()[0] for line in listed.splitlines() if "paused" in line] == ["127.0.0.1:1"]
 
         for number in range(100):
             await send(client, request(shop.id, plant.id, str(number)))
@@ -58,6 +74,7 @@ async def test_a_partner_ends_the_partnership_while_the_primary_is_down(network)
     await globex.run(f"recovery-key {network.folder}/recovery.key")
     await eventually(lambda: acme.now.live.directory.partners.keys_of(globex.now.live.network.key).recovery)
     await share(acme.now, globex.now, await acme.now.join("shop"))
+    await share(acme.now, globex.now, await acme.now.join("depot"))
     second = await machine(network, "second", joins=acme)
     await eventually(lambda: len(globex.now.live.directory.partners.relays[acme.now.live.network.key]), equals=2)
     await acme.stop()
@@ -65,7 +82,10 @@ async def test_a_partner_ends_the_partnership_while_the_primary_is_down(network)
     await second.shows("network_primary_silent", "partner_data_unused")
     await acme.start()
     await second.shows("partner_may_resume")
-    await acme.run("partner end globex")
+    remedies = await second.remedies()
+    await acme.paste("rmb-relay partner unshare", remedies, SITE="depot")
+    await acme.shows("partner_may_resume")  # the shop's share is left
+    await acme.paste("rmb-relay partner end", remedies)
     await second.is_healthy()
     await acme.is_healthy()
 
@@ -84,12 +104,15 @@ async def test_a_shared_site_has_a_used_id_or_exceeds_the_limit(network):
     await globex.is_healthy()
     await acme.is_healthy()
 
-    more = range(100, 100 + SHARED_MAX)
+    await share(acme.now, globex.now, await acme.now.join("depot"))
+    more = range(100, 100 + SHARED_MAX - 1)
     await acme.now.live.writer.add(*(Site(one, one.to_bytes(32)) for one in more))
     await acme.now.live.writer.add(*(Membership(one, "shops") for one in more))
     await acme.shows("partner_export_limit")
-    await acme.run("group remove shops shop")
+    await acme.paste("rmb-relay partner unshare", SITE="depot")
     await acme.is_healthy()
+    _, listed, _ = await acme.now.command("partner", "list")
+    assert "@shops" in listed
 
 
 @story
@@ -102,7 +125,7 @@ async def test_more_partners_stop_than_the_status_lists(network):
         await partner.server.kill()
     listed = ["partner_down"] * PARTNER_PROBLEMS_SHOWN
     await acme.shows(*listed, "partner_more_problems")
-    await acme.run("partner end partner-0")
+    await acme.paste("rmb-relay partner end")
     await acme.shows(*listed)
 
 

@@ -1,0 +1,183 @@
+"""The commands that the problems of dead letters offer touch only what those problems count."""
+
+import json
+import time
+
+import pytest
+from redis import Redis
+
+from rmb_peer.cli import main
+from rmb_peer.durable.endings import Ending
+from rmb_peer.durable.keys import KEYS_PREFIX
+from rmb_peer.inspection.health import gateway_problems
+from rmb_peer.inspection.store_reader import EXAMINED_BYTES_MAX, EXAMINED_MAX, StoreReader
+from rmb_peer.queues import keys
+from rmb_peer.queues.dead.dead_totals import INDEX_KEYS, LIMITS, RESTORED_FIELD, indexed_source
+from tests.support.offers import offered
+
+NO_LIMITS = (0, 80, 0, 0, 0, 0, 0, "", "", "", "", 0, 0)
+"""The arguments with which `dead_trim.lua` only indexes."""
+
+
+class Site:
+    """A site's Redis, without a gateway."""
+
+    def __init__(self, redis, url):
+        self.redis = redis
+        self.url = url
+
+    def fail(self, payload, ending="failed", site=7, command="order", **fields):
+        raw = json.dumps({"dst": [site], "cmd": command, "json": payload})
+        letter = {"kind": "request", "reason": "no", "raw": raw, "group": keys.DEAD_DURABLE, "ending": ending}
+        entry = self.redis.xadd(keys.DEAD, letter | fields)
+        self.redis.eval(indexed_source("dead_trim.lua"), len(INDEX_KEYS), *INDEX_KEYS, *NO_LIMITS)
+        return entry.decode()
+
+    def problems(self):
+        status = StoreReader(self.redis).status()
+        return list(gateway_problems(status["live"] | status, None))
+
+    def remedy(self):
+        [problem] = self.problems()
+        return problem.remedy
+
+    def run(self, *words):
+        return main([*words, "--redis", self.url])
+
+    def paste(self, text, start):
+        assert self.run(*offered(text, start)[1:]) == 0
+
+    def resent(self):
+        return [json.loads(raw)["json"] for raw in self.redis.rpop(keys.LOCAL_REQUESTS, 1000) or ()]
+
+
+@pytest.fixture
+def site(store_of_worker):
+    with Redis.from_url(store_of_worker) as redis:
+        redis.flushall()
+        yield Site(redis, store_of_worker)
+
+
+def test_the_offered_retry_resends_only_the_counted_letters(site):
+    site.fail("abandoned")
+    site.run("dead", "acknowledge")
+    site.fail("mistake", group=keys.DEAD_OTHER)
+    site.fail("first")
+    site.fail("second", rejected=1)
+    remedy = site.remedy()
+    assert "resend 2 with" in remedy
+    site.paste(remedy, "rmb-peer dead retry")
+    assert (site.resent(), site.problems()) == (["first", "second"], [])
+
+    site.fail("later")
+    site.paste(remedy, "rmb-peer dead retry")
+    assert site.resent() == []
+    site.run("dead", "retry", "--all")
+    assert site.resent() == ["abandoned", "mistake", "later"]
+
+
+def test_each_site_command_and_ending_gets_its_own_offer(site):
+    site.fail("cancelled", "declined")
+    site.fail("timed out", "interrupted")
+    site.fail("other ending", "untaken")
+    site.fail("other site", site=8)
+    site.fail("other command", command="pay")
+    site.fail("newest")
+    assert "Advice on the others" in site.remedy()
+    for payload in ("newest", "other command", "other site", "other ending"):
+        plain, warned = site.remedy().split("Warning")
+        site.paste(plain, "rmb-peer dead retry")
+        assert site.resent() == [payload]
+    site.paste(warned, "rmb-peer dead retry")
+    assert site.resent() == ["timed out"]
+    assert "dead retry" not in site.remedy()
+
+
+@pytest.mark.parametrize("rule", [one.value for one in Ending if one.value.letter_at], ids=lambda rule: rule.label)
+def test_the_offer_and_the_lists_follow_the_table_of_endings(site, capsys, rule):
+    entry = site.fail(1, rule.label)
+    remedy = site.remedy()
+    assert ("dead retry" in remedy) == (rule.offer is not None) == ("No retry" not in remedy)
+    assert ("Warning" in remedy) == (rule.offer == "retry with a warning")
+    assert "needs no further run" not in remedy
+    for words in (["show", entry], ["list"], ["list", "--group"], ["list", "--json", "--ending", rule.label]):
+        site.run("dead", *words)
+        printed = capsys.readouterr().out
+        assert rule.label in printed
+        assert rule.work in printed
+
+
+@pytest.mark.parametrize(
+    ("fields", "words", "has_retry"),
+    [
+        ({"kind": "record", "raw": ""}, "content is not stored here", False),
+        ({"order": "0" * 22}, "before a restore", False),
+        ({"ending": ""}, "Warning", True),
+        ({"ending": "of a later release"}, "Warning", True),
+        ({"ending": "", "kind": "received", "list": "msgbus.order"}, "only its sender", False),
+        ({"ending": "", "kind": "response", "list": "replies", "group": keys.DEAD_RESPONSE}, "resend 1", True),
+    ],
+)
+def test_letters_without_content_or_ending_or_from_a_backup(site, fields, words, has_retry):
+    site.redis.hset(keys.DEAD_TOTALS, RESTORED_FIELD, 1000)
+    site.fail(1, **fields)
+    remedy = site.remedy()
+    assert words in remedy
+    assert ("dead retry" in remedy) == has_retry
+    site.paste(remedy, "rmb-peer dead retry" if has_retry else "rmb-peer dead acknowledge --only")
+    assert site.problems() == []
+
+
+@pytest.mark.parametrize(("size_bytes", "examined"), [(1, EXAMINED_MAX), (EXAMINED_BYTES_MAX // 2, 2)])
+def test_the_status_reads_only_the_newest_letters_and_its_offer_covers_all(site, size_bytes, examined):
+    for _ in range(examined):
+        site.fail("x" * size_bytes)
+    assert f"resend {examined} with" in site.remedy()
+    site.fail("x" * size_bytes)
+    assert f"resend {examined} or more" in site.remedy()
+    site.paste(site.remedy(), "rmb-peer dead retry")
+    assert (len(site.resent()), site.problems()) == (examined + 1, [])
+
+
+def test_an_offered_acknowledgement_neither_hides_a_later_failure_nor_revives_one(site):
+    site.fail("seen")
+    remedy = site.remedy()
+    site.fail("later")
+    site.paste(remedy, "rmb-peer dead acknowledge --only")
+    assert "resend 1 with" in site.remedy()
+    site.paste(site.remedy(), "rmb-peer dead acknowledge --only")
+    site.paste(remedy, "rmb-peer dead acknowledge --only")
+    assert site.problems() == []
+
+
+@pytest.mark.parametrize("index", [0, -1])
+def test_an_offered_acknowledgement_ends_only_its_own_problem(site, index):
+    site.fail(1)
+    totals = ["dropped:age", "entries:o", "bytes:o", "copies", *(f"limit:{name}" for name in LIMITS)]
+    site.redis.hset(keys.DEAD_TOTALS, mapping=dict.fromkeys(totals, 1))
+    site.redis.set(keys.STATUS_LIVE, json.dumps({"store_rollbacks": 1}))
+    left = site.problems()
+    assert len(left) == 3 + len(LIMITS)
+    while left:
+        site.paste(left.pop(index).remedy, "rmb-peer dead acknowledge --only")
+        assert site.problems() == left
+
+
+@pytest.mark.parametrize("text", ["", "17", "017-0", "yesterday"])
+def test_until_needs_a_whole_id(site, text):
+    with pytest.raises(SystemExit, match="2"):
+        site.run("dead", "purge", "--all", "--until", text)
+
+
+def test_a_retry_reports_the_letter_whose_key_is_taken_and_moves_the_others(site, capsys):
+    raw = '{"ver":1,"ref":"u","src":"7","cmd":"order","exp":60}'
+    copy = {"kind": "received", "list": "msgbus.order", "raw": raw}
+    taken = site.fail(1, "second-copy", freed_key="taken", **copy)
+    site.fail(2, "second-copy", freed_key="free", **copy)
+    site.redis.zadd(f"{KEYS_PREFIX}7", {"taken": time.time() + 86400})
+    assert site.run("dead", "retry", "--all") == 1
+    printed = capsys.readouterr()
+    assert printed.out == "retried: 1\n"
+    assert f"{taken} was not retried: another message with its idempotency key" in printed.err
+    store = StoreReader(site.redis)
+    assert "idempotency key" in store.retry(store.letter(taken))

@@ -1,0 +1,125 @@
+"""Each command that a problem offers, and that changes something, has a test that runs the printed text.
+
+The test causes the problem and, if there can be one, an unrelated item of the same kind. The command must end the
+problem, and leave that item. The bridge's problems are not covered.
+"""
+
+import ast
+import re
+
+import pytest
+
+from tests.support.named_tests import TESTS
+from tests.support.processes import ROOT
+
+pytestmark = pytest.mark.slow
+
+_LETTERS = "inspection/test_dead_offers.py"
+_CANCELLATIONS = "gateway/stories/test_offered_cancellations.py"
+_MEMBERSHIP = "gateway/stories/test_membership.py"
+_SERVICES = "gateway/stories/test_services.py"
+_NETWORK = "relay/problems/test_network.py"
+_PARTNERS = "relay/problems/test_partners.py"
+_PX = "px/test_offers.py"
+
+TESTED = {
+    "relay/monitoring/problems.py": {"rmb-relay federation retry": _NETWORK},
+    "relay/network/foreign_entries.py": {"rmb-relay history --acknowledge": _NETWORK},
+    "relay/network/partners/status.py": {
+        "rmb-relay federation": _PARTNERS,
+        "rmb-relay partner end": _PARTNERS,
+        "rmb-relay partner unshare": _PARTNERS,
+    },
+    "relay/network/status.py": {
+        "rmb-relay promote": _NETWORK,
+        "rmb-relay relays remove": _NETWORK,
+        "rmb-relay remove": _NETWORK,
+        "rmb-relay rename": _NETWORK,
+        "rmb-relay twins resume": _NETWORK,
+    },
+    "rmb_peer/endpoint/relay_follower.py": {"rmb-peer twin update --config": _MEMBERSHIP},
+    "rmb_peer/gateway/monitoring/held_back.py": {
+        "rmb-peer cancel --retries": _CANCELLATIONS,
+        "rmb-peer cancel --site": _SERVICES,
+    },
+    "rmb_peer/gateway/monitoring/unserved_logins.py": {"DEL": "integration/test_rollbacks.py"},
+    "rmb_peer/inspection/dead_offers.py": {
+        "rmb-peer dead acknowledge --only": _LETTERS,
+        "rmb-peer dead retry": _LETTERS,
+    },
+    "rmb_peer/inspection/health.py": {
+        "rmb-peer dead acknowledge --only": _LETTERS,
+        "rmb-peer queues --requeue": _SERVICES,
+        "rmb-peer twin accept": _MEMBERSHIP,
+        "rmb-peer twin accept --new-address": _MEMBERSHIP,
+    },
+    "rmb_peer/inspection/waiting_work.py": {
+        "rmb-peer cancel": _CANCELLATIONS,
+        "rmb-peer cancel --responses": _CANCELLATIONS,
+        "rmb-peer cancel --site": _CANCELLATIONS,
+    },
+    "rmb_peer/px/admin.py": {"px members CONFIG.json add": _PX, "px members CONFIG.json remove": _PX},
+    "rmb_peer/px/api/removal.py": {"px members CONFIG.json add": _PX},
+    "rmb_peer/px/problems.py": {"px members CONFIG.json found --without": _PX, "px recover": _PX},
+    "rmb_peer/registry/name_changes.py": {"rmb-peer twin accept": _MEMBERSHIP},
+    "rmb_peer/registry/network_view.py": {"rmb-relay rename": "gateway/stories/test_settings.py"},
+    "rmb_peer/store/advice.py": {"CONFIG SET": "gateway/stories/test_outages.py"},
+}
+"""For each source file: its commands up to their first flag or argument, and the test file that runs each."""
+
+READING = re.compile(
+    r"(rmb-peer|rmb-relay|px) (doctor|history|queues|relays|sites|(px )?status|where|\w+ (list|show|--help)( --\w+)?)"
+)
+
+PROCEDURES = {
+    "px certs renew",
+    "rmb-peer app add",
+    "rmb-peer join",
+    "rmb-peer keys rotate",
+    "rmb-peer reload",
+    "rmb-peer service install tunnels",
+    "rmb-peer tunnels",
+    "rmb-relay invite --for",
+    "rmb-relay invite --relay",
+    "rmb-relay recovery-key",
+    "rmb-relay replace-key",
+}
+"""These select no item. They act on the operator's own input, such as an edited file, and have their own tests."""
+
+OF_REDIS = {"CLUSTER FORGET", "SENTINEL RESET", "valkey-cli --cluster"}
+"""Redis's own administration, for which the operator names the server."""
+
+_HAS_PROBLEMS = re.compile(r"\b(Problem|notice)\(|def \w*problems\(|ADVICE =")
+_OTHER_TEXTS = ("rmb_peer/bridges/", "rmb_peer/commands/", "rmb_peer/http/", "relay/commands/", "relay/settings/")
+_COMMAND = re.compile(
+    r"(?:rmb-peer|rmb-relay|(?:redis|valkey)-cli|(?:(?<=`)|(?<=: )|(?<=run ))px)"
+    r"(?= )(?: [a-z][a-z-]*| CONFIG\.json)*(?: --[a-z-]+)?"
+    r"|(?:(?<=run )|(?<=run `))[A-Z]{3,}(?: [A-Z]{3,})?"
+)
+
+
+def commands_in(source):
+    """Return the commands in a module's strings, other than docstrings."""
+    nodes = list(ast.walk(ast.parse(source)))
+    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    texts = (str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings)
+    return set(_COMMAND.findall("\n".join(texts)))
+
+
+def test_every_offer_is_listed():
+    found = set()
+    for path in (*ROOT.glob("rmb_peer/**/*.py"), *ROOT.glob("relay/**/*.py")):
+        name = str(path.relative_to(ROOT))
+        source = path.read_text()
+        if name in TESTED or (_HAS_PROBLEMS.search(source) and not name.startswith(_OTHER_TEXTS)):
+            commands = commands_in(source) - PROCEDURES - OF_REDIS
+            found |= {(name, command) for command in commands if not READING.fullmatch(command)}
+    assert found == {(name, command) for name, commands in TESTED.items() for command in commands}
+
+
+def test_every_listed_offer_is_taken_from_a_problem_by_its_test():
+    for commands in TESTED.values():
+        for command, file in commands.items():
+            source = (TESTS / file).read_text()
+            assert f'"{command}' in source, (command, file)
+            assert re.search(r"\b(paste|offered)\(", source), file
