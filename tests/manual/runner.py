@@ -48,7 +48,13 @@ async def adds(reader):
         return (await client.call(HOME, "calc.add", [1, 2], timeout_s=120)).json() == 3
 
 
+async def finishes_an_order(reader):
+    async with reader.world.client() as client:
+        return await client.send(HOME, "order.place", {"id": 17}, wait="finished", timeout_s=120)
+
+
 KEEPS_RUNNING = {
+    r"store_once|store-order": ("service", finishes_an_order),
     GATEWAY: ("gateway", "now connected"),
     r"^rmb-relay (--domain b\.|--join)": ("second relay", "listening"),
     r"--processes 4": ("relay", four_listen),
@@ -76,6 +82,7 @@ EXIT_CODES = {r"bao repair .*--plan": 1}
 """Where the documented exit code is not 0."""
 
 PRINTS = {
+    r"dead retry .*--until": "retried: 1",
     r"BRPOP answers": '"hello"',
     r"^curl .*articles": "in stock",
     r"^remaphore -r": "right,0,done",

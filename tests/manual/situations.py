@@ -476,7 +476,22 @@ async def a_signed_request_was_saved(reader, code):
     reader.write("request.json", proof if isinstance(proof, str) else proof.decode())
 
 
-@before(r"dead (list|show|retry)(?!.*mail)")
+@before(r"dead (list --unacknowledged$|retry 1|acknowledge)", source="when-a-message-fails")
+async def an_order_has_failed(reader, code):
+    await reader.bring_up("lisbon")
+    order = {"dst": ["lisbon"], "cmd": "order.new", "json": {"id": 17}, "keep": 600}
+    letter = {"kind": "request", "reason": "error 500", "group": "durable", "ending": "failed"}
+    async with Redis() as redis:
+        await redis.xadd("rmb:dead", letter | {"raw": json.dumps(order)})
+
+
+@before(r"store_once|store-order")
+async def the_hub_fails_its_first_attempt(reader, code):
+    reader.write("orders.py", "attempts = [1, 0]\n\ndef store_once(order):\n    1 / attempts.pop()\n")
+    reader.write("store-order", '#!/bin/sh\n[ "$RMB_ATTEMPT" != 1 ]\n').chmod(0o755)
+
+
+@before(r"dead (list|show|retry|acknowledge --only)(?!.*mail)")
 async def there_is_a_dead_letter(reader, code):
     await reader.bring_up()
 
