@@ -83,6 +83,7 @@ class Listener:
                 awaits_quorum = self._has_timeout and may_lack_quorum(connection, error)
                 if isinstance(error, Denied) or not (self.ready.is_set() or awaits_quorum):
                     raise
+                self.last_error = error
                 self._notes.log(f"Waiting for NATS: {error}")
                 await asyncio.sleep(AGAIN_S)  # before closing, so that live messages still arrive
             finally:
