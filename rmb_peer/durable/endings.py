@@ -5,7 +5,23 @@ of any other gets the error. `docs/reference/endings.md` has the same table.
 """
 
 from enum import Enum
-from typing import Literal, NamedTuple
+from typing import TYPE_CHECKING, Literal, NamedTuple
+
+from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
+from rmb_peer.queues.leasing.leases import OPERATOR_TEXT
+
+if TYPE_CHECKING:  # `status` reads the table, and protobuf is slow to import
+    from rmb_peer.protocol.pb.durable_pb2 import Message, Record
+
+KEY_USED = 409
+
+WITHHELD_TEXT = "the receiver made the request a dead letter while this site had no access"
+
+_INTERRUPTION_CODES = (102, 502, 503, 504)
+"""The message expired, its workers died or were stopped, or its handler timed out."""
+
+_INTERRUPTION_TEXTS = (WITHHELD_TEXT, "the service's response", "the service has run", "the service responded")
+"""How a gateway's errors begin that stand in for a handler's own result. A handler can use their codes too."""
 
 Work = Literal["not run", "failed", "may be done", "done"]
 Key = Literal["free", "taken", "unknown"]
@@ -65,3 +81,59 @@ _BY_LABEL = {ending.value.label: ending for ending in Ending}
 def ending_named(label: str) -> Ending:
     """Return the ending of a durable message's dead letter. One without a label, as of 0.8.0, may have run."""
     return _BY_LABEL.get(label, Ending.UNCONFIRMED)
+
+
+def ending_in_queue(code: int, *, may_have_arrived: bool) -> Ending:
+    """Return the ending of a message that leaves its sender's queue with an error."""
+    if code == CANCELLED:
+        return Ending.CANCELLED
+    if code == KEY_USED:
+        return Ending.KEY_TAKEN
+    return Ending.UNCONFIRMED if may_have_arrived else Ending.UNDELIVERED
+
+
+def ending_after_delivery(record: "Record", report: "Message", *, is_received: bool) -> Ending:
+    """Return the ending of a delivered message that its sender has not cancelled.
+
+    Unless `report` `is_received`, the sender has made it because none came, or it is that of the key's first message.
+    """
+    if report.no_response and is_response_optional(record.message):
+        return Ending.UNANSWERED
+    if record.duplicate:
+        return _ending_of_repeat(report, is_retry=record.retried)
+    return reported_ending(report) if is_received else Ending.UNCONFIRMED
+
+
+def reported_ending(report: "Message") -> Ending:
+    """Return the ending that a receiver reports."""
+    if not report.HasField("error_code"):
+        return Ending.FINISHED
+    if report.replaced:
+        return Ending.REPLACED
+    if report.error_code == CANCELLED and report.error_text.startswith(OPERATOR_TEXT):
+        return Ending.DECLINED if report.untaken else Ending.GIVEN_UP
+    if report.untaken:
+        return Ending.UNTAKEN
+    is_interrupted = report.error_code in _INTERRUPTION_CODES or report.error_text.startswith(_INTERRUPTION_TEXTS)
+    return Ending.INTERRUPTED if is_interrupted else Ending.FAILED
+
+
+def _ending_of_repeat(first: "Message", *, is_retry: bool) -> Ending:
+    """The dead letter of a key's first message stands for its repeats. A retry may have used that letter up."""
+    if reported_ending(first).value.letter_at is None:
+        return Ending.DUPLICATE
+    was_cancelled = (first.error_code, first.error_text) == (CANCELLED, CANCELLED_TEXT)
+    has_letter = first.kind == first.FINISHED and not was_cancelled and not is_retry
+    return Ending.DUPLICATE if has_letter else Ending.KEY_TAKEN
+
+
+def is_response_optional(request: "Message") -> bool:
+    """Return whether a service need not respond to a request."""
+    return request.one_way and not request.wants_finished
+
+
+def with_warning(reason: str, ending: Ending) -> str:
+    """Add to a dead letter's reason that its retry may repeat the work, if no key prevents that."""
+    if ending.value.work == "may be done" and ending.value.bypasses_key:
+        return f"{reason}; the work may be done, and a retry runs it again despite any key"
+    return reason

@@ -2,14 +2,13 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
-from typing import Any
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.accounts import Accounts
-from rmb_peer.durable.backlog import find_ids, find_message
-from rmb_peer.durable.base import LocalSide, Outcome
+from rmb_peer.durable.backlog import find_ids
+from rmb_peer.durable.base import LocalSide, MessageId, Outcome
 from rmb_peer.durable.fetching import Abandon, Fetcher, waiting_reports
 from rmb_peer.durable.link import EndpointLink
 from rmb_peer.durable.queue import DurableQueue
@@ -22,7 +21,7 @@ from rmb_peer.durable.transfer import BATCH_BYTES, Shared, Timing, new_run
 from rmb_peer.endpoint.answers import Answer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
-from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
+from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT, REPLACED_TEXT
 from rmb_peer.protocol.errors import BadRequest, UnknownBuiltin
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message
 from rmb_peer.protocol.pieces import CONCLUDED_S, Pieces
@@ -136,10 +135,9 @@ class Durable:
         self._shared.run = new_run()
         self._has_lost_data.set()
 
-    async def sent_copies(self, uid: str) -> list[Outcome]:
+    async def sent_copies(self, uid: str, sites: Collection[str] | None = None) -> list[Outcome]:
         """Return the copies of the waiting request `uid` that may have been delivered. Change nothing."""
-        sent = {str(one.destination) for one in await find_message(self._call, uid) if one.sent}
-        ids = [one for one in await find_ids(self._call, uid) if one.site in sent]
+        ids = [one for one in await self._ids(uid, sites) if await self._queue.may_have_arrived(one)]
         error = CANCELLED, CANCELLED_TEXT
         return [
             Outcome(one, record, self._sender.twin_of(one.destination), error, uncertain=True)
@@ -147,18 +145,20 @@ class Durable:
             if record is not None and record.message.kind == Message.REQUEST
         ]
 
-    async def withdraw(self, uid: str) -> list[Outcome]:
-        """Remove the waiting request `uid` from the queues, and report error 499 for each of its destinations.
+    async def withdraw(
+        self, uid: str, sites: Collection[str] | None = None, *, is_replaced: bool = False
+    ) -> list[Outcome]:
+        """Remove the waiting request `uid` from the queues, and report error 499 for all destinations or `sites`.
 
         Return the outcomes. A copy that is `uncertain` may have been delivered.
         """
-        ids = await find_ids(self._call, uid)
+        ids = await self._ids(uid, sites)
         if not ids or ((record := (await self._queue.records(ids[:1]))[0]) and record.message.kind != Message.REQUEST):
             return []
-        return await self._sender.fail(ids, CANCELLED, CANCELLED_TEXT)
+        return await self._sender.fail(ids, CANCELLED, REPLACED_TEXT if is_replaced else CANCELLED_TEXT)
 
-    async def _call(self, *words: bytes | str | int) -> Any:
-        return await self._queue.store.call(words)
+    async def _ids(self, uid: str, sites: Collection[str] | None) -> list[MessageId]:
+        return [one for one in await find_ids(self._queue.call, uid) if sites is None or one.site in sites]
 
     async def _respond(self, request: Arrival) -> Answer:
         if (command := request.envelope.request.command) != wire.COMMAND:  # handlers are chosen by prefix

@@ -9,10 +9,12 @@ from collections.abc import Sequence
 from rmb_peer.durable import keys
 from rmb_peer.durable.base import Outcome
 from rmb_peer.durable.changes import Change
+from rmb_peer.durable.endings import Ending, reported_ending, with_warning
 from rmb_peer.protocol.pb.durable_pb2 import Message
 from rmb_peer.queues.database.retrying_store import RetryingStore
 
 UNTOLD = "its sender may have a dead letter too, so retry only one"
+_LAST = "its sender no longer has the content, so retry it here"
 
 
 async def lacking(store: RetryingStore, twin: int, reports: Sequence[Message]) -> list[str]:
@@ -27,16 +29,17 @@ def settle_copy(change: Change, outcome: Outcome) -> None:
     report = outcome.record.message
     key = f"{keys.FAILED_PREFIX}{outcome.id.site} {report.uid}"
     change.do("count_failed", key, outcome.id.destination, -1)
-    if outcome.error is not None:
-        bury_copy(change, key, report, UNTOLD)
-    elif outcome.is_last_copy:
-        bury_copy(change, key, report, "its sender no longer has the content, so retry it here")
+    if outcome.error is not None or outcome.is_last_copy:
+        bury_copy(change, key, report, _LAST if outcome.is_last_copy else UNTOLD, outcome.record.freed_key)
     else:
         change.do("call", "UNLINK", key)
 
 
-def bury_copy(change: Change, key: str, report: Message, advice: str) -> None:
-    """Turn the copy at `key` into a dead letter."""
-    reason = f"failed with error {report.error_code}: {report.error_text[:1000]}; {advice}"
-    change.do("bury_failed", key, reason, report.uid)
+def bury_copy(change: Change, key: str, report: Message, advice: str, freed_key: bytes = b"") -> None:
+    """Turn the copy at `key` into a dead letter. Its retry takes the hashed idempotency key `freed_key` again."""
+    ending = reported_ending(report)
+    failure = with_warning(f"failed with error {report.error_code}: {report.error_text[:1000]}", ending)
+    reason = f"{failure}; {advice}"
+    rule = Ending.SECOND_COPY.value if advice == UNTOLD else ending.value
+    change.do("bury_failed", key, reason, report.uid, rule.label, freed_key)
     change.dead_bytes += len(reason)  # the trimmer measures the rest

@@ -9,11 +9,15 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from rmb_peer.durable import keys, wire
-from rmb_peer.durable.base import NO_PUSH, LocalSide, Push
+from rmb_peer.durable.base import LocalSide, Push
+from rmb_peer.durable.batch_script import KEY_S_MIN as KEY_S_MIN
+from rmb_peer.durable.batch_script import STATE_S as STATE_S
+from rmb_peer.durable.batch_script import Incoming, batch_arguments, receiver_script
+from rmb_peer.durable.batch_script import ReceiverLimits as ReceiverLimits
 from rmb_peer.durable.failed_copies import lacking
-from rmb_peer.durable.queue import lua_source
+from rmb_peer.durable.local_messages import journal_key
 from rmb_peer.durable.redis_sync import RedisSync
-from rmb_peer.durable.signers import SIGNER_BYTES, Signers
+from rmb_peer.durable.signers import Signers
 from rmb_peer.durable.wire import UID_CHARS_MAX as UID_CHARS_MAX
 from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.protocol.cancellation import CANCELLED
@@ -25,20 +29,13 @@ from rmb_peer.queues.base import Delivery
 from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX
 from rmb_peer.queues.codec.plain_json import PAYLOAD_BYTES_MAX, with_large_json
 from rmb_peer.queues.database.retrying_store import RetryingStore
-from rmb_peer.queues.keys import LATER, LIST_ENTRIES_MAX, PROBE
+from rmb_peer.queues.keys import PROBE, command_list
 from rmb_peer.queues.lists.held_senders import Filling
-from rmb_peer.queues.lists.service_lists import DURABLE_FRACTION, ServiceLists
+from rmb_peer.queues.lists.service_lists import ServiceLists
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.connection import LARGE_BYTES
-from rmb_peer.store.script import Script
-
-KEY_S_MIN = 24 * 3600
-"""Seconds for which an idempotency key is remembered after delivery, unless more remains of its message's `keep`."""
-
-STATE_S = 3 * wire.KEEP_S_MAX
-"""Seconds after a sender's last message until its positions expire. It allows for a wrong clock."""
 
 PARDON_BYTES = 128 * 1024
 """The progress of an awaited report that restores an outsider's budget, which its pieces would otherwise exhaust."""
@@ -47,22 +44,6 @@ COUNT_S_MAX = 2.0
 """The longest that a batch with scheduled messages waits for their first count. Its sender then offers it again."""
 
 _LOG = get_logger("durable")
-
-
-class ReceiverLimits(NamedTuple):
-    """The limits on what the receiver remembers, per sender twin except for `senders`.
-
-    Attributes:
-        series: positions; a sender starts a new series at each start.
-        results: results of messages that were not pushed; twice a sender's window.
-        keys: idempotency keys, of about 200 bytes each. Those that expire first are evicted.
-        senders: twins that are notified at a reconnect. The keys of others expire with their positions.
-    """
-
-    series: int = 1024
-    results: int = 2 * wire.WINDOW_BATCHES_MAX * wire.BATCH_MESSAGES_MAX
-    keys: int = 250_000
-    senders: int = 1000
 
 
 class Rules(NamedTuple):
@@ -127,10 +108,8 @@ class Receiver:
         self.outsiders: Outsiders | None = None
         self._turns: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         self._warned: set[int] = set()
-        settings = (int(LIST_ENTRIES_MAX * DURABLE_FRACTION), *limits, STATE_S, SIGNER_BYTES)
-        prefixes = (keys.POSITIONS_PREFIX, keys.RESULTS_PREFIX, keys.KEYS_PREFIX, keys.KEY_USES_PREFIX)
-        own_keys = PROBE, keys.SENDERS, LATER, keys.SCHEDULED_COUNT
-        self._script = Script(lua_source("receiving.lua"), own_keys, (*settings, *prefixes))
+        self._script = receiver_script("receiving.lua", limits)
+        self._replaced_script = receiver_script("replaced.lua", limits)
 
     async def receive(self, source: int, payload: bytes, sealed: bool, *, signers: Signers | None = None) -> bytes:
         """Process the payload of a request from the twin `source`, and return that of the response.
@@ -173,6 +152,14 @@ class Receiver:
         """Wait until the batches received so far from the twin `source` are stored."""
         async with self._turns.setdefault(source, asyncio.Lock()):
             pass
+
+    async def remove_replaced(self, source: int, uid: str, command: str) -> bool:
+        """Remove a message whose replacement is on its way, unless a worker has had it; return whether it did."""
+        async with self._turns.setdefault(source, asyncio.Lock()):
+            arguments = source, uid, command_list(command), int(time.time())
+            is_removed, refunds = await self._store.run(self._replaced_script, arguments)
+        self._refund(source, refunds)
+        return bool(is_removed)
 
     async def _take_piece(self, source: int, batch: Batch, sealed: bool, signers: Signers | None, ack: Ack) -> None:
         """Keep a piece. After the last one, add the message to `batch` and store it. An unchanged `ack` declines it."""
@@ -218,57 +205,86 @@ class Receiver:
         self, source: int, batch: Batch, sealed: bool, signers: Signers | None, ack: Ack, rejected: Sequence[int] = ()
     ) -> None:
         messages = list(batch.messages)
-        rejections = list(rejected) or await self._rejections(source, messages)
-        accepted = [message for message, code in zip(messages, rejections, strict=True) if not code]
-        planned = iter(await self._local.pushes(source, accepted, sealed) if accepted else ())
-        ack.lacking.extend(await lacking(self._store, source, accepted))
-        pushes = [NO_PUSH if code else next(planned) for code in rejections]
-        for index, push in enumerate(pushes):
-            if not await self._store.accepts_value(len(push.value)):
-                rejections[index] = MessageTooLarge.code
-                pushes[index] = NO_PUSH
-            elif len(push.value) > PAYLOAD_BYTES_MAX:
-                value = await with_large_json(push.value, messages[index].payload, self._has_spare_room)
-                pushes[index] = push._replace(value=value)
+        incoming = list(map(Incoming, messages, rejected or await self._rejections(source, messages)))
         ack.has_scheduled = any(message.not_before_s for message in messages)
-        deliveries = [
-            Delivery(p.list_name, p.value, (), p.life_s, None, source if p.life_s and not p.due_s else 0, p.stays)
-            for p in pushes
-        ]
-        kept_out = next((push.list_name for push in pushes if push.waits), None)
-        if kept_out is not None:
+        ack.has_replacements = any(message.replaces for message in messages)
+        accepted = [one for one in incoming if not one.rejection]
+        if accepted:
+            await self._plan(source, accepted, sealed)
+            ack.lacking.extend(await lacking(self._store, source, [one.message for one in accepted]))
+        if not await self._must_wait(source, incoming, ack.has_scheduled):
+            await self._admit(source, incoming)
+        await self._write(source, batch, incoming, signers, ack)
+        await self._store.call(("DEL", PROBE))  # on a full disk, Redis rejects only the next write
+
+    async def _plan(self, source: int, accepted: Sequence[Incoming], sealed: bool) -> None:
+        """Decide what to write for each message."""
+        pushes = await self._local.pushes(source, [one.message for one in accepted], sealed)
+        for one, push in zip(accepted, pushes, strict=True):
+            if not await self._store.accepts_value(len(push.value)):
+                one.rejection = MessageTooLarge.code
+            elif len(push.value) > PAYLOAD_BYTES_MAX:
+                value = await with_large_json(push.value, one.message.payload, self._has_spare_room)
+                one.push = push._replace(value=value)
+            else:
+                one.push = push
+
+    async def _must_wait(self, source: int, incoming: Sequence[Incoming], has_scheduled: bool) -> bool:
+        """Return whether the whole batch waits at its sender."""
+        if kept_out := next((one.push.list_name for one in incoming if one.push.waits), None):
             share = self._lists.share(source)
             self._lists.held.turned_away(share, source, kept_out, Filling.FAILED_COPIES, time.monotonic())
-        is_early = ack.has_scheduled and not await is_set_within(self._lists.is_counted, COUNT_S_MAX)
-        waits = is_early or self.is_held(source) or kept_out is not None
-        lives_s = [] if waits else await self._lists.admit_in_order(deliveries, self._store)
-        scheduled = [index for index, push in enumerate(pushes[: len(lives_s)]) if push.due_s]
-        for index in scheduled:
-            push = pushes[index]
-            if not await self._lists.admit_scheduled(source, push.list_name, len(push.value), self._store):
-                rejections[index] = wire.TOO_MANY_SCHEDULED
-        exempt = self._lists.scheduled.exempt
-        arguments = _arguments(source, batch, rejections, pushes, lives_s, signers, self.is_cancelling(source), exempt)
-        large = any(len(push.value) >= LARGE_BYTES for push in pushes)
-        ack.stop, evicted, *reply = await self._store.run(self._script, arguments, large)
-        results = reply[::2]
-        lengths = reply[1::2]
-        differs = wire.KNOWN_KEY_OTHER_PAYLOAD
-        ack.results.extend(wire.KNOWN_KEY if one == differs and not batch.knows_result_2 else one for one in results)
-        for index, delivery in enumerate(deliveries[: len(lives_s)]):
-            if delivery.sender:
-                self._lists.pushed(delivery, lengths[index] if index < len(lengths) else 0)
-        for index in scheduled:
-            if not rejections[index] and not any(lengths[index : index + 1]):  # a repeat, or it has to wait
-                push = pushes[index]
-                self._lists.scheduled.charge(self._lists.share(source), push.list_name, -1, -len(push.value))
-        for message, push, result, length in zip(messages, pushes, results, lengths, strict=False):
-            self._note(source, message, push, result, length)
+            return True
+        is_early = has_scheduled and not await is_set_within(self._lists.is_counted, COUNT_S_MAX)
+        return is_early or self.is_held(source)
+
+    async def _admit(self, source: int, incoming: Sequence[Incoming]) -> None:
+        """Charge the messages to the quotas, up to the first that has to wait."""
+        deliveries = [_delivery(source, one.push) for one in incoming]
+        lives_s = await self._lists.admit_in_order(deliveries, self._store)
+        for one, delivery, life_s in zip(incoming, deliveries, lives_s, strict=False):
+            one.delivery = delivery
+            one.list_life_s = life_s
+            push = one.push
+            if push.due_s and not await self._lists.admit_scheduled(
+                source, push.list_name, len(push.value), self._store
+            ):
+                one.rejection = wire.TOO_MANY_SCHEDULED
+
+    async def _write(
+        self, source: int, batch: Batch, incoming: Sequence[Incoming], signers: Signers | None, ack: Ack
+    ) -> None:
+        """Run `receiving.lua`, and record its results in `ack`, the quotas and the journal."""
+        now_s = int(time.time())
+        arguments = batch_arguments(source, batch, now_s, signers, self.is_cancelling(source))
+        for one in incoming:
+            arguments += one.arguments(now_s, signers, self._lists.scheduled.exempt(one.push.list_name))
+        large = any(len(one.push.value) >= LARGE_BYTES for one in incoming)
+        ack.stop, evicted, refunds, *reply = await self._store.run(self._script, tuple(arguments), large)
+        for one, result, length in zip(incoming, reply[::2], reply[1::2], strict=False):
+            one.length = length
+            is_too_new = result == wire.KNOWN_KEY_OTHER_PAYLOAD and not batch.knows_result_2
+            ack.results.append(wire.KNOWN_KEY if is_too_new else result)
+            self._note(source, one.message, one.push, result, length)
+        for one in incoming:
+            self._settle_charge(source, one)
+        self._refund(source, refunds)
         if ack.stop == Ack.FULL:
             self._counts["durable deferred"] += 1
         if evicted:
             self._note_evicted(source, evicted)
-        await self._store.call(("DEL", PROBE))  # on a full disk, Redis rejects only the next write
+
+    def _settle_charge(self, source: int, one: Incoming) -> None:
+        if one.delivery is None:
+            return
+        if one.delivery.sender:
+            self._lists.pushed(one.delivery, one.length)
+        elif one.push.due_s and not one.rejection and not one.length:  # a repeat, or it has to wait
+            self._lists.scheduled.charge(self._lists.share(source), one.push.list_name, -1, -len(one.push.value))
+
+    def _refund(self, source: int, replaced: Sequence[tuple[bytes, int]]) -> None:
+        for list_name, size_bytes in replaced:
+            self._lists.removed(list_name.decode(), source, size_bytes)
 
     async def _has_spare_room(self, size_bytes: int) -> bool:
         return self._lists.has_spare_room(size_bytes) and await self._store.accepts_value(size_bytes)
@@ -302,10 +318,11 @@ class Receiver:
         if length:
             self._counts["delivered"] += 1
             schedule = {"not_before": push.due_s} if push.due_s else {}
-            self._journal.note(message.uid, "queued", source=str(source), list=push.list_name, **schedule)
+            key = journal_key(message)
+            self._journal.note(message.uid, "queued", source=str(source), list=push.list_name, **schedule, **key)
         elif result not in (wire.STORED, wire.KNOWN_KEY, wire.KNOWN_KEY_OTHER_PAYLOAD):
             self._counts["durable rejected"] += 1
-            why = wire.rejection_text(result, message.command)
+            why = wire.rejection_text(result, message.command, replaces=message.replaces)
             self._journal.note(
                 message.uid, "refused", source=str(source), code=result, why=why, command=message.command
             )
@@ -324,39 +341,12 @@ class Receiver:
 def _is_valid(message: Message) -> bool:
     fits = 0 < len(message.uid) <= UID_CHARS_MAX and len(message.key or message.former_key) <= KEY_BYTES_MAX
     is_timely = message.one_way and message.not_before_s <= time.time() + wire.KEEP_S_MAX + KEY_S_MIN
+    if message.replaces and not (message.one_way and message.key):
+        return False
     return fits and (is_timely or not message.not_before_s) and message.kind in Message.Kind.values()
 
 
-def _arguments(
-    source: int,
-    batch: Batch,
-    rejections: Sequence[int],
-    pushes: Sequence[Push],
-    lives_s: Sequence[int],
-    signers: Signers | None,
-    repeats_wait: bool,
-    exempt: Callable[[str], int],
-) -> tuple[bytes | str | int, ...]:
-    """Return the arguments of `receiving.lua`. Messages beyond `lives_s` exceed a quota."""
-    now_s = int(time.time())
-    after = f"{batch.after.series:x}" if batch.HasField("after") else ""
-    arguments: list[bytes | str | int] = [source, now_s, f"{batch.series:x}", after, batch.after.number]
-    arguments += (signers.listed if signers else b"", int(repeats_wait))
-    for index, (message, code, planned) in enumerate(zip(batch.messages, rejections, pushes, strict=True)):
-        verdict, push, life_s = ("push", planned, lives_s[index]) if index < len(lives_s) else ("wait", NO_PUSH, 0)
-        has_key = message.key and message.kind == Message.REQUEST
-        arguments += (
-            message.number,
-            code or (wire.STORED if push.is_stray else verdict),
-            push.list_name,
-            push.value,
-            life_s,
-            push.due_s,
-        )
-        arguments += (wire.key_digest(message.key) if has_key else b"",)
-        ends_s = now_s + min(message.keep_s, wire.KEEP_S_MAX), push.due_s + min(message.report_keep_s, wire.KEEP_S_MAX)
-        arguments += (max(*ends_s, max(now_s, push.due_s) + KEY_S_MIN),)
-        arguments += (signers.use_of(message) if signers and has_key else b"", exempt(push.list_name), len(push.then))
-        for command in push.then:
-            arguments += (len(command), *command)
-    return tuple(arguments)
+def _delivery(source: int, push: Push) -> Delivery:
+    """Return a push as the quotas of service lists see it. A scheduled message has a quota of its own."""
+    sender = source if push.life_s and not push.due_s else 0
+    return Delivery(push.list_name, push.value, (), push.life_s, None, sender, push.stays)

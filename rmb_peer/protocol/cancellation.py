@@ -15,6 +15,8 @@ CANCELLED = 499
 
 CANCELLED_TEXT = "cancelled"
 
+REPLACED_TEXT = "replaced by a later message with its key"
+
 PAYLOAD_BYTES_MAX = 4096
 """Maximum size of the payload of `rmb.cancel` and of its response."""
 
@@ -33,6 +35,14 @@ class CancelRequest(NamedTuple):
     def encode(self) -> bytes:
         """Serialise the payload."""
         return orjson.dumps({"uid": self.uid, "cmd": self.command})
+
+
+class ReplacedRequest(CancelRequest):
+    """Asks to remove a durable message only if no worker has had it, because its replacement is on the way."""
+
+    def encode(self) -> bytes:
+        """Serialise the payload. Without `uid`, a gateway up to 0.8.0 rejects it instead of stopping a handler."""
+        return orjson.dumps({"replaced": self.uid, "cmd": self.command})
 
 
 def check_uid(uid: object) -> str:
@@ -64,7 +74,9 @@ def read_cancel_request(payload: bytes) -> CancelRequest:
         BadRequest: the payload is invalid.
     """
     fields = _fields(payload)
-    return CancelRequest(check_uid(fields.get("uid")), check_optional_command(fields.get("cmd")))
+    uid = check_uid(fields.get("uid", fields.get("replaced")))
+    kind = CancelRequest if "uid" in fields else ReplacedRequest
+    return kind(uid, check_optional_command(fields.get("cmd")))
 
 
 def encode_outcome(outcome: RemoteOutcome) -> bytes:

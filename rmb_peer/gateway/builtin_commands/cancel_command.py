@@ -19,7 +19,13 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import TOO_MANY
 from rmb_peer.gateway.builtin_commands.cancel_marks import MARKS_MAX, CancelMarks
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.cancellation import CANCEL_COMMAND, RemoteOutcome, encode_outcome, read_cancel_request
+from rmb_peer.protocol.cancellation import (
+    CANCEL_COMMAND,
+    RemoteOutcome,
+    ReplacedRequest,
+    encode_outcome,
+    read_cancel_request,
+)
 from rmb_peer.protocol.errors import BadRequest, NotAllowed, UnknownBuiltin
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues.lists.cancel_search import CancelSearch, mark_of, twin_of
@@ -67,6 +73,7 @@ class CancelCommand:
         end_stream: ends the stream with this source and uid, and returns whether there was one.
         end_durable: gets the mark of a request that was found.
         earlier_durable: waits until the durable messages received so far from a twin are in their lists.
+        remove_replaced: that of the durable messages' `Receiver`.
     """
 
     def __init__(
@@ -101,6 +108,7 @@ class CancelCommand:
         self._on_removed = on_removed
         self.end_stream = end_stream
         self.end_durable = end_durable
+        self.remove_replaced: Callable[[int, str, str], Awaitable[bool]] = lambda *_: asyncio.sleep(0, False)
         self.earlier_durable = earlier_durable
         self._earlier_requests = earlier_requests
         self._search = search
@@ -152,7 +160,8 @@ class CancelCommand:
         """
         if (name := arrival.envelope.request.command) != CANCEL_COMMAND:  # handlers are chosen by prefix
             raise UnknownBuiltin(name)
-        uid, command = read_cancel_request(arrival.payload)
+        request = read_cancel_request(arrival.payload)
+        uid, command = request
         twin = arrival.source.twin
         source = str(arrival.source)
         if len(source) > SOURCE_CHARS_MAX:
@@ -166,6 +175,9 @@ class CancelCommand:
             or (command not in own and len(own) >= COMMANDS_PER_TWIN_MAX)
         ):
             raise ErrorAnswer(TOO_MANY, "too many cancellations are in progress: try again later")
+        if isinstance(request, ReplacedRequest):
+            self._count(twin, command, 1)
+            return self._remove_replaced(arrival.source, uid, command)
         mark = mark_of(source, uid)
         now_s = time.time()
         until_s = now_s + min(arrival.ttl_s, MARK_S_MAX)
@@ -174,6 +186,16 @@ class CancelCommand:
         wanted = self._wanted.setdefault(mark, _Wanted())
         wanted.was_stream |= self.end_stream(arrival.source, uid)
         return self._cancel(arrival, mark, command, wanted, partial(self._search.mark, mark, until_s, evicted))
+
+    async def _remove_replaced(self, source: Address, uid: str, command: str | None) -> Answer:
+        """Remove a waiting durable message. It gets no mark, which would stop its handler or its retries."""
+        try:
+            if command is None or source.session is not None:
+                raise BadRequest("`replaced` needs `cmd`, and must come from a gateway")
+            is_removed = await self.remove_replaced(source.twin, uid, command)
+        finally:
+            self._count(source.twin, command, -1)
+        return Answer(encode_outcome("removed" if is_removed else "not-found"), "application/json", LIFETIME_S)
 
     async def _cancel(
         self,

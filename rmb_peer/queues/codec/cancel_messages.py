@@ -11,6 +11,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec import json_fields
+from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX, is_key
 from rmb_peer.queues.codec.messages import MalformedMessage
 
 ENTRY_BYTES_MAX = 16 * 1024
@@ -48,7 +49,7 @@ class CancelResult:
 
 
 class Cancellation(NamedTuple):
-    """A parsed entry of `msgbus.system.cancel`. It names a request by `uid` or by `reply_address`.
+    """A parsed entry of `msgbus.system.cancel`. It has `uid`, `reply_address`, `key` or `replacement`.
 
     Attributes:
         uid: the request's id.
@@ -56,6 +57,8 @@ class Cancellation(NamedTuple):
         confirm: the list that gets the results.
         sites, command: where to cancel the request if the gateway no longer waits for its response.
         is_dry_run: only report the uid of the request at `reply_address`.
+        key: the idempotency key of the durable messages for `sites`.
+        replacement: the uid of a durable message whose originals are to be removed.
     """
 
     uid: str | None
@@ -64,6 +67,8 @@ class Cancellation(NamedTuple):
     sites: tuple[int | str, ...] = ()
     command: str | None = None
     is_dry_run: bool = False
+    key: str | None = None
+    replacement: str | None = None
 
 
 def cancel_json(
@@ -74,10 +79,16 @@ def cancel_json(
     confirm: str | None = None,
     sites: Sequence[int | str] = (),
     command: str | None = None,
+    key: str | None = None,
 ) -> bytes:
-    """Serialise an entry for `msgbus.system.cancel`. Give `uid`, or `reference` and `reply_list`."""
+    """Serialise an entry for `msgbus.system.cancel`. Give `uid`, `reference` and `reply_list`, or `key` and `sites`."""
     fields = {"uid": uid, "ref": reference, "ret": reply_list, "confirm": confirm, "dst": sites or None, "cmd": command}
-    return orjson.dumps({name: value for name, value in fields.items() if value is not None})
+    return orjson.dumps({name: value for name, value in (fields | {"key": key}).items() if value is not None})
+
+
+def replacement_json(uid: str) -> bytes:
+    """Serialise the entry that the gateway itself writes when it accepts a replacement."""
+    return orjson.dumps({"replacement": uid})
 
 
 def parse_cancellation(raw: bytes) -> Cancellation:
@@ -100,11 +111,23 @@ def parse_cancellation(raw: bytes) -> Cancellation:
             command = check_optional_command(fields.get("cmd"))
             return Cancellation(uid, None, confirm, _sites(fields), command)
         if fields.get("ref") is None:
-            raise BadRequest("give the request's `uid`, or its `ref` and `ret`")
+            return _by_key(fields, confirm)
         reply_address = json_fields.text(fields, "ret"), json_fields.text(fields, "ref")
         return Cancellation(None, reply_address, confirm, is_dry_run=is_dry_run)
     except BadRequest as error:
         raise MalformedMessage(f"malformed cancellation: {error}", reply_to=confirm) from None
+
+
+def _by_key(fields: dict[str, Any], confirm: str | None) -> Cancellation:
+    if "replacement" in fields:
+        return Cancellation(None, None, None, replacement=check_uid(fields["replacement"]))
+    if fields.get("key") is None or not (sites := _sites(fields)):
+        raise BadRequest("give the request's `uid`, or its `ref` and `ret`, or its `key` and `dst`")
+    if not is_key(fields["key"]):
+        raise BadRequest(f"`key` must be a string of 1 to {KEY_BYTES_MAX} bytes")
+    if fields.get("dry_run"):
+        raise BadRequest("`dry_run` needs `ref` and `ret` instead of `key`")
+    return Cancellation(None, None, confirm, sites, key=fields["key"])
 
 
 def confirmation_json(results: Sequence[CancelResult]) -> bytes:
@@ -127,6 +150,8 @@ def _confirm_list(fields: dict[str, Any]) -> str | None:
 
 def _sites(fields: dict[str, Any]) -> tuple[int | str, ...]:
     sites = fields.get("dst") or []
+    if "key" in fields and _is_site(sites):  # as in the short form of the request
+        sites = [sites]
     if not isinstance(sites, list) or len(sites) > SITES_MAX or not all(map(_is_site, sites)):
         raise BadRequest(f"`dst` must be a list of at most {SITES_MAX} twin ids or site names")
     return tuple(dict.fromkeys(sites))

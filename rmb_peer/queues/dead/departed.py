@@ -26,7 +26,7 @@ class DepartedRequests:
         self._store = store
         self._on_moved = on_moved
         self._script = Script(
-            DESPITE_FULL + script_source("departed.lua"),
+            DESPITE_FULL + script_source("free_key.lua") + script_source("departed.lua"),
             (keys.DEPARTED, keys.LATER, keys.DEAD),
             (STEP_ENTRIES, STEP_BYTES, keys.COMMAND_PREFIX),
         )

@@ -37,6 +37,10 @@ EXPIRED = 102
 
 EXPIRED_TEXT = "request expired: the worker that had it ended, and no other finished it in time"
 
+NEVER_RELEASED_TEXT = "the scheduled message expired before a worker could take it"
+OPERATOR_TEXT = "the receiver's operator cancelled the"
+"""The texts by which `durable/endings.py` and `durable/reports.py` recognise these two errors."""
+
 CAN_RETRY = "can retry"
 """Words in the first line of `keys.WORKER_SCRIPT`, if the gateway lets workers give requests back."""
 
@@ -190,7 +194,7 @@ def _life_s(request: Request | None, now_s: int, earlier_s: int) -> int:
     return max(1, min(left_s, TRIES_S_MAX))
 
 
-def overdue(entry: bytes, now_s: int) -> GiveUp | None:
+def overdue(entry: bytes, now_s: int, *, is_untaken: bool = False) -> GiveUp | None:
     """Return the decision to dead-letter the request JSON `entry` if it expired while it waited for a retry.
 
     Return `None` if it has not expired by the Unix time `now_s`, or is not a valid request.
@@ -200,7 +204,7 @@ def overdue(entry: bytes, now_s: int) -> GiveUp | None:
         return None
     text = EXPIRED_TEXT if request.attempt == 1 else "request expired before its next attempt"
     if request.is_scheduled:
-        text = "the scheduled message expired before a worker finished it"
+        text = NEVER_RELEASED_TEXT if is_untaken else "the scheduled message expired before a worker finished it"
     return _give_up(return_to, request.timestamp_s, now_s, EXPIRED, with_last_error(text, request.last_error))
 
 
@@ -208,7 +212,7 @@ def cancellation(entry: bytes, now_s: int) -> tuple[str, GiveUp]:
     """Return the source of a request that waits for a retry, and its end if the operator cancels it."""
     request, return_to = _read(entry)
     what = "scheduled message" if request and request.is_scheduled else "retry"
-    text = with_last_error(f"the receiver's operator cancelled the {what}", request.last_error if request else "")
+    text = with_last_error(f"{OPERATOR_TEXT} {what}", request.last_error if request else "")
     return return_to.source if return_to else "", _give_up(return_to, 0, now_s, CANCELLED, text)
 
 

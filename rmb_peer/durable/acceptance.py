@@ -1,0 +1,113 @@
+"""Builds the change that queues or rejects a new durable message for each of its destinations. No I/O."""
+
+import math
+import time
+from collections.abc import Callable, Iterator, Mapping
+from typing import NamedTuple
+
+from rmb_peer.durable.base import MessageId
+from rmb_peer.durable.changes import Change
+from rmb_peer.durable.endings import Ending
+from rmb_peer.durable.local_messages import destination_of, journal_key, optional, reply_entry, request_entry, wants
+from rmb_peer.durable.quota import Allowance
+from rmb_peer.protocol.errors import BadRequest, RmbError
+from rmb_peer.protocol.pb.durable_pb2 import Record
+from rmb_peer.queues.base import DeadLetter
+from rmb_peer.queues.codec.cancel_messages import replacement_json
+from rmb_peer.queues.keys import CANCELLATIONS
+
+QUEUE_FULL = 429
+
+Sites = Mapping[int | str, str]
+"""A message's destinations. The member of a group has its name for programs, and any other an empty text."""
+
+
+class Acceptance(NamedTuple):
+    """What the messages of one batch share.
+
+    Attributes:
+        routes: each destination's queue, or why it has none.
+        accounts: whom each queue stands for.
+        exempts_one_way: see `Quota`.
+    """
+
+    routes: Mapping[int | str, str | RmbError]
+    accounts: Mapping[str, bytes]
+    allowance: Allowance
+    new_id: Callable[[str, str], MessageId]
+    exempts_one_way: bool
+
+    def add(self, change: Change, record: Record, stored: bytes, sites: Sites) -> None:
+        """Queue a valid message for each site that exists and has room. `stored` is the serialised record."""
+        change.do("hold", stored)
+        stretch = math.inf if record.message.one_way and len(sites) == 1 and self.exempts_one_way else 1.0
+        served: set[str] = set()  # a twin that is named twice gets one message
+        for site in _address_each(record, sites):
+            route = self.routes[site]
+            if isinstance(route, RmbError):
+                _reject(change, record, route.code, str(route))
+            elif route not in served:
+                served.add(route)
+                if self._charge(change, record, route, len(stored), stretch):
+                    self._enqueue(change, record, route)
+            elif record.expected:  # which has counted it
+                error = BadRequest.code, f"{record.group} lists this site twice; it gets one message"
+                change.tell(record.reply_to, reply_entry(record, error=error))
+        if record.message.replaces:
+            change.do("try", "LPUSH", CANCELLATIONS, replacement_json(change.uid))
+
+    def _charge(self, change: Change, record: Record, route: str, size_bytes: int, stretch: float) -> bool:
+        """Count a message against the quotas, or else reject it. Return whether it fits."""
+        is_ahead = record.message.not_before_s > time.time()
+        why = self.allowance.take(route, size_bytes, stretch, is_scheduled=is_ahead, is_new=not record.retried)
+        if not why:
+            return True
+        # A dead letter would take the disk from other destinations. A program that awaits a receipt needs none.
+        is_crowding = is_ahead and self.allowance.crowds_disk(route, size_bytes, stretch)
+        lacks_disk = is_crowding or self.allowance.exceeds_disk(route, size_bytes, stretch)
+        text = f"not accepted for {record.destination}: {why}; retry later"
+        _reject(change, record, QUEUE_FULL, text, may_bury=not (lacks_disk and _awaits_acceptance(record)))
+        return False
+
+    def _enqueue(self, change: Change, record: Record, route: str) -> None:
+        now_s = int(time.time())
+        # Concatenated protobuf messages are merged.
+        rest = Record(destination=record.destination, member=record.member, account=self.accounts.get(route, b""))
+        queue = change.open_lane(self.allowance, route, record.ordering_key)
+        change.do("add", str(self.new_id(change.uid, queue)), rest.SerializeToString(), now_s + 1 + record.keep_s)
+        change.note("accepted", twin=destination_of(record), keep_s=record.keep_s, **journal_key(record.message))
+        if wants(record, "accepted"):
+            change.tell(record.reply_to, reply_entry(record, now_s=now_s, stage="accepted"))
+
+
+def refuse(change: Change, record: Record, raw: bytes, sites: Sites, problem: RmbError) -> None:
+    """Reject an invalid message for all its sites, with one dead letter."""
+    for _ in _address_each(record, sites):
+        change.tell(record.reply_to, reply_entry(record, error=(problem.code, str(problem)), is_rejected=True))
+    letter = DeadLetter("request", raw, str(problem))
+    change.bury(letter, Ending.UNDELIVERED, is_mistake=_awaits_acceptance(record), is_new=not record.retried)
+    change.note("refused", ref=optional(record, "reference"), code=problem.code, why=str(problem))
+
+
+def _address_each(record: Record, sites: Sites) -> Iterator[int | str]:
+    """Yield each site, after addressing `record` to it."""
+    for site, member in sites.items():
+        record.destination = str(site)
+        record.member = member
+        yield site
+
+
+def _awaits_acceptance(record: Record) -> bool:
+    """Return whether a program hears of a rejection. None waits for the receipt of a retried dead letter."""
+    return bool(record.reply_to) and wants(record, "accepted") and not record.retried
+
+
+def _reject(change: Change, record: Record, code: int, text: str, *, may_bury: bool = True) -> None:
+    if record.message.one_way and not may_bury:
+        text += " (the disk has no room for a dead letter)"
+    change.tell(record.reply_to, reply_entry(record, error=(code, text), is_rejected=True))
+    if record.message.one_way and may_bury:
+        is_mistake = code != QUEUE_FULL and _awaits_acceptance(record)
+        letter = DeadLetter("request", request_entry(record), text)
+        change.bury(letter, Ending.UNDELIVERED, is_mistake=is_mistake, is_new=not record.retried)
+    change.note("not-sent", twin=record.destination, code=code, why=text)

@@ -1,0 +1,211 @@
+"""The life cycle of durable messages, as a seeded state machine on the real scripts and commands.
+
+A job is one piece of work, however many messages carry it. The checker knows nothing of `endings.py`: it keeps its own
+books from what the program sent and was told, what the worker did, and what the operators saw.
+"""
+
+import json
+import os
+import random
+import time
+from dataclasses import dataclass
+
+import pytest
+
+from rmb_peer.durable import keys, wire
+from tests.support.stepped_sites import HUB, KEEP_S, SHOP, in_seconds, job_of, settle, stepped_sites
+
+SEEDS = int(os.environ.get("LIFE_CYCLE_SEEDS", "24"))
+STEPS = 90
+WEIGHTS = {
+    "send": 9, "repeat": 4, "deliver": 12, "report": 8, "start": 6, "end": 6, "release": 2, "cancel": 3, "decline": 2,
+    "expire_in_queue": 1, "expire_in_list": 1, "unshare": 2, "restart": 1, "paste": 5, "give_up": 1, "retry_at_hub": 1,
+    "replace": 4 * hasattr(wire, "REPLACE_PREFIX"),
+}  # fmt: skip
+
+
+@dataclass
+class Job:
+    """`forbidden` says why it must not start any more. One that is `unwanted` need not be done."""
+
+    key: str | None
+    options: dict
+    starts: int = 0
+    effects: int = 0
+    forbidden: str = ""
+    unwanted: bool = False
+
+
+class Machine:
+    def __init__(self, shop, hub, seed):
+        self.shop, self.hub, self.chance = shop, hub, random.Random(seed)
+        self.jobs = {}
+        self.open = {}
+        self.running = []
+        self.ahead_s = KEEP_S + 1000
+
+    def pick(self, items):
+        return self.chance.choice(items) if items else None
+
+    async def send(self, key=None, **options):
+        name = f"job-{len(self.jobs)}"
+        options |= {"not_before": in_seconds(600)} if self.chance.random() < 0.4 else {}
+        self.jobs[name] = job = Job(key or self.pick([name, name, None]), options)
+        await self.shop.send(name, job.key, **options)
+
+    async def repeat(self):
+        if name := self.pick([name for name, job in self.jobs.items() if job.key and not job.unwanted][-3:]):
+            await self.shop.send(name, self.jobs[name].key, **self.jobs[name].options)
+
+    async def replace(self):
+        if job := self.pick([job for job in self.jobs.values() if job.key and not job.unwanted][-3:]):
+            job.unwanted = True
+            await self.send(job.key, replace=True)
+            if self.chance.random() < 0.5:
+                await self.shop.cancel()
+
+    async def deliver(self):
+        await self.hub.read_cancellations(self.shop)
+        await self.shop.transfer(self.hub, loses_ack=self.chance.random() < 0.2, count=self.pick([1, 256, 256]))
+
+    async def report(self):
+        await self.hub.local.reports.sweep(time.time())
+        await self.hub.transfer(self.shop, loses_ack=self.chance.random() < 0.2)
+        await self.shop.local.outcomes.sweep(time.time())
+
+    async def release(self):
+        await self.hub.release_scheduled()
+
+    async def start(self):
+        if request := await self.hub.start_job():
+            job = self.jobs[job_of(request)]
+            assert not job.forbidden, f"a job runs that was {job.forbidden}"
+            job.starts += 1
+            self.running.append(request)
+
+    async def end(self, codes=(None, 500, 504)):
+        """A handler fails without an effect. One that has timed out completes its work."""
+        if self.running:
+            request = self.running.pop(0)
+            code = self.pick(codes)
+            self.jobs[name := job_of(request)].effects += code != 500
+            assert sum(job.effects for job in self.family(name)) <= 1, "work is done twice"
+            await self.hub.respond(request, code)
+
+    async def cancel(self):
+        """Cancel the first open message of a job."""
+        if name := self.pick(list(self.open.values())):
+            is_alone = name not in await self.lettered(self.shop) and len(self.family(name)) == 1
+            uid = next(uid for uid, its in self.open.items() if its == name)
+            (result,) = await self.shop.cancel(uid=uid)
+            outcomes = await self.hub.read_cancellations(self.shop)
+            for job in self.family(name):
+                job.unwanted = True
+            if is_alone and result["outcome"] == "sent" and outcomes[0] == "removed":
+                self.jobs[name].forbidden = "cancelled by its sender"
+
+    async def decline(self):
+        await settle(self.shop, self.hub)
+        if (request := self.pick(await self.hub.waiting())) and await self.hub.cancel_scheduled(request["ref"]):
+            job = self.jobs[name := job_of(request)]
+            job.unwanted = True
+            if name not in await self.lettered(self.shop):
+                job.forbidden = "cancelled by its receiver"
+
+    async def expire_in_queue(self):
+        await self.shop.fail_queue(102)
+
+    async def expire_in_list(self):
+        self.ahead_s += 60
+        await self.hub.local.reports.sweep(time.time() + self.ahead_s)
+
+    async def unshare(self):
+        """The sender may be offline until it is shared again."""
+        await self.hub.shut_out(SHOP)
+        if self.chance.random() < 0.7:
+            await self.shop.fail_queue(403)
+            await self.shop.local.outcomes.abandon(HUB, list(self.open), 403, "not shared")
+        await self.hub.durable.fail_withheld(SHOP, lambda _: True)
+
+    async def restart(self):
+        self.pick([self.shop, self.hub]).restart()
+
+    async def paste(self):
+        """Both operators run what their status offers. After a warning, they first ask whether the work is done."""
+        offered = {}
+        for site in (self.shop, self.hub):
+            letters = await site.letters()
+            for words, has_warning in await site.offers("retry"):
+                names = [letters[one]["job"] for one in await site.dead(*words, "--dry-run")]
+                assert all(offered.setdefault(name, site) is site for name in names), "both sites are asked to retry"
+                if not has_warning or not any([await self.may_be_done(name) for name in names]):
+                    assert len(await site.dead(*words)) == len(names) > 0
+
+    async def give_up(self):
+        busy = {*self.open.values(), *map(job_of, await self.hub.waiting())}
+        for words, _ in await self.shop.offers("acknowledge"):
+            await self.shop.dead(*words)
+            for name in await self.lettered(self.shop) - busy:
+                self.jobs[name].forbidden = "given up"
+                self.jobs[name].unwanted = True
+
+    async def retry_at_hub(self):
+        """Nobody has asked for it, so only its key keeps the job from running twice."""
+        letters = await self.hub.letters()
+        jobs = {name: self.jobs[one["job"]] for name, one in letters.items() if b'"key":' in one[b"raw"]}
+        if name := self.pick([name for name, job in jobs.items() if not job.unwanted and not job.starts]):
+            await self.hub.dead("retry", name)
+            await self.finish_all()
+
+    def family(self, name):
+        """Return a job with those that it replaces or is replaced by."""
+        job = self.jobs[name]
+        return [one for one in self.jobs.values() if one is job or (job.key and one.key == job.key)]
+
+    async def may_be_done(self, name):
+        at_hub = map(job_of, [*self.running, *await self.hub.waiting()])
+        return name in at_hub or any(job.effects for job in self.family(name))
+
+    async def lettered(self, site):
+        return {one["job"] for one in (await site.letters()).values()}
+
+    async def read_endings(self):
+        for entry in map(json.loads, await self.shop.redis.rpop("ret", 1000) or ()):
+            if entry.get("receipt") == "accepted":
+                self.open[entry["uid"]] = entry["ref"]
+            elif entry.get("receipt") != "delivered":
+                assert self.open.pop(entry["uid"], None), "a message ends twice"
+
+    async def finish_all(self):
+        await settle(self.shop, self.hub)
+        await self.release()
+        while self.running or await self.hub.waiting():
+            await self.start()
+            await self.end([None])
+        await settle(self.shop, self.hub)
+
+    async def check_the_end(self):
+        await self.finish_all()
+        await self.read_endings()
+        assert not self.open, "a message never ends"
+        lettered = await self.lettered(self.shop)
+        for name, job in self.jobs.items():
+            assert job.effects or job.unwanted or name in lettered, "a job has vanished"
+        for name, job in self.jobs.items():
+            if job.key and not any(one.starts for one in self.family(name)):
+                until_s = await self.hub.redis.zscore(f"{keys.KEYS_PREFIX}{SHOP}", wire.key_digest(job.key.encode()))
+                assert until_s is None, "a key stays taken that no worker has had"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(SEEDS))
+async def test_no_job_is_lost_repeated_or_revived(store_of_worker, seed):
+    async with stepped_sites(store_of_worker) as (shop, hub):
+        machine = Machine(shop, hub, seed)
+        # Each run leaves some kinds of steps out, so that one fault cannot hide another.
+        weights = {name: weight for name, weight in WEIGHTS.items() if weight > 4 or machine.chance.random() < 0.6}
+        for step in machine.chance.choices(list(weights), list(weights.values()), k=STEPS):
+            await getattr(machine, step)()
+            await machine.read_endings()
+            print(step, list(machine.open.values()), await machine.lettered(shop))
+        await machine.check_the_end()
