@@ -89,8 +89,17 @@ PROCEDURES = {
 OF_REDIS = {"CLUSTER FORGET", "SENTINEL RESET", "valkey-cli --cluster"}
 """Redis's own administration, for which the operator names the server."""
 
-_HAS_PROBLEMS = re.compile(r"\b(Problem|notice)\(|def \w*problems\(|ADVICE =")
-_OTHER_TEXTS = ("rmb_peer/bridges/", "rmb_peer/commands/", "rmb_peer/http/", "relay/commands/", "relay/settings/")
+_HAS_PROBLEMS = re.compile(r"\b(Problem|notice)\(|def \w*problems\(|\b_?ADVICE =")
+_OTHER_TEXTS = (
+    "rmb_peer/bridges/",
+    "rmb_peer/commands/",
+    "rmb_peer/http/",
+    "rmb_peer/registry/tfchain/registry.py",
+    "relay/commands/",
+    "relay/settings/",
+)
+"""The bridge, and modules whose commands are in errors or help texts."""
+
 _COMMAND = re.compile(
     r"(?:rmb-peer|rmb-relay|(?:redis|valkey)-cli|(?:(?<=`)|(?<=: )|(?<=run ))px)"
     r"(?= )(?: [a-z][a-z-]*| CONFIG\.json)*(?: --[a-z-]+)?"

@@ -487,7 +487,8 @@ async def an_order_has_failed(reader, code):
 
 @before(r"store_once|store-order")
 async def the_hub_fails_its_first_attempt(reader, code):
-    reader.write("orders.py", "attempts = [1, 0]\n\ndef store_once(order):\n    1 / attempts.pop()\n")
+    own_log = "import logging\nlogging.basicConfig(filename='orders.log')\n"  # it gets the cause of the retry
+    reader.write("orders.py", own_log + "attempts = [1, 0]\n\ndef store_once(order):\n    1 / attempts.pop()\n")
     reader.write("store-order", '#!/bin/sh\n[ "$RMB_ATTEMPT" != 1 ]\n').chmod(0o755)
 
 
