@@ -74,7 +74,8 @@ async def _queued(call: Call, queue: str, key: bytes) -> AsyncIterator[tuple[int
             record = parse_record(await call("GET", keys.MESSAGE_PREFIX + name.decode()), uid)
             if record and key_of(record.message) == key:
                 record.message.ClearField("payload")
-                small = Record.FromString(record.SerializeToString())  # protobuf keeps a cleared field's memory
+                small = Record()
+                small.CopyFrom(record)  # protobuf keeps a cleared field's memory
                 yield int(order), KeyedMessage(uid, small)
 
 

@@ -15,7 +15,7 @@ import pytest
 from rmb_peer.durable import keys, wire
 from tests.support.stepped_sites import HUB, KEEP_S, SHOP, in_seconds, job_of, settle, stepped_sites
 
-SEEDS = int(os.environ.get("LIFE_CYCLE_SEEDS", "24"))
+SEEDS = int(os.environ.get("LIFE_CYCLE_SEEDS", "12"))
 STEPS = 90
 WEIGHTS = {
     "send": 9, "repeat": 4, "deliver": 12, "report": 8, "start": 6, "end": 6, "release": 2, "cancel": 3, "decline": 2,

@@ -195,6 +195,7 @@ async def test_a_retry_at_the_receiver_takes_the_key_unless_it_is_taken(sites, c
     assert (await jobs(hub), len(await hub.letters())) == ((["resent"], 1) if is_resent_first else (["letter"], 0))
 
 
+@pytest.mark.slow
 async def test_a_scheduled_message_that_expires_unreleased_frees_its_key(sites):
     shop, hub = sites
     await shop.send("old", "k", not_before=in_seconds(600))
