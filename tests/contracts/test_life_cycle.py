@@ -131,14 +131,14 @@ class Machine:
         self.pick([self.shop, self.hub]).restart()
 
     async def paste(self):
-        """Both operators run what their status offers. After a warning, they first ask whether the work is done."""
+        """Both operators run what their status offers. After a warning, they first ask the receiver."""
         offered = {}
         for site in (self.shop, self.hub):
             letters = await site.letters()
             for words, has_warning in await site.offers("retry"):
                 names = [letters[one]["job"] for one in await site.dead(*words, "--dry-run")]
                 assert all(offered.setdefault(name, site) is site for name in names), "both sites are asked to retry"
-                if not has_warning or not any([await self.may_be_done(name) for name in names]):
+                if not has_warning or not any([await self.receiver_objects(name) for name in names]):
                     assert len(await site.dead(*words)) == len(names) > 0
 
     async def give_up(self):
@@ -162,9 +162,10 @@ class Machine:
         job = self.jobs[name]
         return [one for one in self.jobs.values() if one is job or (job.key and one.key == job.key)]
 
-    async def may_be_done(self, name):
+    async def receiver_objects(self, name):
         at_hub = map(job_of, [*self.running, *await self.hub.waiting()])
-        return name in at_hub or any(job.effects for job in self.family(name))
+        is_declined = self.jobs[name].forbidden == "cancelled by its receiver"  # an unsharing can cut that report off
+        return is_declined or name in at_hub or any(job.effects for job in self.family(name))
 
     async def lettered(self, site):
         return {one["job"] for one in (await site.letters()).values()}
