@@ -67,7 +67,7 @@ OUTPUT_BYTES_MAX = 16 * 2**20
 
 _HTTP_ONLY = ("no_trailing_slash", "trailing_slash", "pass_header", "drop_header", "pass_redirects", "no_stream_status")
 
-_PROGRAM_ONLY = ("keep_children", "retry_exit_codes", "max_attempts")
+_PROGRAM_ONLY = ("keep_children", "retry_exit_codes", "retry_timeouts", "max_attempts")
 _MANY_WORKERS = 128
 """Above this number, the programs' pipes may not fit into the usual limit of 1024 open files."""
 
@@ -113,6 +113,7 @@ killed by a signal, 503 the service was stopped, 504 timeout. Each failure is lo
 A one-way message waits while the program cannot be started.
 If the program exits with one of --retry-exit-codes, the request is retried with growing pauses
 until it expires or reaches --max-attempts; only then does the caller get the error. Later requests overtake it.
+With --retry-timeouts, the same happens after the program was killed at --timeout, so it must be safe to repeat.
 
 With --keep-children, the response waits until the program's children, such as >(tee), have closed standard output and
 error. A child with other outputs, as in `job >log 2>&1 &`, runs on. Otherwise, the program's process group is
@@ -266,10 +267,15 @@ def build_parser() -> argparse.ArgumentParser:
         help="retry the request later if the program exits with one of these codes (default: an error is final)",
     )
     parser.add_argument(
+        "--retry-timeouts",
+        action="store_true",
+        help="retry the request later if the program was killed at --timeout (default: a timeout is final)",
+    )
+    parser.add_argument(
         "--max-attempts",
         metavar="N",
         type=flag_type(read_integer, 1, ATTEMPTS_MAX),
-        help="the attempt at which such a failure is final, with error 503 (default: no limit)",
+        help="the attempt at which such a failure is final, with error 503, or 504 for a timeout (default: no limit)",
     )
     parser.add_argument(
         "--keep-children",
@@ -464,6 +470,7 @@ def _program_service(arguments: argparse.Namespace, program: list[str], counts: 
     handler = ProgramHandler(
         program, arguments.timeout, arguments.output_max, arguments.schema, arguments.pass_variable, arguments.stream,
         counts=counts, retry_exit_codes=tuple(arguments.retry_exit_codes), keeps_children=bool(arguments.keep_children),
+        retry_timeouts=arguments.retry_timeouts,
     )  # fmt: skip
     return ProgramService(
         arguments.redis, arguments.command, handler, workers=arguments.workers, lease_s=arguments.lease,

@@ -62,6 +62,7 @@ class HandlerWatch:
         self._signal_at_s = math.inf
         self._answer_at_s = math.inf
         self._running: tuple[_Request, asyncio.Timeout] | None = None
+        self._keeps_request = False
         self._release: Callable[[], None] | None = None
 
     @property
@@ -75,8 +76,12 @@ class HandlerWatch:
         self._signal_at_s = math.inf
         self._timeout_at_s = math.inf
 
-    def follow(self, request: _Request, limit: asyncio.Timeout) -> None:
-        """Watch the deadline and the timeout of a handler that starts now."""
+    def follow(self, request: _Request, limit: asyncio.Timeout, *, keeps_request: bool = False) -> None:
+        """Watch the deadline and the timeout of a handler that starts now.
+
+        With `keeps_request`, its timeout does not end `wait`.
+        """
+        self._keeps_request = keeps_request or request.stream  # a generator has longer for its cleanup
         self._running = request, limit
         self.uid = request.uid
 
@@ -95,7 +100,7 @@ class HandlerWatch:
                 self.signal()
             if limit.expired() and self._timeout_at_s == math.inf:
                 self._timeout_at_s = now_s
-                if not request.stream:  # a generator has longer for its cleanup
+                if not self._keeps_request:
                     self._answer_at_s = now_s + CLEANUP_S
         if self.is_leaving:
             self.signal()

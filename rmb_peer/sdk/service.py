@@ -160,6 +160,7 @@ class Service:
         description: str | None = None,
         retry_on: RetryOn = (),
         max_attempts: int | None = None,
+        retry_timeouts: bool = False,
     ) -> Callable[[F], F]:
         """Return a decorator that registers a function as the handler of a command.
 
@@ -176,8 +177,11 @@ class Service:
             description: one line of at most 200 characters, which `rmb-peer commands` shows to every twin that may call
                 the command. The handler's docstring is never published.
             retry_on: exceptions after which the request is retried with growing pauses until it expires, as with
-                `RetryLater`. A `ServiceError` and the end of `timeout_s` are always final.
-            max_attempts: the attempt at which `retry_on` and `RetryLater` give the final error 503 instead.
+                `RetryLater`. It never applies to a `ServiceError` or to the end of `timeout_s`.
+            max_attempts: the attempt at which `retry_on` and `RetryLater` give the final error 503 instead, and
+                `retry_timeouts` 504.
+            retry_timeouts: also retry after the end of `timeout_s`, but only once that run has ended. If the handler
+                returns after all, that is the result, so a handler that gives up its work must raise an exception.
 
         Raises:
             ValueError: the name is invalid or already registered, or a limit is out of range.
@@ -193,6 +197,7 @@ class Service:
                 description=description,
                 retry_on=retry_on,
                 max_attempts=max_attempts,
+                retry_timeouts=retry_timeouts,
             )
             return handler
 
@@ -209,6 +214,7 @@ class Service:
         description: str | None = None,
         retry_on: RetryOn = (),
         max_attempts: int | None = None,
+        retry_timeouts: bool = False,
     ) -> None:
         """Register the function `handler` to respond to requests for the command `name`.
 
@@ -226,6 +232,7 @@ class Service:
                 description=description,
                 retry_on=retry_on,
                 max_attempts=max_attempts,
+                retry_timeouts=retry_timeouts,
             )
         )
 

@@ -177,6 +177,14 @@ async def test_only_the_named_exit_codes_are_retried(redis_url: str, redis: Redi
         assert (await last_attempt(redis, b"exit 75"))["err"] == {"code": 75, "message": "attempt 1"}
 
 
+@pytest.mark.slow
+async def test_a_timeout_is_retried_as_an_option(redis_url: str, redis: Redis) -> None:
+    flags = ("--timeout", "0.05", "--retry-timeouts", "--max-attempts", "2")
+    async with serving(redis_url, *flags, "--", "sleep", "600"):
+        error = (await ask(redis, request(exp=3600)))["err"]
+    assert error == {"code": 504, "message": "the program took too long (not retried: 2 attempts)"}
+
+
 async def last_attempt(redis: Redis, payload: bytes = b"") -> dict[str, Any]:
     """Ask with too little time for a retry, and again if a slow machine lets the request expire."""
 
@@ -444,6 +452,7 @@ async def test_it_waits_for_a_redis_that_is_not_there_yet_and_can_be_stopped() -
         (["x", "--workers", "257", "--", "cat"], "from 1 to 256"),
         (["x", "--output-max", "99999999999", "--", "cat"], "expected a size"),
         (["x", "--timeout", "inf", "--", "cat"], "expected seconds"),
+        (["x", "--retry-timeouts", "--http", "http://localhost"], "needs a program"),
         (["x", "--retry-exit-codes", "75,0", "--", "cat"], "from 1 to 255"),
         (["x", "--keep-children", "--tcp", "1"], "needs a program"),
         (["x", "cat", "--", "cat"], "unrecognized arguments"),

@@ -15,7 +15,7 @@ from rmb_peer.queues.codec.program_side import BYTES_SCHEMA
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.errors import TOOK_TOO_LONG, RetryLater, ServiceError
-from rmb_peer.sdk.handling import Request
+from rmb_peer.sdk.handling import Request, TimedOut
 from rmb_peer.sdk.part_sizes import BulkOutput
 from rmb_peer.sdk.payloads import Payload
 
@@ -37,6 +37,7 @@ class ProgramHandler:
             without output, and `output_bytes_max` the size of one part.
         counts: where requests are counted.
         retry_exit_codes: the exit codes after which a request is retried later.
+        retry_timeouts: also retry a request whose program was killed at `timeout_s`.
         keeps_children: let the program's children finish, instead of killing them when it exits.
         has_cut_off: set whenever children are killed in that way.
     """
@@ -49,6 +50,7 @@ class ProgramHandler:
     stream: bool = False
     counts: RequestCounts = field(default_factory=RequestCounts, kw_only=True, compare=False)
     retry_exit_codes: Collection[int] = field(default=(), kw_only=True)
+    retry_timeouts: bool = field(default=False, kw_only=True)
     keeps_children: bool = field(default=False, kw_only=True)
     has_cut_off: asyncio.Event = field(default_factory=asyncio.Event, init=False, compare=False)
 
@@ -57,7 +59,8 @@ class ProgramHandler:
 
         Raises:
             ServiceError: the program failed.
-            RetryLater: it could not be started for a one-way message, or has exited with one of `retry_exit_codes`.
+            RetryLater: it could not be started for a one-way message, has exited with one of `retry_exit_codes`, or
+                has timed out with `retry_timeouts`.
         """
         if self.stream and request.stream:
             return self._parts(request)
@@ -83,7 +86,10 @@ class ProgramHandler:
         except TimeoutError:
             text = f"the program wrote nothing for {self.timeout_s:g} s"
             self._report_failure(request, TOOK_TOO_LONG, text)
-            raise ServiceError(TOOK_TOO_LONG, text) from None
+            raise self._timeout_error(text) from None
+
+    def _timeout_error(self, text: str) -> Exception:
+        return TimedOut(text) if self.retry_timeouts else ServiceError(TOOK_TOO_LONG, text)
 
     async def _run(self, request: Request, streamed: StreamedOutput | None) -> Payload:
         event(_LOG, logging.DEBUG, "program started", uid=request.uid, source=request.source)
@@ -109,6 +115,8 @@ class ProgramHandler:
             return Payload(result.output, self.schema)
         code, text = error
         self._report_failure(request, code, text)
+        if result.ending is ProgramEnding.TIMED_OUT:
+            raise self._timeout_error(text)
         waits_for_program = result.may_start_later and request.one_way  # a caller gets the reason at once
         if waits_for_program or (result.ending is ProgramEnding.EXITED and code in self.retry_exit_codes):
             raise RetryLater(text) from ServiceError(code, text)
