@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.shared.command_line import complain, make_parser, print_table
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.commands.shared.request_arguments import destinations, idempotency_key
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
 from rmb_peer.protocol.site_names import twin_labels
 from rmb_peer.runtime.display.error_text import without_wire_prefix
@@ -28,18 +29,22 @@ EXIT_UNDER_WAY = 3
 EXIT_UNKNOWN = 4
 
 SHOWN_MAX = 20
-"""Maximum number of messages shown when several have the same caller-chosen `ref`; the newest are shown."""
+"""Maximum number of messages shown when several have the same `ref` or key; the newest are shown."""
 
 _EPILOG = f"""\
 examples:
   rmb-peer where                                                         list the newest requests, in and out
   rmb-peer where my-reference
   rmb-peer where 0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11
+  rmb-peer where --site lisbon --key visit-7
   rmb-peer where my-reference --json | jq .verdict
   ssh other-side rmb-peer where 0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11     the other half: received, in service, answered
 
 UID is the message's id, the same on both sides: what a service sees as `ref`, and what both gateways log. REF is the
 `ref` that the caller chose; only its own gateway knows it, and several messages may have it.
+
+--site with --key shows the durable messages to or from that site with this idempotency key: the first one, its repeats
+and its replacements. At the receiver, one that the journal no longer has is found only if it waits for its time.
 
 Steps come from the journal (a day and 32 MiB by default) and from durable state: the outbox, pending requests and
 dead letters. The last half second before a crash may be missing from the journal.
@@ -73,14 +78,23 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "name", metavar="UID|REF", nargs="?", help="a message's id, or the reference its sender gave it"
     )
+    parser.add_argument("--site", metavar="SITE", type=destinations, help="with --key: the other site's name or twin id")
+    parser.add_argument(
+        "--key", metavar="KEY", type=idempotency_key, help="with --site: the idempotency key of a durable message"
+    )
     add_store_flags(parser)
     return parser
 
 
 def main(argv: list[str]) -> int:
     """Run `rmb-peer where` and return its exit code; the help lists the codes."""
-    arguments = build_parser().parse_args(argv)
+    parser = build_parser()
+    arguments = parser.parse_args(argv)
     work = _list_recent if arguments.name is None else _where
+    if arguments.site or arguments.key:
+        if len(arguments.site or ()) != 1 or arguments.key is None or arguments.name is not None:
+            parser.error("give either UID or REF, or --key and one --site")
+        work = _where_key
     return with_store(PROG, arguments.redis, lambda store: work(store, arguments))
 
 
@@ -112,13 +126,33 @@ def _list_recent(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 
 def _where(store: "StoreReader", arguments: argparse.Namespace) -> int:
-    from rmb_peer.inspection.search import traces_of, uids_of
-    from rmb_peer.inspection.timeline import as_json, timeline
+    from rmb_peer.inspection.search import uids_of
 
     uids = uids_of(store, arguments.name)
     if not uids:
         complain(PROG, f"this gateway has no record of {printable(arguments.name)!r}; try the sender's gateway")
         return EXIT_UNKNOWN
+    return _show(store, uids, arguments)
+
+
+def _where_key(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    from rmb_peer.commands.bulk.selection import select
+    from rmb_peer.inspection.keyed_messages import uids_with_key
+
+    selection = select(arguments.site, None, store.site_names())
+    uids = uids_with_key(store, sorted(selection.sites), arguments.key)
+    if not uids:
+        text = f"this gateway has no record of the key {printable(arguments.key)!r} for that site"
+        complain(PROG, "; ".join(filter(None, (text, selection.hint))))
+        return EXIT_UNKNOWN
+    return _show(store, uids, arguments)
+
+
+def _show(store: "StoreReader", uids: list[str], arguments: argparse.Namespace) -> int:
+    """Print the messages `uids`, which begin with the newest, and return that one's exit code."""
+    from rmb_peer.inspection.search import traces_of
+    from rmb_peer.inspection.timeline import as_json, timeline
+
     found = [timeline(trace, store.now_s()) for trace in traces_of(store, uids[:SHOWN_MAX])]
     names = store.site_names()
     if arguments.json:
@@ -128,7 +162,8 @@ def _where(store: "StoreReader", arguments: argparse.Namespace) -> int:
         for message in reversed(found):  # newest last, next to the prompt
             _print(message, _names_in(message, names))
         if len(uids) > SHOWN_MAX:
-            complain(PROG, f"{len(uids)} messages have this reference; the newest {SHOWN_MAX} are shown")
+            what = "key" if arguments.key else "reference"
+            complain(PROG, f"{len(uids)} messages have this {what}; the newest {SHOWN_MAX} are shown")
     return _CODES[found[0].verdict]
 
 

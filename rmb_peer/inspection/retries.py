@@ -41,6 +41,8 @@ class WaitingRetry:
     reason: str
     expires_s: int
     is_scheduled: bool = False
+    source: str = ""
+    key: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +81,8 @@ def waiting_retries(store: _Store, count_max: int | None = None) -> Iterator[Wai
             reason or "no reason",
             request.timestamp_s + request.expiration_s,
             pause.is_given_back and request.is_scheduled,
+            request.return_to.source,
+            request.key,
         )
 
 

@@ -163,8 +163,9 @@ class Client(Caller):
 
     async def cancel(
         self,
-        uid: str,
+        uid: str | None = None,
         *,
+        key: str | None = None,
         sites: Sequence[int | str] = (),
         command: str | None = None,
         timeout_s: float = CANCEL_S_DEFAULT,
@@ -175,16 +176,19 @@ class Client(Caller):
 
         Args:
             uid: the request's id, from a `Receipt`, a `NoAnswer` or `rmb-peer where`.
-            sites, command: the request's destinations and command. They are needed only if the gateway no longer waits
-                for a response, as after a timeout.
+            key: instead of `uid`: cancel the unfinished durable messages with this idempotency key for `sites`.
+            sites, command: the request's destinations and command. With `uid`, they are needed only if the gateway no
+                longer waits for a response, as after a timeout.
             timeout_s: how long to wait for the sites to confirm. The cancellation stays in effect after that.
 
         Raises:
+            GatewayError: the local gateway is too old to cancel by key.
             StoreUnavailable: Redis is unavailable.
             ValueError: an argument is invalid.
         """
         waited_s = await self._wait_for_start(check_timeout(timeout_s))
-        return await cancel_request(self._url, self._address, uid, sites, command, time_left_s(timeout_s, waited_s))
+        left_s = time_left_s(timeout_s, waited_s)
+        return await cancel_request(self._url, self._address, uid, sites, command, left_s, key=key)
 
     async def peers(
         self, *, after: int = 0, limit: int = PEERS_DEFAULT, timeout_s: float = PROBE_S_DEFAULT

@@ -176,6 +176,7 @@ class Caller(ABC):
         ordering_key: str | None = None,
         traceparent: str | None = None,
         not_before: datetime | None = None,
+        replace: bool = False,
     ) -> Receipt:
         """Send a durable one-way message, which waits for an offline site (docs/guides/durable-messages.md).
 
@@ -188,6 +189,8 @@ class Caller(ABC):
             ordering_key: the message keeps its order only with those that have the same one, and waits only for them.
             not_before: a time with a zone, within `keep_s`. The message travels at once, and waits at the site until
                 the site's clock has reached this time.
+            replace: take the place of the waiting message with this key and command, if there is one. If a worker has
+                had that, this message fails with error 409 after "accepted", and becomes a dead letter.
             wait: the stage to wait for; see `Receipt`.
             timeout_s: how long to wait for that stage.
 
@@ -200,7 +203,7 @@ class Caller(ABC):
         """
         call = Call(twin, command, payload, tag=tag, traceparent=traceparent)
         message = DurableMessage(
-            call, keep_s=keep_s, key=key, wait=wait, ordering_key=ordering_key, not_before=not_before
+            call, keep_s=keep_s, key=key, wait=wait, ordering_key=ordering_key, not_before=not_before, replace=replace
         )
         return await self.send_message(message, timeout_s=timeout_s)
 

@@ -136,6 +136,7 @@ class SyncClient:
         ordering_key: str | None = None,
         traceparent: str | None = None,
         not_before: datetime | None = None,
+        replace: bool = False,
     ) -> Receipt:
         """Send a durable one-way message and block until its receipt. Arguments and errors are as in `Client.send`."""
         return self._wait(
@@ -150,6 +151,7 @@ class SyncClient:
                 tag=tag,
                 ordering_key=ordering_key,
                 not_before=not_before,
+                replace=replace,
                 traceparent=traceparent,
             ),
             timeout_s,
@@ -179,15 +181,16 @@ class SyncClient:
 
     def cancel(
         self,
-        uid: str,
+        uid: str | None = None,
         *,
+        key: str | None = None,
         sites: Sequence[int | str] = (),
         command: str | None = None,
         timeout_s: float = CANCEL_S_DEFAULT,
     ) -> list[CancelResult]:
         """Cancel a request, and block until its sites confirm that. Arguments and errors are as in `Client.cancel`."""
         return self._wait(
-            lambda _: self._client.cancel(uid, sites=sites, command=command, timeout_s=timeout_s), timeout_s
+            lambda _: self._client.cancel(uid, key=key, sites=sites, command=command, timeout_s=timeout_s), timeout_s
         )
 
     def peers(self, *, after: int = 0, limit: int = PEERS_DEFAULT, timeout_s: float = PROBE_S_DEFAULT) -> PeerPage:

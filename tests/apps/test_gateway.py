@@ -58,6 +58,8 @@ async def test_the_commands_need_no_more_rights(gateway, tmp_path):
             (f"call {twin} echo 42", b"42"),
             (f"call {twin} echo 42 --stream", b"42"),
             (f"send {twin} echo 42 --wait delivered", b""),
+            (f"send {twin} echo 42 --key k --delay 1h --replace --wait delivered", b""),
+            (f"cancel --site {twin} --key k --timeout 60", b"removed"),
             (f"commands {twin}", b"web"),
             ("peers", b"online"),
         ):

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import signal
 import sys
 from datetime import UTC, date, datetime, timedelta, timezone
@@ -11,6 +12,7 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.cli import main
+from rmb_peer.commands import send
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.durable_fields import STAGES
 from rmb_peer.sdk import Call, Client, DirectClient, GatewayError, NoAnswer, Receipt, SyncClient
@@ -64,6 +66,40 @@ async def test_a_time_is_sent_in_utc_and_shown_as_given(redis_url: str, redis: R
     assert [request["one_way"] for request in seen] == [{"not_before": time} for time in times]
 
 
+def test_the_time_in_the_help_is_within_the_default_keep() -> None:
+    times = re.findall(r"\d{4}-\d\d-\d\dT\S+", send.build_parser().format_help())
+    assert times
+    assert all(datetime.fromisoformat(time) < datetime.now(UTC) + timedelta(days=7) for time in times)
+
+
+@pytest.mark.parametrize(
+    ("flags", "is_duplicate", "ending"),
+    [
+        ("", False, "only if its key is new: an earlier message keeps its time, unless you replace it"),
+        ("--wait delivered", False, "scheduled for 2030-01-02T06:00:00+00:00"),
+        ("--wait delivered", True, "that message keeps its time; to change the time, add --replace"),
+        ("--replace", False, "unless a worker has had the message that it replaces"),
+        ("--replace --wait delivered", False, "scheduled for 2030-01-02T06:00:00+00:00"),
+    ],
+)
+async def test_a_time_is_claimed_only_if_it_is_set(redis_url, redis, flags, is_duplicate, ending) -> None:
+    script = _receipts("accepted", then=({"receipt": "delivered", "duplicate": is_duplicate},))
+    async with scripted_gateway(redis, script) as seen:
+        ended = await _send(redis_url, "--key", "k", "--at", "2030-01-02T06:00Z", *flags.split())
+    assert ended.err.strip().endswith(ending)
+    assert seen[0]["one_way"].get("replace", False) == ("--replace" in flags)
+    assert faults("local_request", seen[0]) == []
+
+
+async def test_a_gateway_that_cannot_replace_is_named(redis_url: str, redis: Redis) -> None:
+    text = 'malformed request: as an object, `one_way` must have "not_before" and no other key'
+    error = {"code": 400, "message": text}
+    async with scripted_gateway(redis, lambda request: [response(request, source="", err=error)]):
+        ended = await _send(redis_url, "--key", "k", "--replace")
+    assert ended.code == 1
+    assert "was not sent: the local gateway cannot replace messages; upgrade it to 0.9.0" in ended.err
+
+
 async def test_a_delay_counts_from_now(redis_url: str, redis: Redis) -> None:
     began = datetime.now(UTC)
     async with scripted_gateway(redis, _receipts("accepted")) as seen:
@@ -83,8 +119,8 @@ def test_a_timeout_names_the_time_of_a_scheduled_message() -> None:
     ("flags", "advice"),
     [
         ("--at 2030-01-02T06:00", "has no zone: add Z for UTC, or write 2030-01-02T06:00:00"),
-        ("--at 06:00", "such as 2030-01-02T06:00+01:00"),
-        ("--at 0001-01-01T00:00+05:00", "such as 2030-01-02T06:00+01:00"),
+        ("--at 06:00", f"such as {send._EXAMPLE_TIME}"),
+        ("--at 0001-01-01T00:00+05:00", f"such as {send._EXAMPLE_TIME}"),
         ("--delay soon", "such as 90s"),
         ("--delay 1h --at 2030-01-02T06:00Z", "not allowed with"),
     ],
@@ -206,6 +242,7 @@ async def test_a_signal_withdraws_a_message_that_no_gateway_took(redis_url: str,
 
 
 SIGNAL_WITH_THE_REPLY = """
+import re
 import signal, sys
 from rmb_peer.cli import main
 from rmb_peer.store.connection import StoreConnection

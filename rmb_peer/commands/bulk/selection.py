@@ -1,7 +1,7 @@
 """The selection of messages by site and command."""
 
 import argparse
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from rmb_peer.commands.shared.request_arguments import destinations
@@ -45,7 +45,11 @@ def add_selection_flags(parser: argparse.ArgumentParser, site_help: str) -> None
 
 def selection_of(arguments: argparse.Namespace, names: Mapping[int, str]) -> Selection:
     """Read the flags. `names` has the site names that the gateway knows, by twin id."""
-    given: list[int | str] = arguments.site or []
+    return select(arguments.site or [], arguments.command, names)
+
+
+def select(given: Sequence[int | str], command: str | None, names: Mapping[int, str]) -> Selection:
+    """Select the sites `given` and a command; `names` is as in `selection_of`."""
     known = [str(one) for twin, name in names.items() if twin in given or name in given for one in (twin, name)]
     unknown = tuple(site for site in given if isinstance(site, str) and site not in known)
-    return Selection(frozenset((*map(str, given), *known)), arguments.command, unknown)
+    return Selection(frozenset((*map(str, given), *known)), command, unknown)

@@ -60,6 +60,15 @@ def _sites_or_group(text: str) -> list[int | str]:
     return [text] if is_marked_group(text) else destinations(text)
 
 
+def idempotency_key(text: str) -> str:
+    """Parse the key of a durable message."""
+    from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX, is_key
+
+    if not is_key(text):
+        raise argparse.ArgumentTypeError(f"expected 1 to {KEY_BYTES_MAX} bytes of UTF-8")
+    return text
+
+
 def destinations(text: str) -> list[int | str]:
     """Parse site names and twin ids, separated by commas."""
     from rmb_peer.protocol.site_names import is_site_label, names_a_site

@@ -59,13 +59,13 @@ def unpack(chunk: bytes) -> list[Event] | None:
 def events_about(chunk: bytes, names: Sequence[str]) -> list[Event]:
     """Return the events in a compressed journal batch that concern the messages `names`; empty if the batch is corrupt.
 
-    A name is a message's uid, or the `ref` that the calling program gave its request.
+    A name is a message's uid, the `ref` that the calling program gave its request, or the hash of its key.
     """
     text = _inflated(chunk)
     if not any(orjson.dumps(name) in text for name in names):
         return []  # the common case; parsing the JSON takes several times as long
     try:
-        found = [row for row in _rows(text) or () if row[1] in names or row[3].get("ref") in names]
+        found = [row for row in _rows(text) or () if row[1] in names or row[3].get("ref") in names or row[3].get("key_hash") in names]
     except (AttributeError, LookupError, TypeError):
         return []  # JSON of another shape
     return [Event(*row) for row in found if _is_event(row)]

@@ -1,0 +1,32 @@
+"""Lookup of durable messages by site and idempotency key, for `where`."""
+
+from collections.abc import Sequence
+
+from rmb_peer.durable.wire import key_digest
+from rmb_peer.inspection.retries import waiting_retries
+from rmb_peer.inspection.store_reader import Letter, StoreReader
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.queues.codec import json_fields
+
+
+def uids_with_key(store: StoreReader, sites: Sequence[str], key: str) -> list[str]:
+    """Return the uids of the messages with this key to or from one site: unfinished ones first, then the newest.
+
+    `sites` has that site's name and its twin id in decimal, as far as they are known.
+    """
+    sent = store.unfinished_with_key(sites, key)
+    received = [one.uid for one in waiting_retries(store) if one.key == key and one.source in sites]
+    events = store.journal([key_digest(key.encode()).hex()])
+    noted = [one.uid for one in events if str(one.fields.get("twin") or one.fields.get("source")) in sites]
+    letters = [one for one in store.letters() if one.uid and _matches(one, sites, key)]
+    letters.sort(key=lambda one: one.at_s, reverse=True)
+    return list(dict.fromkeys([*reversed(sent), *received, *noted, *(one.uid for one in letters)]))
+
+
+def _matches(letter: Letter, sites: Sequence[str], key: str) -> bool:
+    try:
+        fields = json_fields.object_of(letter.raw)
+    except BadRequest:
+        return False
+    others = fields["dst"] if isinstance(fields.get("dst"), list) else [fields.get("dst"), fields.get("src")]
+    return key in (fields.get("key"), fields.get("former_key")) and any(str(site) in sites for site in others)
