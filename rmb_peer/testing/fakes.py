@@ -5,17 +5,21 @@ import time
 import uuid
 from collections.abc import AsyncGenerator, Sequence
 from dataclasses import replace
+from datetime import datetime
 from typing import cast
 
+from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome, check_timeout
+from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT, CancelResult, checked_cancellation
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.durable import DurableMessage, Receipt
-from rmb_peer.sdk.errors import NOT_FOUND, CallError, NoAnswer, call_error
+from rmb_peer.sdk.errors import BAD_REQUEST, NOT_FOUND, CallError, NoAnswer, ServiceError, call_error
 from rmb_peer.sdk.handling import HandlerResult, Request
 from rmb_peer.sdk.payloads import Payload
 from rmb_peer.sdk.pending_calls import Caller
 from rmb_peer.sdk.service import Service
 from rmb_peer.sdk.sync import SyncClient
+from rmb_peer.testing.sent_messages import SentMessage, SentMessages
 
 _CALLER = 1
 _NAMED_SITE = 2
@@ -23,15 +27,17 @@ _UNUSED_URL = "redis://localhost"
 
 
 class FakeClient(Caller):
-    """Stands in for a `Client` in `call`, `call_many` and `send`. Every site has the commands of one service.
+    """Stands in for a `Client` in `call`, `call_many`, `send` and `cancel`. Every site has the commands of one service.
 
     Each request runs once, and `send` waits for its handler. A retry is error 503, and an unknown command 404.
+    A message for a later time waits for `run_scheduled`.
     """
 
     def __init__(self, service: Service, *, source_name: str | None = None) -> None:
         """Use the handlers of `service`, which need not run. They see `source_name` as the caller's site."""
         self._commands = service.on(_UNUSED_URL)._commands
         self._source_name = source_name
+        self._sent = SentMessages()
 
     async def outcomes(
         self, calls: Sequence[Call], *, timeout_s: float = TIMEOUT_S_DEFAULT
@@ -42,16 +48,74 @@ class FakeClient(Caller):
             yield outcome
 
     async def send_message(self, message: DurableMessage, *, timeout_s: float = TIMEOUT_S_DEFAULT) -> Receipt:
-        """Run the message's handler. Unlike a real client, raise its error at any `wait`, so that a test sees it."""
+        """Run the message's handler, unless it is a repeat or its time is still to come.
+
+        Unlike a real client, report a duplicate and raise an error at any `wait`, so that a test sees them.
+        """
+        check_timeout(timeout_s)
         call = message._call
         request = replace(self._request(call, message._keep_s), one_way=True, key=message._keys.get("key"))
-        outcome = await asyncio.create_task(self._outcome(call.twins[0], request, check_timeout(timeout_s)))
-        if isinstance(outcome, CallError):
-            raise outcome
-        return Receipt(request.uid, "finished")
+        sent = SentMessage(call.twins[0], request, message.not_before, message.replace)
+        try:
+            first = self._sent.add(sent, message._keep_s)
+        except ServiceError as error:
+            raise _error(sent.site, error.code, error.text, is_local=error.code == BAD_REQUEST) from None
+        differs = first.request.payload != request.payload
+        message.receipt = Receipt(request.uid, "delivered", first is not sent, payload_differs=differs)
+        awaits_end = message.wait == "finished"
+        is_due = first.due_s <= time.time() + (timeout_s if awaits_end else 0)
+        can_finish = is_due if first.run is None else first.run.done() or awaits_end
+        if can_finish:
+            await self._finish(first, timeout_s)
+            message.receipt = replace(message.receipt, stage="finished")
+        elif awaits_end:
+            raise message.overdue(timeout_s)
+        return message.receipt
+
+    @property
+    def scheduled(self) -> list[SentMessage]:
+        """The messages that wait for their time, earliest first. Each has `site`, `not_before` and `request`."""
+        return self._sent.waiting()
+
+    async def run_scheduled(self, until: datetime | None = None, *, timeout_s: float = TIMEOUT_S_DEFAULT) -> None:
+        """Run the messages in `scheduled`: all, or those that are due at `until`. Each has `timeout_s`.
+
+        Raises:
+            CallError: a handler has failed. Later messages still wait.
+        """
+        for message in self.scheduled:
+            is_due = until is None or message.due_s <= until.timestamp()
+            if is_due and message in self.scheduled:  # a handler may have cancelled it
+                await self._finish(message, timeout_s)
+
+    async def cancel(
+        self,
+        uid: str | None = None,
+        *,
+        key: str | None = None,
+        sites: Sequence[int | str] = (),
+        command: str | None = None,
+        timeout_s: float = CANCEL_S_DEFAULT,
+    ) -> list[CancelResult]:
+        """Cancel a message of `send`, like `Client.cancel`."""
+        check_timeout(timeout_s)
+        checked_cancellation(uid, key, sites, command)
+        if uid is not None:
+            return [self._sent.cancel_uid(uid)]
+        return [self._sent.cancel_key(site, key) for site in dict.fromkeys(sites)]
 
     async def close(self) -> None:
         self._commands.close()
+
+    async def _finish(self, message: SentMessage, timeout_s: float) -> None:
+        """Run a message's handler unless it has started, wait for it, and raise its error."""
+        if message.run is None:
+            message.run = asyncio.create_task(self._outcome(message.site, message.request, timeout_s))
+        await asyncio.wait([message.run])
+        if message.run.cancelled():
+            raise _error(message.site, CANCELLED, CANCELLED_TEXT, is_local=True)
+        if isinstance(outcome := message.run.result(), CallError):
+            raise outcome
 
     def _request(self, call: Call, life_s: float) -> Request:
         return Request(
@@ -60,7 +124,7 @@ class FakeClient(Caller):
         )  # fmt: skip
 
     async def _outcome(self, site: int | str, request: Request, timeout_s: float) -> Outcome:
-        twin, name = (_NAMED_SITE, site) if isinstance(site, str) else (site, None)
+        twin, name = _twin_and_name(site)
         result = HandlerResult(Payload(b""), (NOT_FOUND, f"the service has no command {request.command!r}"))
         if command := self._commands.get(request.command):
             try:
@@ -68,7 +132,7 @@ class FakeClient(Caller):
             except TimeoutError:
                 return NoAnswer(f"no response within {timeout_s:g} s", twin=twin, name=name)
         if result.error is not None:
-            return call_error(str(twin), *result.error, twin, 0.0, name)
+            return _error(site, *result.error)
         return Answer(twin, str(twin), request.command, result.payload.data, result.payload.schema, 0.0, name=name)
 
 
@@ -77,4 +141,24 @@ class FakeSyncClient(SyncClient):
 
     def __init__(self, service: Service, *, source_name: str | None = None) -> None:
         super().__init__(_UNUSED_URL)
-        self._client = cast(Client, FakeClient(service, source_name=source_name))
+        self._fake = FakeClient(service, source_name=source_name)
+        self._client = cast(Client, self._fake)
+
+    @property
+    def scheduled(self) -> list[SentMessage]:
+        """The messages that wait for their time; see `FakeClient.scheduled`."""
+        return self._fake.scheduled
+
+    def run_scheduled(self, until: datetime | None = None, *, timeout_s: float = TIMEOUT_S_DEFAULT) -> None:
+        """Run the messages that wait for their time; see `FakeClient.run_scheduled`."""
+        all_s = timeout_s * len(self.scheduled)
+        self._wait(lambda _: self._fake.run_scheduled(until, timeout_s=timeout_s), timeout_s, all_s)
+
+
+def _twin_and_name(site: int | str) -> tuple[int, str | None]:
+    return (_NAMED_SITE, site) if isinstance(site, str) else (site, None)
+
+
+def _error(site: int | str, code: int, text: str, *, is_local: bool = False) -> CallError:
+    twin, name = _twin_and_name(site)
+    return call_error("" if is_local else str(twin), code, text, twin, 0.0, name)

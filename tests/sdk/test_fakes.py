@@ -1,6 +1,7 @@
 """The clients for an application's tests without a network."""
 
 import asyncio
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -30,3 +31,19 @@ def test_send_runs_the_handler_and_raises_its_error():
         with pytest.raises(RemoteError, match="not JSON"):
             client.send("porto", "order", b"{")
     assert seen == [(1, "k", True)]
+
+
+def test_scheduled_messages_are_shown_and_run_in_the_order_of_their_times():
+    seen = []
+    service = Service("redis://localhost")
+    service.add("remind", lambda request: seen.append(request.json()))
+    times = {days: datetime.now(UTC) + timedelta(days=days) for days in (3, 1, 4, 2)}
+    with FakeSyncClient(service) as client:
+        for days, time in times.items():
+            client.send("porto", "remind", days, key=str(days), not_before=time, replace=True)
+        assert client.cancel(key="4", sites=["porto"])[0].outcome == "removed"
+        assert [one.not_before for one in client.scheduled] == [times[1], times[2], times[3]]
+        client.run_scheduled(times[2])
+        assert seen == [1, 2]
+        client.run_scheduled()
+        assert (seen, client.scheduled) == ([1, 2, 3], [])

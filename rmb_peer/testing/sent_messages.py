@@ -1,0 +1,112 @@
+"""What two gateways would know of a fake client's durable messages: keys, times, replacements and cancellations."""
+
+import asyncio
+import math
+import time
+from dataclasses import dataclass
+from datetime import datetime
+
+from rmb_peer.sdk.calls import Outcome
+from rmb_peer.sdk.cancelling import CancelResult
+from rmb_peer.sdk.errors import BAD_REQUEST, ServiceError
+from rmb_peer.sdk.handling import Request
+
+_KEY_USED = 409
+
+
+@dataclass(slots=True, eq=False)
+class SentMessage:
+    """A durable message of a fake client.
+
+    Attributes:
+        site: its destination, as the sender wrote it.
+        request: what its handler gets.
+        not_before: its time, if it is scheduled.
+        replaces: whether it was sent as a replacement.
+        run: the task of its handler, once that has started.
+    """
+
+    site: int | str
+    request: Request
+    not_before: datetime | None
+    replaces: bool
+    run: asyncio.Task[Outcome] | None = None
+
+    @property
+    def due_s(self) -> float:
+        """Its Unix time, or 0."""
+        return 0 if self.not_before is None else self.not_before.timestamp()
+
+
+class SentMessages:
+    """The messages of one fake client. A key never expires."""
+
+    def __init__(self) -> None:
+        self._by_uid: dict[str, SentMessage] = {}  # the uid of a repeat leads to the first message
+        self._by_key: dict[tuple[int | str, str | None], SentMessage] = {}
+
+    def waiting(self) -> list[SentMessage]:
+        """Return the messages that no handler has had, in the order in which they would run."""
+        distinct = dict.fromkeys(self._by_uid.values())
+        return sorted((one for one in distinct if one.run is None), key=lambda one: one.due_s)
+
+    def add(self, message: SentMessage, keep_s: int) -> SentMessage:
+        """Store a message and return it, or return the earlier one that it repeats.
+
+        Raises:
+            ServiceError: a gateway would reject it: the sender's with code 400, or the receiver's with 409.
+        """
+        ahead_s = math.ceil(message.due_s - time.time())
+        if ahead_s > keep_s:
+            raise ServiceError(BAD_REQUEST, f"`not_before` is {ahead_s} s ahead, but `keep` ends in {keep_s} s")
+        request = message.request
+        holder = self._by_key.get((message.site, request.key), message)
+        if holder.request.command != request.command:
+            raise ServiceError(_KEY_USED, f"its key was already used for another command than {request.command!r}")
+        if message.replaces and not _is_same_replacement(holder, message):
+            if holder.run is not None:
+                raise ServiceError(_KEY_USED, "a worker has already had the message that it was to replace")
+            self._remove(holder)
+            holder = message
+        self._by_uid[request.uid] = holder
+        if request.key is not None:
+            self._by_key[message.site, request.key] = holder
+        return holder
+
+    def cancel_uid(self, uid: str) -> CancelResult:
+        """Cancel a message and its repeats. The uid of a repeat leaves the first message."""
+        message = self._by_uid.get(uid)
+        if message is None or _has_ended(message):
+            return CancelResult(uid, None, "unknown")
+        if message.request.uid == uid:
+            return self._cancel(message)
+        del self._by_uid[uid]
+        detail = f"it only repeated the key of an earlier message: cancel that one ({message.request.uid})"
+        return CancelResult(uid, message.site, "unconfirmed", detail)
+
+    def cancel_key(self, site: int | str, key: str | None) -> CancelResult:
+        """Cancel the unfinished message with this key, and its repeats."""
+        message = self._by_key.get((site, key))
+        if message is None or _has_ended(message):
+            return CancelResult(None, site, "unknown")
+        return self._cancel(message)
+
+    def _cancel(self, message: SentMessage) -> CancelResult:
+        if message.run is None:
+            self._remove(message)
+            return CancelResult(message.request.uid, message.site, "removed")
+        message.run.cancel()
+        return CancelResult(message.request.uid, message.site, "stopped")
+
+    def _remove(self, message: SentMessage) -> None:
+        self._by_uid = {uid: one for uid, one in self._by_uid.items() if one is not message}
+        self._by_key.pop((message.site, message.request.key), None)
+
+
+def _is_same_replacement(first: SentMessage, second: SentMessage) -> bool:
+    is_same_time = math.ceil(first.due_s) == math.ceil(second.due_s)
+    return first.replaces and is_same_time and first.request.payload == second.request.payload
+
+
+def _has_ended(message: SentMessage) -> bool:
+    return message.run is not None and message.run.done()

@@ -1,0 +1,194 @@
+"""Moving and cancelling messages by key, with real gateways. A test that takes `app` also holds for `FakeClient`."""
+
+import asyncio
+import json
+import uuid
+from datetime import UTC, datetime, timedelta
+
+import pytest
+import pytest_asyncio
+
+from rmb_peer.cli import main
+from rmb_peer.queues import keys
+from rmb_peer.sdk import CallError, Client, GatewayError, RemoteError, Service, ServiceError
+from rmb_peer.testing.fakes import FakeClient
+from tests.support.processes import run_here
+from tests.support.shared_network import shared_network, tidy_network
+from tests.support.waiting import PATIENCE_S, until, until_slowly
+
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
+
+shared = shared_network(("-k", "ed25519"), ("-k", "ed25519", "--name", "lisbon"))
+net = tidy_network()
+
+NOW = datetime.now(UTC)
+only_real = pytest.mark.parametrize("app", ["real"], indirect=True)
+
+
+class App:
+    """An application that sends reminders with one key, and records those that run."""
+
+    def __init__(self, net, kind):
+        self.key = uuid.uuid4().hex
+        self.ran = []
+        self.service = Service(net.sites[1].store.url)
+        self.service.add("remind", self._remind)
+        self.client = FakeClient(self.service) if kind == "fake" else Client(net.sites[0].store.url)
+        self._receiver = net.sites[1].redis
+
+    async def _remind(self, request):
+        self.ran.append(request.json())
+        if request.json() == "fails":
+            raise ServiceError(422, "no such patient")
+        if request.json() == "hangs":
+            await asyncio.Event().wait()
+
+    async def send(self, payload, days=None, command="remind", **options):
+        usual = {"wait": "delivered", "not_before": NOW + timedelta(days=days)} if days else {"wait": "finished"}
+        return await self.client.send("lisbon", command, payload, key=self.key, timeout_s=PATIENCE_S, **usual | options)
+
+    async def error(self, *arguments, **options):
+        with pytest.raises(CallError) as raised:
+            await self.send(*arguments, **options)
+        return type(raised.value), raised.value.code
+
+    async def cancel(self, uid=None):
+        target = {"uid": uid} if uid else {"key": self.key, "sites": ["lisbon"]}
+        (result,) = await self.client.cancel(**target, timeout_s=PATIENCE_S)
+        return result
+
+    async def waiting(self):
+        """Return in how many days each waiting reminder is due."""
+        if isinstance(self.client, FakeClient):
+            times = [one.not_before.timestamp() for one in self.client.scheduled]
+        else:
+            rows = await self._receiver.zrange(keys.LATER, 0, -1, withscores=True)
+            times = [due_s for entry, due_s in rows if self.key.encode() in entry]
+        return [round((due_s - NOW.timestamp()) / 86400) for due_s in times]
+
+
+@pytest_asyncio.fixture(loop_scope="module", params=["fake", "real"])
+async def app(net, request):
+    made = App(net, request.param)
+    async with made.service, made.client:
+        yield made
+        made.service.abort()
+
+
+async def test_a_repeat_keeps_the_time_and_a_replacement_moves_it(app):
+    assert not (await app.send("first", 2)).duplicate
+    repeat = await app.send("repeat", 1)
+    assert (repeat.stage, repeat.duplicate, repeat.payload_differs) == ("delivered", True, True)
+    assert await app.waiting() == [2]
+    assert not (await app.send("moved", 3, replace=True)).duplicate
+    await app.send("moved", 3, replace=True)
+    assert await app.waiting() == [3]
+    await app.send("now", replace=True)
+    assert (app.ran, await app.waiting()) == (["now"], [])
+
+
+async def test_a_replacement_needs_no_original_and_is_safe_to_repeat(app):
+    assert not (await app.send("once", replace=True)).duplicate
+    assert (await app.send("once", replace=True)).duplicate
+    assert (await app.send("once")).duplicate
+    assert app.ran == ["once"]
+
+
+async def test_after_the_run_it_is_too_late(app):
+    first = await app.send("first")
+    assert await app.error("moved", 1, replace=True) == (RemoteError, 409)
+    result = await app.cancel()
+    assert (result.uid, result.site, result.outcome) == (None, "lisbon", "unknown")
+    assert (await app.cancel(first.uid)).outcome == "unknown"
+    assert (app.ran, await app.waiting()) == (["first"], [])
+
+
+async def test_a_rejected_replacement_leaves_the_original(app):
+    await app.send("first", 7)
+    assert await app.error("moved", 14, replace=True) == (GatewayError, 400)
+    assert await app.error("moved", 1, "other", replace=True) == (RemoteError, 409)
+    assert await app.error("moved", 1, "other") == (RemoteError, 409)
+    assert await app.waiting() == [7]
+
+
+async def test_a_repeat_gets_the_first_error(app):
+    assert await app.error("fails") == await app.error("fails") == (RemoteError, 422)
+    assert app.ran == ["fails"]
+
+
+@pytest.mark.parametrize("by", ["key", "uid"])
+async def test_a_cancellation_ends_the_repeats_and_frees_the_key(app, by):
+    first = await app.send("first", 2)
+    await app.send("first", 2)
+    result = await app.cancel(first.uid if by == "uid" else None)
+    assert (result.uid, result.outcome) == (first.uid, "removed")
+    assert (await app.cancel()).outcome == "unknown"
+    assert not (await app.send("again")).duplicate
+    assert (app.ran, await app.waiting()) == (["again"], [])
+
+
+async def test_cancelling_a_repeat_leaves_the_original(app):
+    first = await app.send("first", 2)
+    result = await app.cancel((await app.send("first", 2)).uid)
+    assert (result.outcome, first.uid in result.detail) == ("unconfirmed", True)
+    assert await app.waiting() == [2]
+
+
+async def test_only_a_cancellation_stops_a_running_handler_and_its_key_stays_taken(app):
+    first = asyncio.create_task(app.error("hangs"))
+    await until(lambda: app.ran)
+    assert await app.error("moved", 1, replace=True) == (RemoteError, 409)
+    assert (await app.cancel()).outcome == "stopped"
+    assert await first == (GatewayError, 499)
+    assert await app.error("moved", 1, replace=True) == (RemoteError, 409)
+    assert app.ran == ["hangs"]
+
+
+@only_real
+async def test_a_message_is_replaced_while_its_receiver_is_offline(app, net):
+    a, b = net.sites
+    letters = await a.redis.xlen(keys.DEAD)
+    await app.send("first", 2)
+    await b.gateway.kill()
+    await app.send("second", 1, replace=True, wait="accepted")
+    await app.send("third", replace=True, wait="accepted")
+    await b.gateway.start()
+    assert (await app.send("third", replace=True)).stage == "finished"
+    assert (app.ran, await app.waiting()) == (["third"], [])
+    assert await a.redis.xlen(keys.DEAD) == letters
+
+
+async def run(site, *words):
+    return await run_here(main, *map(str, words), "--redis", site.store.url)
+
+
+async def verdicts(site, other, key):
+    ended = await run(site, "where", "--site", other, "--key", key, "--json")
+    return [(one["uid"], one["verdict"]) for one in map(json.loads, ended.out.splitlines())]
+
+
+async def test_the_commands_move_find_and_cancel_a_message(net):
+    a, b = net.sites
+    send = ("send", "lisbon", "remind", "--wait", "delivered", "--timeout", PATIENCE_S, "--key")
+    other, first, moved = [
+        (await run(a, *send, *words.split())).out.decode().strip()
+        for words in ("visit-8 --delay 2d", "visit-7 --delay 2d", "visit-7 --delay 1d --replace")
+    ]
+    views = ((a, "lisbon"), (a, b.twin), (b, a.twin))
+    for view in views:
+        expected = [(moved, "under way"), (first, "failed")]
+        await until_slowly(lambda view=view: verdicts(*view, "visit-7"), equals=expected)
+    assert (await run(a, "where", "--site", "porto", "--key", "visit-7")).code == 4
+    cancel = ("cancel", "--site", "lisbon", "--key", "visit-7", "--timeout", PATIENCE_S)
+    assert [(await run(a, *cancel)).code for _ in range(2)] == [0, 4]
+    for site, name in views:
+        await site.redis.delete(keys.JOURNAL)
+        assert await verdicts(site, name, "visit-8") == [(other, "under way")]
+
+
+@only_real
+async def test_a_dead_letter_is_found_without_the_journal(app, net):
+    a = net.sites[0]
+    await app.error("fails")
+    await a.redis.delete(keys.JOURNAL)
+    assert [verdict for _, verdict in await verdicts(a, "lisbon", app.key)] == ["failed"]
