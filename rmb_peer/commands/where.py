@@ -78,7 +78,9 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "name", metavar="UID|REF", nargs="?", help="a message's id, or the reference its sender gave it"
     )
-    parser.add_argument("--site", metavar="SITE", type=destinations, help="with --key: the other site's name or twin id")
+    parser.add_argument(
+        "--site", metavar="SITE", type=destinations, help="with --key: the other site's name or twin id"
+    )
     parser.add_argument(
         "--key", metavar="KEY", type=idempotency_key, help="with --site: the idempotency key of a durable message"
     )

@@ -65,7 +65,11 @@ def events_about(chunk: bytes, names: Sequence[str]) -> list[Event]:
     if not any(orjson.dumps(name) in text for name in names):
         return []  # the common case; parsing the JSON takes several times as long
     try:
-        found = [row for row in _rows(text) or () if row[1] in names or row[3].get("ref") in names or row[3].get("key_hash") in names]
+        found = [
+            row
+            for row in _rows(text) or ()
+            if row[1] in names or row[3].get("ref") in names or row[3].get("key_hash") in names
+        ]
     except (AttributeError, LookupError, TypeError):
         return []  # JSON of another shape
     return [Event(*row) for row in found if _is_event(row)]
