@@ -139,7 +139,7 @@ def _where(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 def _where_key(store: "StoreReader", arguments: argparse.Namespace) -> int:
     from rmb_peer.commands.bulk.selection import select
-    from rmb_peer.inspection.keyed_messages import uids_with_key
+    from rmb_peer.commands.shared.keyed_messages import uids_with_key
 
     selection = select(arguments.site, None, store.site_names())
     uids = uids_with_key(store, sorted(selection.sites), arguments.key)

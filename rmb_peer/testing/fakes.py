@@ -13,7 +13,7 @@ from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome, check_t
 from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT, CancelResult, checked_cancellation
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.durable import DurableMessage, Receipt
-from rmb_peer.sdk.errors import BAD_REQUEST, NOT_FOUND, CallError, NoAnswer, ServiceError, call_error
+from rmb_peer.sdk.errors import NOT_FOUND, CallError, NoAnswer, ServiceError, call_error
 from rmb_peer.sdk.handling import HandlerResult, Request
 from rmb_peer.sdk.payloads import Payload
 from rmb_peer.sdk.pending_calls import Caller
@@ -59,14 +59,14 @@ class FakeClient(Caller):
         try:
             first = self._sent.add(sent, message._keep_s)
         except ServiceError as error:
-            raise _error(sent.site, error.code, error.text, is_local=error.code == BAD_REQUEST) from None
+            raise _error(sent.site, error.code, error.text, is_local=True) from None
         differs = first.request.payload != request.payload
         message.receipt = Receipt(request.uid, "delivered", first is not sent, payload_differs=differs)
         awaits_end = message.wait == "finished"
         is_due = first.due_s <= time.time() + (timeout_s if awaits_end else 0)
         can_finish = is_due if first.run is None else first.run.done() or awaits_end
         if can_finish:
-            await self._finish(first, timeout_s)
+            await self._finish(first, timeout_s, is_repeat=first is not sent)
             message.receipt = replace(message.receipt, stage="finished")
         elif awaits_end:
             raise message.overdue(timeout_s)
@@ -107,7 +107,7 @@ class FakeClient(Caller):
     async def close(self) -> None:
         self._commands.close()
 
-    async def _finish(self, message: SentMessage, timeout_s: float) -> None:
+    async def _finish(self, message: SentMessage, timeout_s: float, *, is_repeat: bool = False) -> None:
         """Run a message's handler unless it has started, wait for it, and raise its error."""
         if message.run is None:
             message.run = asyncio.create_task(self._outcome(message.site, message.request, timeout_s))
@@ -115,7 +115,7 @@ class FakeClient(Caller):
         if message.run.cancelled():
             raise _error(message.site, CANCELLED, CANCELLED_TEXT, is_local=True)
         if isinstance(outcome := message.run.result(), CallError):
-            raise outcome
+            raise _error(message.site, outcome.code, outcome.text, is_local=True) if is_repeat else outcome
 
     def _request(self, call: Call, life_s: float) -> Request:
         return Request(

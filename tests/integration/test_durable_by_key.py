@@ -96,7 +96,7 @@ async def test_a_replacement_needs_no_original_and_is_safe_to_repeat(app):
 
 async def test_after_the_run_it_is_too_late(app):
     first = await app.send("first")
-    assert await app.error("moved", 1, replace=True) == (RemoteError, 409)
+    assert await app.error("moved", 1, replace=True) == (GatewayError, 409)
     result = await app.cancel()
     assert (result.uid, result.site, result.outcome) == (None, "lisbon", "unknown")
     assert (await app.cancel(first.uid)).outcome == "unknown"
@@ -106,13 +106,14 @@ async def test_after_the_run_it_is_too_late(app):
 async def test_a_rejected_replacement_leaves_the_original(app):
     await app.send("first", 7)
     assert await app.error("moved", 14, replace=True) == (GatewayError, 400)
-    assert await app.error("moved", 1, "other", replace=True) == (RemoteError, 409)
-    assert await app.error("moved", 1, "other") == (RemoteError, 409)
+    assert await app.error("moved", 1, "other", replace=True) == (GatewayError, 409)
+    assert await app.error("moved", 1, "other") == (GatewayError, 409)
     assert await app.waiting() == [7]
 
 
 async def test_a_repeat_gets_the_first_error(app):
-    assert await app.error("fails") == await app.error("fails") == (RemoteError, 422)
+    assert await app.error("fails") == (RemoteError, 422)
+    assert await app.error("fails") == (GatewayError, 422)
     assert app.ran == ["fails"]
 
 
@@ -137,10 +138,10 @@ async def test_cancelling_a_repeat_leaves_the_original(app):
 async def test_only_a_cancellation_stops_a_running_handler_and_its_key_stays_taken(app):
     first = asyncio.create_task(app.error("hangs"))
     await until(lambda: app.ran)
-    assert await app.error("moved", 1, replace=True) == (RemoteError, 409)
+    assert await app.error("moved", 1, replace=True) == (GatewayError, 409)
     assert (await app.cancel()).outcome == "stopped"
     assert await first == (GatewayError, 499)
-    assert await app.error("moved", 1, replace=True) == (RemoteError, 409)
+    assert await app.error("moved", 1, replace=True) == (GatewayError, 409)
     assert app.ran == ["hangs"]
 
 

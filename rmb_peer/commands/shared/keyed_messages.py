@@ -1,7 +1,9 @@
 """Lookup of durable messages by site and idempotency key, for `where`."""
 
+import asyncio
 from collections.abc import Sequence
 
+from rmb_peer.durable.key_search import messages_with_key
 from rmb_peer.durable.wire import key_digest
 from rmb_peer.inspection.retries import waiting_retries
 from rmb_peer.inspection.store_reader import Letter, StoreReader
@@ -14,7 +16,11 @@ def uids_with_key(store: StoreReader, sites: Sequence[str], key: str) -> list[st
 
     `sites` has that site's name and its twin id in decimal, as far as they are known.
     """
-    sent = store.unfinished_with_key(sites, key)
+
+    async def call(*words: object) -> object:
+        return store.call(*words)
+
+    sent = [one.uid for one in asyncio.run(messages_with_key(call, sites, key.encode()))]
     received = [one.uid for one in waiting_retries(store) if one.key == key and one.source in sites]
     events = store.journal([key_digest(key.encode()).hex()])
     noted = [one.uid for one in events if str(one.fields.get("twin") or one.fields.get("source")) in sites]
