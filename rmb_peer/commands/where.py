@@ -36,7 +36,7 @@ examples:
   rmb-peer where                                                         list the newest requests, in and out
   rmb-peer where my-reference
   rmb-peer where 0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11
-  rmb-peer where --site lisbon --key visit-7
+  rmb-peer where --site lisbon --key order-12
   rmb-peer where my-reference --json | jq .verdict
   ssh other-side rmb-peer where 0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11     the other half: received, in service, answered
 

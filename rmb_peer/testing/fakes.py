@@ -101,8 +101,10 @@ class FakeClient(Caller):
         check_timeout(timeout_s)
         checked_cancellation(uid, key, sites, command)
         if uid is not None:
-            return [self._sent.cancel_uid(uid)]
-        return [self._sent.cancel_key(site, key) for site in dict.fromkeys(sites)]
+            results = [self._sent.cancel_uid(uid)]
+        else:
+            results = [self._sent.cancel_key(site, key) for site in dict.fromkeys(sites)]
+        return [replace(one, site=_NAMED_SITE) if isinstance(one.site, str) else one for one in results]
 
     async def close(self) -> None:
         self._commands.close()

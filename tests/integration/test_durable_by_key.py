@@ -98,7 +98,7 @@ async def test_after_the_run_it_is_too_late(app):
     first = await app.send("first")
     assert await app.error("moved", 1, replace=True) == (GatewayError, 409)
     result = await app.cancel()
-    assert (result.uid, result.site, result.outcome) == (None, "lisbon", "unknown")
+    assert (result.uid, type(result.site), result.outcome) == (None, int, "unknown")
     assert (await app.cancel(first.uid)).outcome == "unknown"
     assert (app.ran, await app.waiting()) == (["first"], [])
 

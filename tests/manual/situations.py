@@ -476,12 +476,11 @@ async def a_signed_request_was_saved(reader, code):
     reader.write("request.json", proof if isinstance(proof, str) else proof.decode())
 
 
-@before(r"(cancel|where) --site lisbon --key visit-7", source="^rmb-peer")
+@before(r"(cancel|where) --site lisbon --key", source="^rmb-peer")
 async def a_message_has_the_key(reader, code):
     await reader.bring_up("lisbon")
     options = "--delay 1d --wait delivered" if "cancel" in code else "--wait finished"
-    reader.has_changed_world = True  # the site remembers the key
-    await reader.run(f"rmb-peer send lisbon echo 7 --key visit-7 {options}")
+    await reader.run(f"rmb-peer send lisbon echo 7 --key {code.split()[-1]} {options}")
 
 
 @before(r"dead (list|show|retry)(?!.*mail)")
