@@ -52,7 +52,7 @@ dead letters. The last half second before a crash may be missing from the journa
 --json: one object per message: uid, verdict, summary, steps (at_s, code, text, details, source, tone), names.
 In the list: uid, at_s, direction, twins, peers (their names), command, verdict, summary.
 
-exit codes (of the newest message; 0 for the list):
+exit codes (of the newest message; with --key, of one that still waits, if any; 0 for the list):
   {EXIT_ANSWERED}  answered, or a one-way message that was delivered
   {EXIT_ENDED_BADLY}  failed: rejected, expired, or an error
   2  wrong usage
@@ -151,11 +151,13 @@ def _where_key(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 
 def _show(store: "StoreReader", uids: list[str], arguments: argparse.Namespace) -> int:
-    """Print the messages `uids`, which begin with the newest, and return that one's exit code."""
+    """Print the messages `uids`, which begin with the newest, and return the exit code."""
     from rmb_peer.inspection.search import traces_of
     from rmb_peer.inspection.timeline import as_json, timeline
 
     found = [timeline(trace, store.now_s()) for trace in traces_of(store, uids[:SHOWN_MAX])]
+    if arguments.key:  # a later duplicate must not hide that the message still waits
+        found.sort(key=lambda message: message.verdict != "under way")
     names = store.site_names()
     if arguments.json:
         for message in found:

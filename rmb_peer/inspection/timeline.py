@@ -11,6 +11,7 @@ from typing import Any, Literal
 from rmb_peer.inspection.durable_messages import position_text
 from rmb_peer.inspection.search import Trace
 from rmb_peer.inspection.store_reader import Letter, PendingState, clock_text
+from rmb_peer.protocol.cancellation import REPLACED_TEXT
 from rmb_peer.queues.records.journal import CODES
 from rmb_peer.queues.records.journal_chunks import Event
 
@@ -172,7 +173,7 @@ def _verdict(
 def _cancellation_caveat(events: Sequence[Event]) -> str:
     """Return a warning if a site may have a cancelled message, and has not confirmed its removal; otherwise ""."""
     outcomes = {
-        (str(site), event.fields.get("outcome") == "removed")
+        (str(site), event.fields.get("outcome") == "removed" or event.fields.get("text") == REPLACED_TEXT)
         for event in events
         if event.code in ("cancelled", "cancel-result")
         and (site := event.fields.get("twin") or event.fields.get("source"))

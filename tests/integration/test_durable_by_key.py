@@ -179,6 +179,14 @@ async def test_the_commands_move_find_and_cancel_a_message(net):
     for view in views:
         expected = [(moved, "under way"), (first, "failed")]
         await until_slowly(lambda view=view: verdicts(*view, "visit-7"), equals=expected)
+    await run(a, *send, "visit-7")
+
+    async def with_the_repeat():
+        ended = await run(a, "where", "--site", "lisbon", "--key", "visit-7")
+        return b"duplicate=True" in ended.out and ended
+
+    shown = await until_slowly(with_the_repeat)
+    assert (shown.code, b"may have run" in shown.out) == (3, False)
     assert (await run(a, "where", "--site", "porto", "--key", "visit-7")).code == 4
     cancel = ("cancel", "--site", "lisbon", "--key", "visit-7", "--timeout", PATIENCE_S)
     assert [(await run(a, *cancel)).code for _ in range(2)] == [0, 4]
