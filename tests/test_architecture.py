@@ -52,7 +52,7 @@ LAYERS = {
         direct
         endpoint
         inspection transport registry monitoring bao.files
-        durable.backlog bao
+        durable.backlog durable.endings bao
         queues embedded durable.base durable.keys
         durable.lanes
         store bao.core

@@ -492,6 +492,13 @@ async def the_hub_fails_its_first_attempt(reader, code):
     reader.write("store-order", '#!/bin/sh\n[ "$RMB_ATTEMPT" != 1 ]\n').chmod(0o755)
 
 
+@before(r"(cancel|where) --site lisbon --key", source="^rmb-peer")
+async def a_message_has_the_key(reader, code):
+    await reader.bring_up("lisbon")
+    options = "--delay 1d --wait delivered" if "cancel" in code else "--wait finished"
+    await reader.run(f"rmb-peer send lisbon echo 7 --key {code.split()[-1]} {options}")
+
+
 @before(r"dead (list|show|retry|acknowledge --only)(?!.*mail)")
 async def there_is_a_dead_letter(reader, code):
     await reader.bring_up()
