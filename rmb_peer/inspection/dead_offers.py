@@ -15,7 +15,7 @@ from rmb_peer.runtime.problems import Problem, Severity
 
 _RETRY = "Then resend {count} with `rmb-peer dead retry {selection}`"
 _RETRY_WITH_WARNING = (
-    "Warning: the work of {count} may be done already. Only if the receiver has not done it, or can safely do it "
+    "Warning: for {count} of them, the work may be done. Only if the receiver has not done it, or can safely do it "
     "twice, run `rmb-peer dead retry {selection}`"
 )
 _NO_RETRY = "No retry is offered for {count} (letter {id}): "

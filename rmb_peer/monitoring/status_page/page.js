@@ -113,7 +113,7 @@ function quoted(text, id) {
 // Only the remedy is searched for commands. The cause may quote another site.
 function card({ level, code, cause, remedy }, number) {
   const parts = remedy.replace(/^[a-z]+ /, (word) => word[0].toUpperCase() + word.slice(1))
-    .replace(/(`rmb-[^`]*`),/g, "$1") // after a command's box, a comma could begin a line
+    .replace(/(`rmb-[^`]*`)[,.]/g, "$1") // after a command's box, a comma or full stop could begin a line
     .split(/`([^`]*)`/);
   return make("li", { className: level },
     make("p", {}, make("b", {}, level === "wake" ? "Act now" : "Can wait"), " ", ...unbroken(cause), " ", make("small", {}, code)),

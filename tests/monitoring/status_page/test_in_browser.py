@@ -133,7 +133,7 @@ async def test_texts_of_strangers(tab: Tab) -> None:
         await tab.until("document.querySelector('table') !== null")
         assert await tab.run("document.querySelectorAll('img').length") == 0
         text = await tab.run("document.body.textContent")
-        assert text.count(TRICK.replace("\u202e", "\\u{202e}")) == 7 and "\u202e" not in text
+        assert text.count(TRICK.replace("\u202e", "\\u{202e}")) == 8 and "\u202e" not in text
 
 
 async def test_the_picture_in_the_manual(tab: Tab) -> None:
