@@ -9,6 +9,9 @@ import (
 // noScheduling is how a gateway before 0.8.0 rejects a scheduled message.
 const noScheduling = "malformed request: `one_way` must be true or false"
 
+// noReplacing is how a gateway of 0.8.0 rejects a replacement.
+const noReplacing = "malformed request: as an object, `one_way` must have \"not_before\" and no other key"
+
 // Outcome is the result or the error of one site.
 type Outcome struct {
 	Site   string
@@ -91,8 +94,8 @@ func (c *Client) Send(ctx context.Context, site, command string, payload any, op
 		return Receipt{}, err
 	}
 	for _, one := range responses {
-		if one.Err != nil && one.Err.Message == noScheduling {
-			return Receipt{}, &Error{Code: 501, Message: "the message was not sent: the local gateway cannot schedule messages; upgrade it to 0.8.0"}
+		if one.Err != nil && (one.Err.Message == noScheduling || one.Err.Message == noReplacing) {
+			return Receipt{}, tooOldFor(options)
 		}
 		if one.Err != nil && len(responses) > 1 {
 			one.NotRun = false // other members may have the message
@@ -100,4 +103,12 @@ func (c *Client) Send(ctx context.Context, site, command string, payload any, op
 		}
 	}
 	return Receipt{responses[0].UID, responses[0].Receipt}, responses[0].failure()
+}
+
+func tooOldFor(options *SendOptions) *Error {
+	lack := "schedule messages; upgrade it to 0.8.0"
+	if options != nil && options.Replace {
+		lack = "replace messages; upgrade it to 0.9.0"
+	}
+	return &Error{Code: codeOldGateway, Message: "the message was not sent: the local gateway cannot " + lack}
 }

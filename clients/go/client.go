@@ -22,10 +22,14 @@ func NewClient(url string) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	replyList := "rmb-call.lib." + randomName() // the gateway gives lists with this prefix an expiry
+	replyList := newReplyList()
 	client := &Client{outbox: newOutbox(target, replyList), inbox: newInbox(target, replyList)}
 	client.open, client.cancel = context.WithCancel(context.Background())
 	return client, nil
+}
+
+func newReplyList() string {
+	return "rmb-call.lib." + randomName() // the gateway gives lists with this prefix an expiry
 }
 
 // Close cancels the open calls, and closes the connections. It always returns nil.

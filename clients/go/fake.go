@@ -44,11 +44,7 @@ func (f Fake) Send(ctx context.Context, site, command string, payload any, optio
 	if err != nil {
 		return Receipt{}, err
 	}
-	keep := defaultKeep
-	if options != nil && options.Keep != 0 {
-		keep = options.Keep
-	}
-	_, err = f.run(ctx, command, payload, durable, time.Now().Add(keep))
+	_, err = f.run(ctx, command, payload, durable, time.Now().Add(options.keep()))
 	return Receipt{durable.ref, "accepted"}, err
 }
 

@@ -42,6 +42,9 @@ type SendOptions struct {
 	Traceparent string
 	// NotBefore makes the message wait at the site until this time, which must be within Keep. Zero means at once.
 	NotBefore time.Time
+	// Replace puts the message in the place of the waiting one with its Key.
+	// If that one has started, this one becomes a dead letter.
+	Replace bool
 }
 
 // request is a message for a site or a group.
@@ -126,23 +129,38 @@ func newDurable(ctx context.Context, site, command string, payload any, options 
 		return nil, err
 	}
 	durable.isDurable = true
-	durable.fields["one_way"] = true
+	durable.fields["one_way"] = options.oneWay()
 	durable.fields["receipt"] = "accepted"
 	durable.fields["exp"] = 0
-	durable.fields["keep"] = seconds(defaultKeep)
-	if options.Keep != 0 {
-		durable.fields["keep"] = seconds(options.Keep)
-	}
+	durable.fields["keep"] = seconds(options.keep())
 	if options.Key != "" {
 		durable.fields["key"] = options.Key
 	}
 	if options.OrderingKey != "" {
 		durable.fields["ordering_key"] = options.OrderingKey
 	}
-	if !options.NotBefore.IsZero() {
-		durable.fields["one_way"] = map[string]string{"not_before": options.NotBefore.UTC().Format(time.RFC3339Nano)}
-	}
 	return durable, nil
+}
+
+func (o *SendOptions) keep() time.Duration {
+	if o == nil || o.Keep == 0 {
+		return defaultKeep
+	}
+	return o.Keep
+}
+
+func (o *SendOptions) oneWay() any {
+	fields := message{}
+	if !o.NotBefore.IsZero() {
+		fields["not_before"] = o.NotBefore.UTC().Format(time.RFC3339Nano)
+	}
+	if o.Replace {
+		fields["replace"] = true
+	}
+	if len(fields) == 0 {
+		return true
+	}
+	return fields
 }
 
 // encode returns the entry to push, given the gateway's time.

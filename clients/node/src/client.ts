@@ -1,5 +1,6 @@
 import { setMaxListeners } from "node:events";
 import { types } from "node:util";
+import type { CancelOptions, CancelResult } from "./cancelling.js";
 import { inRange, RmbError } from "./errors.js";
 import { Exchanges, isGroup, type WaitOptions } from "./exchanges.js";
 import { recogniseAcrossBundles } from "./marks.js";
@@ -9,6 +10,12 @@ import { serverOf } from "./server.js";
 
 /** How a gateway before 0.8.0 rejects a scheduled message. */
 const NO_SCHEDULING = "malformed request: `one_way` must be true or false";
+/** How a gateway of 0.8.0 rejects a replacement. */
+const NO_REPLACING = 'malformed request: as an object, `one_way` must have "not_before" and no other key';
+
+const SEND_OPTIONS: (keyof SendOptions)[] = ["keepSeconds", "key", "orderingKey", "notBefore", "replace", "timeoutSeconds", "signal", "traceparent"];
+/** The options that get no warning, or no further one. OpenTelemetry injects the last two beside `traceparent`. */
+const quietOptions = new Set([...SEND_OPTIONS, "tracestate", "baggage"]);
 
 /** A site's name or twin id. */
 export type Site = string | number;
@@ -33,6 +40,8 @@ export interface SendOptions extends WaitOptions {
   orderingKey?: string;
   /** The message travels at once, and waits at its receiver until this time, which must be within `keepSeconds`. */
   notBefore?: Date;
+  /** The message takes the place of the waiting one with its `key`. If that one has started, this one becomes a dead letter. */
+  replace?: boolean;
 }
 
 export type Outcome<T> = { site: Site; result: T; error?: undefined } | { site: Site; result?: undefined; error: RmbError };
@@ -44,6 +53,9 @@ export interface Receipt {
 
 /** The methods of a `Client` that send. Code that takes this type can get a fake in a test. */
 export type Caller = Pick<Client, "call" | "callMany" | "send">;
+
+/** A `Caller` that can also cancel. */
+export type Canceller = Caller & Pick<Client, "cancel" | "cancelKey">;
 
 /** Calls commands at other sites. Share one client: it opens two connections, at the first request. */
 export class Client {
@@ -81,18 +93,36 @@ export class Client {
   /** Sends a durable one-way message to a site or a group. Resolves when your gateway has stored it. */
   async send(site: Site, command: string, payload?: unknown, options: SendOptions = {}): Promise<Receipt> {
     if (Array.isArray(site)) throw new RmbError(400, "send takes one site or one group");
-    const { keepSeconds = 7 * 86_400, key, orderingKey, notBefore } = options;
+    warnOfUnknown(options);
+    const { keepSeconds = 7 * 86_400, key, orderingKey } = options;
     const keep = inRange("keepSeconds", keepSeconds, 1, 30 * 86_400);
-    const durability = { keep, key, ordering_key: orderingKey, one_way: oneWay(notBefore), receipt: "accepted" };
+    const durability = { keep, key, ordering_key: orderingKey, one_way: oneWay(options), receipt: "accepted" };
     const receipts = await this.#exchanges.run({ dst: site, cmd: command, ...durability }, payload, options);
     const failed = receipts.filter((receipt) => receipt.err);
     if (!failed.length) return { uid: receipts[0].uid!, stage: "accepted" };
     const error = errorOf(failed[0]);
+    if (options.replace && [NO_SCHEDULING, NO_REPLACING].includes(error.message)) {
+      throw new RmbError(501, "the message was not sent: the local gateway cannot replace messages; upgrade it to 0.9.0");
+    }
     if (error.message === NO_SCHEDULING) {
       throw new RmbError(501, "the message was not sent: the local gateway cannot schedule messages; upgrade it to 0.8.0");
     }
     if (receipts.length === 1) throw error;
     throw new RmbError(error.code, `failed for ${failed.map(({ member }) => member).join(", ")}: ${error.message}`, true);
+  }
+
+  /** Cancels the message with a receipt's uid. Resolves to one result for each of its sites. */
+  async cancel(uid: string, options: CancelOptions = {}): Promise<CancelResult[]> {
+    if (!uid) throw new RmbError(400, "cancel needs the uid from a receipt");
+    return this.#exchanges.cancel({ uid }, options);
+  }
+
+  /** Cancels the messages to a site that have this key and no outcome yet. */
+  async cancelKey(site: Site, key: string, options: CancelOptions = {}): Promise<CancelResult> {
+    if (!key || isGroup(site)) throw new RmbError(400, "cancelKey needs one site and a key");
+    const isTwinId = /^\d+$/.test(String(site));
+    const [result] = await this.#exchanges.cancel({ key, dst: [isTwinId ? Number(site) : site] }, options);
+    return result;
   }
 
   /** Fails the open requests with error 499, and closes the connections. */
@@ -108,10 +138,18 @@ export class Client {
   }
 }
 
-function oneWay(notBefore?: Date): true | { not_before: string } {
-  if (notBefore == null) return true;
+function warnOfUnknown(options: SendOptions): void {
+  for (const [name, value] of Object.entries(options)) {
+    if (value === undefined || quietOptions.has(name)) continue;
+    quietOptions.add(name);
+    process.emitWarning(`send ignores the unknown option "${name}"; its options are ${SEND_OPTIONS.join(", ")}`, "RmbWarning");
+  }
+}
+
+function oneWay({ notBefore, replace }: SendOptions): true | { not_before?: string; replace?: true } {
+  if (notBefore == null) return replace ? { replace } : true;
   if (!types.isDate(notBefore) || Number.isNaN(notBefore.getTime())) throw new RmbError(400, "notBefore must be a valid Date");
-  return { not_before: notBefore.toISOString() };
+  return { not_before: notBefore.toISOString(), replace: replace || undefined };
 }
 
 function errorOf({ err, explanation, not_run, uid }: Response): RmbError {

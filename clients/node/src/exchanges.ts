@@ -1,6 +1,7 @@
 // Follows each request of a client to its responses, its timeout or its cancellation.
 import { randomUUID } from "node:crypto";
 import type { Address } from "./address.js";
+import { Cancellation, type CancelOptions, type CancelResult, type Target } from "./cancelling.js";
 import { Connection } from "./connection.js";
 import { inRange, RmbError, unavailable } from "./errors.js";
 import { encode } from "./payload.js";
@@ -28,6 +29,7 @@ type Interruption = "timeout" | "cancelled" | "closed";
 
 export class Exchanges {
   #ret = `rmb-call.lib.${randomUUID()}`; // the gateway lets lists with this prefix expire
+  #pushes: Connection;
   #sender: Sender;
   #receiver: Receiver;
   #open = new Map<string, (why: Interruption) => Promise<void>>();
@@ -35,7 +37,8 @@ export class Exchanges {
   #isClosed = false;
 
   constructor(address: Address) {
-    this.#sender = new Sender(new Connection(address), this.#ret);
+    this.#pushes = new Connection(address);
+    this.#sender = new Sender(this.#pushes, this.#ret);
     this.#receiver = new Receiver(new Connection(address), this.#ret);
   }
 
@@ -71,6 +74,10 @@ export class Exchanges {
       this.#open.delete(ref);
       this.#receiver.forget(ref);
     }
+  }
+
+  cancel(target: Target, options: CancelOptions): Promise<CancelResult[]> {
+    return new Cancellation(this.#pushes, options).run(target);
   }
 
   async close(): Promise<void> {

@@ -1,5 +1,6 @@
+export type { CancelOptions, CancelResult } from "./cancelling.js";
 export { Client } from "./client.js";
-export type { Caller, CallOptions, Outcome, Receipt, SendOptions, Site } from "./client.js";
+export type { Caller, CallOptions, Canceller, Outcome, Receipt, SendOptions, Site } from "./client.js";
 export { RetryLater, RmbError, ServiceError } from "./errors.js";
 export type { Handler } from "./handling.js";
 export type { Request, ServedRequest } from "./job.js";

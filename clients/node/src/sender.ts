@@ -1,5 +1,6 @@
 // Pushes a client's requests in batches, in order and at most once.
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
+import { CANCELLATIONS } from "./cancelling.js";
 import { briefly, type Connection } from "./connection.js";
 import { isPermanent, replyCode, RmbError, unavailable } from "./errors.js";
 
@@ -43,7 +44,7 @@ export class Sender {
   }
 
   async cancel(ref: string): Promise<void> {
-    await briefly(this.connection.command("lpush", "msgbus.system.cancel", JSON.stringify({ ref, ret: this.ret })));
+    await briefly(this.connection.command("lpush", CANCELLATIONS, JSON.stringify({ ref, ret: this.ret })));
   }
 
   /** Asks the gateway for the uid of a call that it has taken. */

@@ -8,6 +8,7 @@ use Closure;
 use DateTimeInterface;
 use InvalidArgumentException;
 use Redis;
+use RmbPeer\Internal\Cancellation;
 use RmbPeer\Internal\Connection;
 use RmbPeer\Internal\Entry;
 use RmbPeer\Internal\Exchange;
@@ -16,10 +17,13 @@ use RmbPeer\Internal\Socket;
 use SensitiveParameter;
 
 /** Calls commands at other sites. A payload is a `Payload`, or any value for `json_encode`. Times are in seconds. */
-final class Client implements Caller
+final class Client implements Canceller
 {
-    /** How a gateway before 0.8.0 rejects a scheduled message. */
-    private const NO_SCHEDULING = 'malformed request: `one_way` must be true or false';
+    /** How gateways of 0.7.0 and 0.8.0 reject an option of `send` that they lack. */
+    private const UNKNOWN_OPTION = [
+        'malformed request: `one_way` must be true or false',
+        'malformed request: as an object, `one_way` must have "not_before" and no other key',
+    ];
 
     private readonly Connection $connection;
 
@@ -101,6 +105,8 @@ final class Client implements Caller
      * @param ?string $key an idempotency key: the receiver delivers only the first message that has it
      * @param ?string $orderingKey the message keeps its order only with those that have the same one
      * @param ?DateTimeInterface $notBefore it waits at its receiver until this time, which must be within `$keep`
+     * @param bool $replace it takes the place of the waiting message with its key.
+     *     If that one has started, this one becomes a dead letter
      * @throws RmbError
      */
     public function send(
@@ -113,8 +119,10 @@ final class Client implements Caller
         float $timeout = 30,
         ?string $traceparent = null,
         ?DateTimeInterface $notBefore = null,
+        bool $replace = false,
     ): Receipt {
-        $oneWay = $notBefore ? ['not_before' => self::utcText($notBefore)] : true;
+        $time = $notBefore ? self::utcText($notBefore) : null;
+        $oneWay = array_filter(['not_before' => $time, 'replace' => $replace]) ?: true;
         $fields = ['cmd' => $command, 'exp' => 0, 'keep' => $keep, 'one_way' => $oneWay, 'receipt' => 'accepted'];
         $fields += array_filter(['key' => $key, 'ordering_key' => $orderingKey], 'is_string');
         $fields += array_filter(['traceparent' => $traceparent]);
@@ -122,8 +130,10 @@ final class Client implements Caller
         $responses = $exchange->run([$site], $fields, $payload);
         foreach ($responses as $response) {
             $error = Entry::error($response);
-            if ($error?->getMessage() === self::NO_SCHEDULING) {
-                $reason = 'the local gateway cannot schedule messages; upgrade it to 0.8.0';
+            if (in_array($error?->getMessage(), self::UNKNOWN_OPTION, true)) {
+                $reason = $replace
+                    ? 'the local gateway cannot replace messages; upgrade it to 0.9.0'
+                    : 'the local gateway cannot schedule messages; upgrade it to 0.8.0';
                 throw new RmbError(501, "the message was not sent: $reason", mayHaveRun: false);
             }
             if ($error) {
@@ -132,6 +142,28 @@ final class Client implements Caller
             }
         }
         return new Receipt($responses[0]['uid'], $responses[0]['receipt']);
+    }
+
+    /**
+     * Cancel the message with a receipt's uid.
+     *
+     * @param float $timeout how long to wait for the sites to confirm
+     * @return list<CancelResult> one for each of its sites
+     * @throws RmbError
+     */
+    public function cancel(string $uid, float $timeout = 5): array
+    {
+        return (new Exchange($this->connection, $timeout))->cancel(Cancellation::ofUid($uid));
+    }
+
+    /**
+     * Cancel the messages to a site that have this key and no outcome yet.
+     *
+     * @throws RmbError
+     */
+    public function cancelKey(string $site, string $key, float $timeout = 5): CancelResult
+    {
+        return (new Exchange($this->connection, $timeout))->cancel(Cancellation::ofKey($site, $key))[0];
     }
 
     /**

@@ -6,12 +6,14 @@ namespace RmbPeer\Internal;
 
 use Closure;
 use InvalidArgumentException;
+use RmbPeer\CancelResult;
 use RmbPeer\RmbError;
 
-/** @internal Pushes one request per destination, at most once, and collects the responses. */
+/** @internal Pushes one request per destination, or a cancellation, at most once, and collects the responses. */
 final class Exchange
 {
     private const REQUESTS = 'msgbus.system.local';
+    private const CANCELLATIONS = 'msgbus.system.cancel';
     private const IN_FAILOVER = ['READONLY', 'MASTERDOWN', 'LOADING', 'NOREPLICAS'];
     private const REPORT_SECONDS_MAX = 10; // only the gateway's timeout errors name the cause, and silent members
 
@@ -47,13 +49,33 @@ final class Exchange
                 $address = ['ref' => (string) $ref, 'dst' => $destination, 'ret' => $this->replies->key];
                 $this->open[$ref] = Entry::encode($fields + $timing + $address, $payload);
             }
-        } while (!$this->push());
+        } while (!$this->push(self::REQUESTS, $this->open));
         if ($this->waitsForReport) {
             $this->endIn($this->deadline->secondsLeft() + self::REPORT_SECONDS_MAX);
         }
         try {
             $this->waitForReplicas();
             return $this->collect(isCall: !isset($fields['keep']));
+        } finally {
+            $this->replies->delete();
+        }
+    }
+
+    /** @return list<CancelResult> one for each site */
+    public function cancel(Cancellation $cancellation): array
+    {
+        $entry = Entry::json($cancellation->target + ['confirm' => $this->replies->key]);
+        do {
+            $this->waitForGateway();
+        } while (!$this->push(self::CANCELLATIONS, [$entry]));
+        try {
+            $this->waitForReplicas();
+            while (!$cancellation->isComplete() && !$this->deadline->hasPassed()) {
+                foreach ($this->replies->read(min(2, $this->deadline->secondsLeft())) as $confirmation) {
+                    $cancellation->receive($confirmation);
+                }
+            }
+            return $cancellation->results();
         } finally {
             $this->replies->delete();
         }
@@ -79,10 +101,10 @@ final class Exchange
     }
 
     /** Return false if Redis has rejected the push during a failover, and there is time to try again. */
-    private function push(): bool
+    private function push(string $list, array $entries): bool
     {
         try {
-            $this->connection->command('LPUSH', self::REQUESTS, ...$this->open);
+            $this->connection->command('LPUSH', $list, ...$entries);
             return true;
         } catch (RedisFailure $failure) {
             if (in_array($failure->reply, self::IN_FAILOVER, true) && $this->deadline->secondsLeft() > 0.2) {
@@ -157,7 +179,7 @@ final class Exchange
                     $withdrawn[$ref] = $entry;
                 } elseif ($cancel) {
                     $cancellation = json_encode(['ref' => (string) $ref, 'ret' => $this->replies->key]);
-                    $this->connection->command('LPUSH', 'msgbus.system.cancel', $cancellation);
+                    $this->connection->command('LPUSH', self::CANCELLATIONS, $cancellation);
                 }
             }
         } catch (RedisFailure) {

@@ -15,8 +15,7 @@ final class Receiver {
   private static final int WAIT_SECONDS = 2;
   private static final int PAUSE_MS = 100;
 
-  /** The gateway gives lists with this prefix an expiry. */
-  final String list = "rmb-call.lib." + UUID.randomUUID();
+  final String list = newList();
 
   private final Map<String, Call> calls = new ConcurrentHashMap<>();
   private final Thread thread = Threads.daemon(this::run);
@@ -27,6 +26,11 @@ final class Receiver {
   Receiver(Connector connector, Script script) {
     this.link = new Link(connector);
     this.script = script;
+  }
+
+  /** The gateway gives lists with this prefix an expiry. */
+  static String newList() {
+    return "rmb-call.lib." + UUID.randomUUID();
   }
 
   /** Only the sender's thread calls this. */

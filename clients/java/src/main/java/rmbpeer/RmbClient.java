@@ -30,11 +30,15 @@ public final class RmbClient implements AutoCloseable {
   /** Only the gateway's own timeout errors name the cause, and the silent members of a group. */
   private static final int REPORT_MS_MAX = 10_000;
 
-  /** How a gateway before 0.8.0 rejects a scheduled message. */
-  private static final String NO_SCHEDULING =
-      "malformed request: `one_way` must be true or false";
+  private static final Duration CANCEL_TIMEOUT = Duration.ofSeconds(5);
+
+  /** How gateways of 0.7.0 and 0.8.0 reject an option of {@code send} that they lack. */
+  private static final List<String> UNKNOWN_OPTION = List.of(
+      "malformed request: `one_way` must be true or false",
+      "malformed request: as an object, `one_way` must have \"not_before\" and no other key");
 
   private final Set<Call> open = ConcurrentHashMap.newKeySet();
+  private final Set<Cancellation> cancellations = ConcurrentHashMap.newKeySet();
   // Runs the application's callbacks, which may block. Idle threads end by themselves.
   private final Executor callbacks =
       new ThreadPoolExecutor(
@@ -81,7 +85,7 @@ public final class RmbClient implements AutoCloseable {
     requireSite(site);
     Call call = start(site, command, payload, options);
     var result = call.responses.handleAsync((all, error) -> result(await(call)), callbacks);
-    result.whenComplete((value, error) -> cancel(call));
+    result.whenComplete((value, error) -> abandon(call));
     return result;
   }
 
@@ -138,8 +142,10 @@ public final class RmbClient implements AutoCloseable {
     var responses = await(start(site, command, payload, options.fields(), options.timeout, 0));
     for (var response : responses) {
       RmbException error = Outcome.from(response).error();
-      if (error != null && error.getMessage().equals(NO_SCHEDULING)) {
-        String reason = "the local gateway cannot schedule messages; upgrade it to 0.8.0";
+      if (error != null && UNKNOWN_OPTION.contains(error.getMessage())) {
+        String reason = options.replace
+            ? "the local gateway cannot replace messages; upgrade it to 0.9.0"
+            : "the local gateway cannot schedule messages; upgrade it to 0.8.0";
         throw new RmbException(501, "the message was not sent: " + reason, false);
       }
       if (error != null) {
@@ -151,12 +157,39 @@ public final class RmbClient implements AutoCloseable {
     return new Receipt(receipt.getString("uid"), receipt.getString("receipt"));
   }
 
+  public List<CancelResult> cancel(String uid) {
+    return cancel(uid, CANCEL_TIMEOUT);
+  }
+
+  /** Cancels the message with a receipt's uid. Returns one result for each of its sites. */
+  public List<CancelResult> cancel(String uid, Duration timeout) {
+    if (uid.isEmpty()) {
+      throw new IllegalArgumentException("cancel needs the uid from a receipt");
+    }
+    return cancelSent(new JSONObject().put("uid", uid), timeout);
+  }
+
+  public CancelResult cancelKey(String site, String key) {
+    return cancelKey(site, key, CANCEL_TIMEOUT);
+  }
+
+  /** Cancels the messages to a site that have this key and no outcome yet. */
+  public CancelResult cancelKey(String site, String key, Duration timeout) {
+    if (key.isEmpty() || isGroup(site)) {
+      throw new IllegalArgumentException("cancelKey needs one site and a key");
+    }
+    Object nameOrId = site.matches("\\d{1,10}") ? Long.valueOf(site) : site;
+    var target = new JSONObject().put("key", key).put("dst", List.of(nameOrId));
+    return cancelSent(target, timeout).get(0);
+  }
+
   /** Cancels the open calls, deletes the reply list and disconnects. Waits up to two seconds. */
   @Override
   public synchronized void close() {
     if (!isClosed) {
       isClosed = true;
       open.forEach(call -> transport.abandon(call, CANCELLED, "the client is closed"));
+      cancellations.forEach(cancellation -> cancellation.abandon("the client is closed"));
       transport.close();
     }
   }
@@ -169,10 +202,7 @@ public final class RmbClient implements AutoCloseable {
   private Call start(
       String site, String command, Object payload, JSONObject request, Duration timeout,
       int graceMs) {
-    long timeoutMs = timeout.toMillis();
-    if (timeoutMs <= 0) {
-      throw new IllegalArgumentException("the timeout must be positive");
-    }
+    long timeoutMs = requirePositive(timeout).toMillis();
     request.put("cmd", Objects.requireNonNull(command, "command"));
     request.put("dst", site);
     var call = new Call(request, Payload.of(payload), timeout);
@@ -195,22 +225,41 @@ public final class RmbClient implements AutoCloseable {
     transport.add(call);
   }
 
+  private synchronized void submit(Cancellation cancellation) {
+    if (isClosed) {
+      throw new RmbException(CANCELLED, "the client is closed", false);
+    }
+    cancellations.add(cancellation);
+    cancellation.results.whenComplete((results, error) -> cancellations.remove(cancellation));
+    transport.cancel(cancellation);
+  }
+
+  private List<CancelResult> cancelSent(JSONObject target, Duration timeout) {
+    var cancellation = new Cancellation(target, requirePositive(timeout));
+    submit(cancellation);
+    return await(cancellation.results, () -> cancellation.abandon("the wait was interrupted"));
+  }
+
   private List<JSONObject> await(Call call) {
+    return await(call.responses, () -> abandon(call));
+  }
+
+  private static <T> T await(CompletableFuture<T> future, Runnable abandon) {
     try {
-      return call.responses.get();
+      return future.get();
     } catch (ExecutionException failure) {
-      throw (RmbException) failure.getCause().fillInStackTrace(); // shows who called
+      throw (RuntimeException) failure.getCause().fillInStackTrace(); // shows who called
     } catch (InterruptedException interruption) {
-      cancel(call);
+      abandon.run();
       try {
-        return await(call);
+        return await(future, abandon);
       } finally {
         Thread.currentThread().interrupt();
       }
     }
   }
 
-  private void cancel(Call call) {
+  private void abandon(Call call) {
     transport.abandon(call, CANCELLED, "the call was cancelled");
   }
 
@@ -220,6 +269,13 @@ public final class RmbClient implements AutoCloseable {
 
   private static boolean isGroup(String site) {
     return site.startsWith("@");
+  }
+
+  private static Duration requirePositive(Duration timeout) {
+    if (timeout.toMillis() <= 0) {
+      throw new IllegalArgumentException("the timeout must be positive");
+    }
+    return timeout;
   }
 
   private static void requireSite(String site) {

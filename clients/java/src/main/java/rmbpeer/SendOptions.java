@@ -2,13 +2,12 @@ package rmbpeer;
 
 import java.time.Duration;
 import java.time.Instant;
-import java.util.Map;
 import org.json.JSONObject;
 
 /** Immutable options of a durable message: {@code SendOptions.DEFAULT.withKey("order-17")}. */
 public final class SendOptions {
   public static final SendOptions DEFAULT =
-      new SendOptions(Duration.ofSeconds(30), Duration.ofDays(7), null, null, null, null);
+      new SendOptions(Duration.ofSeconds(30), Duration.ofDays(7), null, null, null, null, false);
 
   final Duration timeout;
   private final Duration keep;
@@ -16,52 +15,65 @@ public final class SendOptions {
   private final String orderingKey;
   private final String traceparent;
   private final Instant notBefore;
+  final boolean replace;
 
   private SendOptions(
       Duration timeout, Duration keep, String key, String orderingKey, String traceparent,
-      Instant notBefore) {
+      Instant notBefore, boolean replace) {
     this.timeout = timeout;
     this.keep = keep;
     this.key = key;
     this.orderingKey = orderingKey;
     this.traceparent = traceparent;
     this.notBefore = notBefore;
+    this.replace = replace;
   }
 
   /** How long to wait for the receipt. */
   public SendOptions withTimeout(Duration timeout) {
-    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore);
+    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore, replace);
   }
 
   /** How long the message may wait for its receiver, in whole seconds. */
   public SendOptions withKeep(Duration keep) {
-    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore);
+    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore, replace);
   }
 
   /** The idempotency key: the receiver delivers only the first message that has it. */
   public SendOptions withKey(String key) {
-    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore);
+    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore, replace);
   }
 
   /** The message keeps its order only with those that have the same ordering key. */
   public SendOptions withOrderingKey(String orderingKey) {
-    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore);
+    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore, replace);
   }
 
   /** The W3C trace context for the handler, or null. */
   public SendOptions withTraceparent(String traceparent) {
-    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore);
+    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore, replace);
   }
 
   /** The message waits at its receiver until this time, which must be within its keep; or null. */
   public SendOptions withNotBefore(Instant notBefore) {
-    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore);
+    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore, replace);
+  }
+
+  /**
+   * Puts the message in the place of the waiting one with its key. If that one has started, this
+   * one becomes a dead letter.
+   */
+  public SendOptions withReplace(boolean replace) {
+    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore, replace);
   }
 
   JSONObject fields() {
+    var oneWay = new JSONObject()
+        .putOpt("not_before", notBefore == null ? null : notBefore.toString())
+        .putOpt("replace", replace ? true : null);
     return new JSONObject()
         .put("keep", keep.toSeconds())
-        .put("one_way", notBefore == null ? true : Map.of("not_before", notBefore.toString()))
+        .put("one_way", oneWay.isEmpty() ? true : oneWay)
         .put("receipt", "accepted")
         .putOpt("key", key)
         .putOpt("ordering_key", orderingKey)

@@ -27,6 +27,7 @@ final class Sender implements Transport {
   private static final List<String> IN_FAILOVER =
       List.of("READONLY", "MASTERDOWN", "LOADING", "NOREPLICAS");
   private static final int BATCH_MAX = 64;
+  private static final int FIRST_POLL_MS = 5;
   private static final int PAUSE_MS = 200;
   private static final int CLEANUP_WAIT_MS = 2000;
   private static final int UID_POLL_MS = 50;
@@ -53,6 +54,11 @@ final class Sender implements Transport {
     call.request.put("ret", receiver.list);
     unsent.add(call);
     schedule(0);
+  }
+
+  @Override
+  public void cancel(Cancellation cancellation) {
+    thread.execute(() -> follow(cancellation, FIRST_POLL_MS));
   }
 
   @Override
@@ -84,6 +90,14 @@ final class Sender implements Transport {
     var cleanup = CompletableFuture.runAsync(this::deleteReplyList, thread);
     thread.shutdown();
     cleanup.completeOnTimeout(null, CLEANUP_WAIT_MS, TimeUnit.MILLISECONDS).join();
+  }
+
+  private void follow(Cancellation cancellation, int pauseMs) {
+    if (!cancellation.results.isDone()) {
+      cancellation.advance(link, script);
+      Runnable again = () -> follow(cancellation, Math.min(2 * pauseMs, PAUSE_MS));
+      thread.schedule(again, pauseMs, TimeUnit.MILLISECONDS);
+    }
   }
 
   private void schedule(int delayMs) {
@@ -169,7 +183,7 @@ final class Sender implements Transport {
       }
       if (code == RmbException.CANCELLED && !call.isDurable) {
         var cancellation = new JSONObject(Map.of("ref", call.ref, "ret", receiver.list));
-        link.run(Command.LPUSH, "msgbus.system.cancel", cancellation);
+        link.run(Command.LPUSH, Cancellation.LIST, cancellation);
       }
     } catch (JedisException error) {
       Log.CLIENT.warn("cannot withdraw a request, so it may still run: " + error.getMessage());

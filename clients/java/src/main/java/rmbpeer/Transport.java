@@ -4,6 +4,8 @@ package rmbpeer;
 interface Transport {
   void add(Call call);
 
+  void cancel(Cancellation cancellation);
+
   default void expireIfUnsent(Call call) {}
 
   default void abandon(Call call, int code, String message) {

@@ -1,0 +1,12 @@
+package rmbpeer;
+
+/**
+ * What a cancellation did at one site.
+ *
+ * @param uid the message id, or null if it is not known
+ * @param site a twin id or a name, or null if it is not known
+ * @param outcome "removed" if no handler will get the message. The others are "stopped",
+ *     "finished", "not-found", "unconfirmed" and "unknown"
+ * @param detail the reason for "unconfirmed", or null
+ */
+public record CancelResult(String uid, String site, String outcome, String detail) {}

@@ -1,0 +1,134 @@
+package rmbpeer;
+
+import static rmbpeer.RmbException.CANCELLED;
+import static rmbpeer.RmbException.GATEWAY_TOO_OLD;
+import static rmbpeer.RmbException.UNAVAILABLE;
+
+import java.time.Duration;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import org.json.JSONObject;
+import redis.clients.jedis.Protocol.Command;
+import redis.clients.jedis.exceptions.JedisException;
+
+/** Cancels a sent message. Confirmations have no {@code ref}, so it polls a list of its own. */
+final class Cancellation {
+  static final String LIST = "msgbus.system.cancel";
+
+  /** How a gateway before 0.9.0 rejects a key. */
+  private static final String NO_KEYS =
+      "malformed cancellation: give the request's `uid`, or its `ref` and `ret`";
+  private static final String NOT_TAKEN =
+      "the local gateway has not confirmed the cancellation in time; it stays queued";
+  private static final String SILENT =
+      "the site has not responded in time; an offline site gets the cancellation when it returns";
+
+  /** Has {@code uid}, or {@code key} and {@code dst}. */
+  final JSONObject target;
+  /** One result for each site, or an RmbException. */
+  final CompletableFuture<List<CancelResult>> results = new CompletableFuture<>();
+
+  private final String confirmList = Receiver.newList();
+  private final Map<String, CancelResult> bySite = new LinkedHashMap<>();
+  private final long deadlineNanos;
+  private boolean isPushed;
+
+  Cancellation(JSONObject target, Duration timeout) {
+    this.target = target;
+    deadlineNanos = System.nanoTime() + timeout.toNanos();
+  }
+
+  /** Does the next step. The sender's thread repeats this until there are results. */
+  void advance(Link link, Script script) {
+    try {
+      if (!isPushed) {
+        push(link, script);
+      } else if (poll(link) || isLate()) {
+        deleteList(link);
+        results.complete(finalResults());
+      }
+    } catch (RuntimeException error) {
+      results.completeExceptionally(error);
+    }
+  }
+
+  /** Ends the wait. A cancellation that was pushed still takes effect. */
+  void abandon(String message) {
+    results.completeExceptionally(new RmbException(CANCELLED, message, true));
+  }
+
+  private void push(Link link, Script script) {
+    try {
+      script.step(link, List.of(confirmList), "clock"); // this also replaces a dead connection
+      isPushed = true;
+      link.once(Command.LPUSH, LIST, target.put("confirm", confirmList));
+      link.awaitReplicas();
+    } catch (JedisException error) {
+      if (isPushed || isLate()) {
+        String message = "cannot use the gateway's Redis; is it running? " + error.getMessage();
+        throw new RmbException(UNAVAILABLE, message, isPushed);
+      }
+    }
+  }
+
+  /** Returns whether each site has its outcome. */
+  private boolean poll(Link link) {
+    try {
+      var entries = (List<?>) link.run(Command.LRANGE, confirmList, 0, -1);
+      for (int index = entries.size() - 1; index >= 0; index--) { // the oldest is the last
+        var confirmation = Json.envelope((byte[]) entries.get(index));
+        confirmation.getJSONArray("results").forEach(result -> receive((JSONObject) result));
+      }
+    } catch (JedisException error) {
+      Log.CLIENT.debug("cannot read the results of a cancellation: " + error.getMessage());
+    }
+    return !bySite.isEmpty() && bySite.values().stream().noneMatch(Cancellation::isOpen);
+  }
+
+  private void receive(JSONObject fields) {
+    var result = new CancelResult(
+        fields.optString("uid", null),
+        fields.optString("site", null),
+        fields.getString("outcome"),
+        fields.optString("detail", null));
+    bySite.merge(result.site(), result, (earlier, later) -> isOpen(earlier) ? later : earlier);
+  }
+
+  private void deleteList(Link link) {
+    try {
+      link.run(Command.DEL, confirmList);
+    } catch (JedisException error) {
+      Log.CLIENT.debug("the list of a cancellation is left to expire: " + error.getMessage());
+    }
+  }
+
+  private boolean isLate() {
+    return System.nanoTime() - deadlineNanos >= 0;
+  }
+
+  private List<CancelResult> finalResults() {
+    if (bySite.isEmpty()) {
+      String uid = target.optString("uid", null);
+      return List.of(new CancelResult(uid, null, "unconfirmed", NOT_TAKEN));
+    }
+    return bySite.values().stream().map(Cancellation::finalResult).toList();
+  }
+
+  private static CancelResult finalResult(CancelResult result) {
+    if (NO_KEYS.equals(result.detail())) {
+      String reason = "the local gateway cannot cancel by key; upgrade it to 0.9.0";
+      throw new RmbException(GATEWAY_TOO_OLD, "nothing was cancelled: " + reason, false);
+    }
+    return switch (result.outcome()) {
+      case "invalid" -> throw new RmbException(400, result.detail(), false);
+      case "sent" -> new CancelResult(result.uid(), result.site(), "unconfirmed", SILENT);
+      default -> result;
+    };
+  }
+
+  private static boolean isOpen(CancelResult result) {
+    return result.outcome().equals("sent");
+  }
+}

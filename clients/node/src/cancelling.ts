@@ -1,0 +1,118 @@
+// Cancels a sent message. Confirmations have no `ref`, so each cancellation polls a list of its own.
+import { randomUUID } from "node:crypto";
+import { setTimeout as sleep } from "node:timers/promises";
+import { briefly, type Connection } from "./connection.js";
+import { inRange, isPermanent, RmbError, unavailable } from "./errors.js";
+
+export const CANCELLATIONS = "msgbus.system.cancel";
+
+const FIRST_PAUSE_MS = 5;
+const PAUSE_MS_MAX = 200;
+/** How a gateway before 0.9.0 rejects a key. */
+const NO_KEYS = "malformed cancellation: give the request's `uid`, or its `ref` and `ret`";
+const NOT_TAKEN = "the local gateway has not confirmed the cancellation in time; it stays queued";
+const SILENT = "the site has not responded in time; an offline site gets the cancellation when it returns";
+
+export interface CancelOptions {
+  /** How long to wait for the sites to confirm. The default is 5. */
+  timeoutSeconds?: number;
+}
+
+/** What a cancellation did at one site. */
+export interface CancelResult {
+  uid: string | null;
+  /** A twin id or a name. */
+  site: string | number | null;
+  /** Only "removed" means that no handler will get the message. */
+  outcome: "removed" | "stopped" | "finished" | "not-found" | "unconfirmed" | "unknown";
+  /** The reason for "unconfirmed". */
+  detail: string | null;
+}
+
+export type Target = { uid: string } | { key: string; dst: [string | number] };
+
+type Confirmed = CancelResult | (Omit<CancelResult, "outcome"> & ({ outcome: "sent" } | { outcome: "invalid" }));
+
+export class Cancellation {
+  #confirm = `rmb-call.lib.${randomUUID()}`; // the gateway lets lists with this prefix expire
+  #deadline: number;
+  #pauseMs = FIRST_PAUSE_MS;
+
+  constructor(private readonly connection: Connection, { timeoutSeconds = 5 }: CancelOptions) {
+    this.#deadline = performance.now() + 1000 * inRange("timeoutSeconds", timeoutSeconds, 0.001, 86_400);
+  }
+
+  async run(target: Target): Promise<CancelResult[]> {
+    await this.#waitForGateway();
+    await this.#push(JSON.stringify({ ...target, confirm: this.#confirm }));
+    const results = await this.#collect();
+    await briefly(this.connection.command("del", this.#confirm));
+    if (results.length) return results.map(finalResult);
+    return [{ uid: "uid" in target ? target.uid : null, site: null, outcome: "unconfirmed", detail: NOT_TAKEN }];
+  }
+
+  /** This also replaces a dead connection before the push. */
+  async #waitForGateway(): Promise<void> {
+    for (;;) {
+      try {
+        return await this.connection.step("clock", [this.#confirm]);
+      } catch (error) {
+        if (isPermanent(error) || !(await this.#pause())) throw unavailable(error);
+      }
+    }
+  }
+
+  async #push(entry: string): Promise<void> {
+    try {
+      await Promise.all([this.connection.command("lpush", CANCELLATIONS, entry), this.connection.confirm()]);
+    } catch (error) {
+      throw unavailable(error, true);
+    }
+  }
+
+  async #collect(): Promise<Confirmed[]> {
+    let results: Confirmed[] = [];
+    while (!isComplete(results) && (await this.#pause())) {
+      try {
+        results = latestResults(await this.connection.command<Buffer[]>("lrange", this.#confirm, 0, -1));
+      } catch (error) {
+        if (!isPermanent(error)) continue;
+        const { code, message } = unavailable(error);
+        throw new RmbError(code, message, true);
+      }
+    }
+    return results;
+  }
+
+  /** Returns false if the timeout had passed. */
+  async #pause(): Promise<boolean> {
+    if (performance.now() >= this.#deadline) return false;
+    await sleep(this.#pauseMs);
+    this.#pauseMs = Math.min(2 * this.#pauseMs, PAUSE_MS_MAX);
+    return true;
+  }
+}
+
+/** Returns one result for each site. The newest entry comes first. */
+function latestResults(entries: Buffer[]): Confirmed[] {
+  const bySite = new Map<Confirmed["site"], Confirmed>();
+  for (const entry of entries.reverse()) {
+    const { results } = JSON.parse(entry.toString()) as { results: Confirmed[] };
+    for (const result of results) {
+      const earlier = bySite.get(result.site);
+      if (!earlier || earlier.outcome === "sent") bySite.set(result.site, result);
+    }
+  }
+  return [...bySite.values()];
+}
+
+function isComplete(results: Confirmed[]): boolean {
+  return results.length > 0 && results.every(({ outcome }) => outcome !== "sent");
+}
+
+function finalResult(result: Confirmed): CancelResult {
+  if (result.outcome === "sent") return { ...result, outcome: "unconfirmed", detail: SILENT };
+  if (result.outcome !== "invalid") return result;
+  if (result.detail !== NO_KEYS) throw new RmbError(400, result.detail!);
+  throw new RmbError(501, "nothing was cancelled: the local gateway cannot cancel by key; upgrade it to 0.9.0");
+}

@@ -1,0 +1,77 @@
+<?php
+
+declare(strict_types=1);
+
+namespace RmbPeer\Internal;
+
+use InvalidArgumentException;
+use RmbPeer\CancelResult;
+use RmbPeer\RmbError;
+
+/** @internal The cancellation of a sent message, and its results so far. No I/O. */
+final class Cancellation
+{
+    /** How a gateway before 0.9.0 rejects a key. */
+    private const NO_KEYS = "malformed cancellation: give the request's `uid`, or its `ref` and `ret`";
+    private const NOT_TAKEN = 'the local gateway has not confirmed the cancellation in time; it stays queued';
+    private const SILENT = 'the site has not responded in time; an offline site gets the cancellation when it returns';
+
+    /** @var array<int|string, array> */
+    private array $bySite = [];
+
+    private function __construct(public readonly array $target)
+    {
+    }
+
+    public static function ofUid(string $uid): self
+    {
+        if ($uid === '') {
+            throw new InvalidArgumentException('cancel needs the uid from a receipt');
+        }
+        return new self(['uid' => $uid]);
+    }
+
+    public static function ofKey(string $site, string $key): self
+    {
+        if ($key === '' || str_starts_with($site, '@')) {
+            throw new InvalidArgumentException('cancelKey needs one site and a key');
+        }
+        return new self(['key' => $key, 'dst' => [preg_match('~^\d+$~', $site) ? (int) $site : $site]]);
+    }
+
+    public function receive(array $confirmation): void
+    {
+        foreach ($confirmation['results'] as $result) {
+            $site = $result['site'] ?? '';
+            if (($this->bySite[$site]['outcome'] ?? 'sent') === 'sent') {
+                $this->bySite[$site] = $result;
+            }
+        }
+    }
+
+    public function isComplete(): bool
+    {
+        return $this->bySite && !in_array('sent', array_column($this->bySite, 'outcome'), true);
+    }
+
+    /** @return list<CancelResult> */
+    public function results(): array
+    {
+        return array_map(self::finalResult(...), array_values($this->bySite))
+            ?: [new CancelResult($this->target['uid'] ?? null, null, 'unconfirmed', self::NOT_TAKEN)];
+    }
+
+    private static function finalResult(array $result): CancelResult
+    {
+        if ($result['detail'] === self::NO_KEYS) {
+            $reason = 'the local gateway cannot cancel by key; upgrade it to 0.9.0';
+            throw new RmbError(RmbError::GATEWAY_TOO_OLD, "nothing was cancelled: $reason", mayHaveRun: false);
+        }
+        $site = isset($result['site']) ? (string) $result['site'] : null;
+        return match ($result['outcome']) {
+            'invalid' => throw new RmbError(400, $result['detail'], mayHaveRun: false),
+            'sent' => new CancelResult($result['uid'], $site, 'unconfirmed', self::SILENT),
+            default => new CancelResult($result['uid'], $site, $result['outcome'], $result['detail']),
+        };
+    }
+}
