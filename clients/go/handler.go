@@ -31,6 +31,7 @@ type Request struct {
 	// Deadline is when the request expires, by this machine's clock. It does not end the Context of a one-way message.
 	Deadline time.Time `json:"-"`
 	signal   context.Context
+	began    time.Time
 }
 
 // Context returns a context that ends when the caller cancels, a call's Deadline passes, or the command's Timeout ends.
@@ -74,6 +75,9 @@ func (w *worker) handle(ctx context.Context, request Request, oneWay bool) (hand
 	defer func() {
 		if !hasReturned {
 			handled = w.unexpected(fmt.Errorf("panic: %v\n%s", recover(), debug.Stack()), request)
+			if w.RetryTimeouts && w.hasTimedOut(request) {
+				handled = w.retried(codeTooLong, &RetryLater{Reason: tooLongText}, request)
+			}
 		}
 	}()
 	copied := request // the handler may change it
@@ -97,6 +101,9 @@ func (w *worker) outcomeOf(err error, request Request) outcome {
 	case errors.As(err, &retry):
 	case errors.As(err, &failure):
 		return outcome{failure: failure}
+	case w.RetryTimeouts && w.hasTimedOut(request):
+		w.OnError(fmt.Errorf("attempt %d of request %s timed out: %w", request.Attempt, request.UID, err))
+		return w.retried(codeTooLong, &RetryLater{Reason: tooLongText}, request)
 	case signal != nil && errors.Is(err, signal):
 		return failed(codeTooLong, tooLongText)
 	case w.RetryOn != nil && w.RetryOn(err):
@@ -105,10 +112,15 @@ func (w *worker) outcomeOf(err error, request Request) outcome {
 	default:
 		return w.unexpected(err, request)
 	}
+	return w.retried(codeUnavailable, retry, request)
+}
+
+// retried asks for another attempt. If there is none, the caller gets this code.
+func (w *worker) retried(code int64, retry *RetryLater, request Request) outcome {
 	if w.MaxAttempts > 0 && request.Attempt >= w.MaxAttempts {
-		return failed(codeUnavailable, fmt.Sprintf("%s (not retried: %d attempts)", retry.Reason, request.Attempt))
+		return failed(code, fmt.Sprintf("%s (not retried: %d attempts)", retry.Reason, request.Attempt))
 	}
-	return outcome{failure: &ServiceError{codeUnavailable, retry.Reason}, retry: retry}
+	return outcome{failure: &ServiceError{code, retry.Reason}, retry: retry}
 }
 
 func (w *worker) unexpected(err error, request Request) outcome {

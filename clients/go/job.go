@@ -11,7 +11,6 @@ type job struct {
 	Request
 	OneWay             bool `json:"one_way"`
 	Now, Received, Exp int64
-	began              time.Time
 	cancel             context.CancelFunc // fires the signal
 	signalled          time.Time          // when the watcher first saw the signal
 	done               chan struct{}      // closed when outcome is set
@@ -19,7 +18,7 @@ type job struct {
 }
 
 func (w *worker) start(running context.Context, entry string) *job {
-	j := &job{Request: Request{Attempt: 1}, began: time.Now(), done: make(chan struct{})}
+	j := &job{Request: Request{Attempt: 1, began: time.Now()}, done: make(chan struct{})}
 	err := json.Unmarshal([]byte(entry), j)
 	if j.Caller == "" {
 		j.Caller = j.Source
@@ -54,6 +53,10 @@ func (w *worker) start(running context.Context, entry string) *job {
 		}
 	}()
 	return j
+}
+
+func (w *worker) hasTimedOut(request Request) bool {
+	return w.Timeout > 0 && time.Since(request.began) >= w.Timeout
 }
 
 // await reports whether the handler has returned before the timeout, and before the grace after both stop and signal.

@@ -19,6 +19,9 @@ type ServeOptions struct {
 	Lease time.Duration
 	// Timeout ends a handler's context, and gives the caller error 504. There is none by default.
 	Timeout time.Duration
+	// RetryTimeouts lets the Timeout only end the context. If the handler then fails, the request is retried.
+	// If it succeeds, that is the result.
+	RetryTimeouts bool
 	// StopGrace is how long a stop waits for a handler whose request.Context() has ended; a negative one has no
 	// limit. By default, a stop abandons only a handler whose Timeout has ended, after 25 seconds.
 	StopGrace time.Duration

@@ -81,16 +81,20 @@ func (s slot) process(running context.Context, entry string) (next string, isDel
 		timeout = timer.C
 	}
 	hasReturned := one.await(running, s.StopGrace, timeout)
-	hasTimedOut := s.Timeout > 0 && time.Since(one.began) >= s.Timeout
-	if hasReturned && !hasTimedOut {
-		return s.deliver(running, entry, one, one.outcome, true)
-	}
-	_, isDelivered = s.deliver(running, entry, one, failed(codeTooLong, tooLongText), false)
+	hasTimedOut := s.hasTimedOut(one.Request)
 	grace := s.StopGrace
 	if grace == 0 {
 		grace = timedOutGrace
 	}
-	if !hasTimedOut || !one.await(running, grace, nil) {
+	if hasTimedOut && s.RetryTimeouts {
+		hasReturned = one.await(running, grace, nil)
+	}
+	isOverruled := hasTimedOut && !s.RetryTimeouts
+	if hasReturned && !isOverruled {
+		return s.deliver(running, entry, one, one.outcome, true)
+	}
+	_, isDelivered = s.deliver(running, entry, one, failed(codeTooLong, tooLongText), false)
+	if !isOverruled || !one.await(running, grace, nil) {
 		s.OnError(fmt.Errorf("abandoned the handler of request %s, which has not stopped at its signal", one.UID))
 	}
 	return "", isDelivered

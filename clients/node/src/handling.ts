@@ -16,6 +16,7 @@ export type RetryOn = readonly ErrorClass[] | ((error: unknown) => boolean);
 export interface Service {
   handler: Handler<unknown, ServedRequest>;
   retryOn: RetryOn;
+  retryTimeouts: boolean;
   maxAttempts: number;
   onError: (error: unknown) => void;
 }
@@ -52,15 +53,18 @@ function responseOf(job: Job, result: unknown, { onError }: Service): string {
 
 function outcomeOf(job: Job, error: unknown, attempt: number, service: Service): Handled {
   if (error instanceof ServiceError) return { response: job.failure(error.code, error.message) };
+  const retried = (code: number, retry: RetryLater): Handled => {
+    if (attempt < service.maxAttempts) return { response: job.failure(code, retry.message), retry };
+    return { response: job.failure(code, retry.message, ` (not retried: ${attempt} attempts)`) };
+  };
+  if (error instanceof RetryLater) return retried(503, error);
   const { cause } = Object(error) as Error; // Node's own functions wrap a signal's reason
-  if (job.signalled && [error, cause].includes(job.signalled.reason)) return { response: job.failure(504, TOO_LONG) };
-  if (!(error instanceof RetryLater)) {
-    service.onError(error);
-    if (!isRetried(error, service)) return { response: job.failure(500, reasonOf(error)) };
-  }
-  const retry = error instanceof RetryLater ? error : new RetryLater(reasonOf(error));
-  if (attempt < service.maxAttempts) return { response: job.failure(503, retry.message), retry };
-  return { response: job.failure(503, retry.message, ` (not retried: ${attempt} attempts)`) };
+  const isSignal = job.signalled && [error, cause].includes(job.signalled.reason);
+  if (!isSignal) service.onError(error);
+  if (service.retryTimeouts && job.timedOutAt !== undefined) return retried(504, new RetryLater(TOO_LONG));
+  if (isSignal) return { response: job.failure(504, TOO_LONG) };
+  if (isRetried(error, service)) return retried(503, new RetryLater(reasonOf(error)));
+  return { response: job.failure(500, reasonOf(error)) };
 }
 
 function isRetried(error: unknown, { retryOn, onError }: Service): boolean {

@@ -13,6 +13,8 @@ export interface ServeOptions {
   signal?: AbortSignal;
   /** After this time, the caller gets error 504 and the request's signal aborts. By default, there is no limit. */
   timeoutSeconds?: number;
+  /** At the timeout, only abort the signal. If the handler then throws, retry the request; if it returns, that is the result. */
+  retryTimeouts?: boolean;
   /**
    * How long a stop waits for a handler whose request's signal has aborted; it can be `Infinity`.
    * By default, a stop abandons only a handler whose `timeoutSeconds` have passed, after 25 seconds.
@@ -34,6 +36,7 @@ export function serviceOf(command: string, handler: Service["handler"], options:
   return {
     handler,
     retryOn,
+    retryTimeouts: options.retryTimeouts ?? false,
     maxAttempts: inRange("maxAttempts", options.maxAttempts ?? Infinity, 1, Infinity),
     onError: options.onError ?? ((error) => console.error(`${command}:`, error instanceof RmbError ? error.message : error)),
   };

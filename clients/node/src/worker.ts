@@ -120,7 +120,8 @@ class Worker {
       const lateAt = this.options.stopGraceSeconds == null ? job.timedOutAt : job.signalled?.at;
       if (performance.now() < Math.max(stoppedAt, lateAt ?? Infinity) + this.#graceMs) continue;
       this.#watch.running.delete(job);
-      void this.#timeOut(job, "the stopping worker has abandoned the handler").then(() => this.#release(job.slot));
+      void this.#overrule(job).then(() => this.#release(job.slot));
+      this.#signalLate(job, "the stopping worker has abandoned the handler");
     }
   }
 
@@ -194,7 +195,7 @@ class Worker {
   }
 
   async #handle(job: Job): Promise<void> {
-    const timer = this.#timeoutMs && setTimeout(() => void this.#timeOut(job, "the timeout has ended for the handler"), this.#timeoutMs);
+    const timer = this.#timeoutMs && setTimeout(() => this.#timeOut(job), this.#timeoutMs);
     this.#watch.running.add(job);
     const { response, retry } = await handle(job, this.#service);
     clearTimeout(timer);
@@ -208,13 +209,21 @@ class Worker {
     if (!this.#isFinishing) void this.#finishHandled();
   }
 
+  #timeOut(job: Job): void {
+    job.timedOutAt = performance.now();
+    if (!this.#service.retryTimeouts) void this.#overrule(job);
+    this.#signalLate(job, "the timeout has ended for the handler");
+  }
+
   /** Responds with error 504, once. The slot stays busy. */
-  #timeOut(job: Job, report: string): Promise<unknown> {
-    job.timedOutAt ??= performance.now();
+  #overrule(job: Job): Promise<unknown> {
     job.timingOut ??= this.#repeat("finish", [job.slot], job.entry, job.failure(504, TOO_LONG));
+    return job.timingOut;
+  }
+
+  #signalLate(job: Job, report: string): void {
     job.fire(new RmbError(504, TOO_LONG, true));
     this.#service.onError(new RmbError(504, `${report} of request ${job.address.ref}`, true, job.address.ref));
-    return job.timingOut;
   }
 
   #release(slot: string): void {

@@ -55,6 +55,8 @@ final class Worker
      * @param ?int $timeout seconds after which the caller gets error 504, and the handler `Interrupted`; needs pcntl
      * @param list<class-string>|Closure(Throwable): bool $retryOn the errors that count as `RetryLater`
      * @param ?int $maxAttempts the attempt at which a retried error is final
+     * @param bool $retryTimeouts the timeout only interrupts the handler. If it then throws, the request is retried.
+     *     If it returns, that is the result
      */
     public function add(
         string $command,
@@ -62,11 +64,13 @@ final class Worker
         ?int $timeout = null,
         array|Closure $retryOn = [],
         ?int $maxAttempts = null,
+        bool $retryTimeouts = false,
     ): self {
         if (isset($this->commands[$command])) {
             throw new InvalidArgumentException("the command $command already has a handler");
         }
-        $this->commands[$command] = new Command($command, $handler(...), $timeout, $retryOn, $maxAttempts);
+        $this->commands[$command] =
+            new Command($command, $handler(...), $timeout, $retryOn, $maxAttempts, $retryTimeouts);
         return $this;
     }
 
@@ -93,8 +97,9 @@ final class Worker
         ?int $timeout = null,
         array|Closure $retryOn = [],
         ?int $maxAttempts = null,
+        bool $retryTimeouts = false,
     ): void {
-        $this->add($command, $handler, $timeout, $retryOn, $maxAttempts);
+        $this->add($command, $handler, $timeout, $retryOn, $maxAttempts, $retryTimeouts);
         try {
             $this->run();
         } finally {

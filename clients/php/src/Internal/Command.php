@@ -18,6 +18,7 @@ final class Command
         public readonly ?int $timeout,
         private readonly array|Closure $retryOn,
         public readonly ?int $maxAttempts,
+        public readonly bool $retryTimeouts,
     ) {
         if ($name === '' || preg_match('~^(system|backlog)\.~', $name)) {
             throw new InvalidArgumentException('the command must not be empty, or begin with system. or backlog.');

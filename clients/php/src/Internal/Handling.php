@@ -15,6 +15,8 @@ use Throwable;
 /** @internal Runs a handler on one request, and turns whatever it does into a response. */
 final class Handling
 {
+    private const TOO_LONG = 'the service took too long';
+
     /** Set if the request is to be retried, instead of getting the response. */
     public ?RetryLater $retry = null;
     private array $fields = [];
@@ -52,41 +54,58 @@ final class Handling
         try {
             $result = $command->timeout ? Alarm::during($work, $command->timeout, $ring, $stopSignals) : $work();
         } catch (Throwable $error) {
-            return $watch->hasTimedOut ? $this->timedOut($watch, $error) : $this->failure($error);
+            return $watch->isOverruled() ? $this->timedOut($watch, $error) : $this->failure($watch, $error);
         }
-        if ($watch->hasTimedOut) {
+        if ($watch->isOverruled()) {
             return $this->timedOut($watch, null);
         }
         $isDiscarded = !empty($this->fields['one_way']) && !$result instanceof Generator; // which has not run yet
         return Entry::encode($this->address, $isDiscarded ? new Payload() : $result);
     }
 
-    private function failure(Throwable $error): string
+    private function failure(Watch $watch, Throwable $error): string
     {
         if ($error instanceof ServiceError) {
             return Entry::encodeError($this->address, $error->getCode(), $error->getMessage());
         }
-        $retry = $error instanceof RetryLater ? $error : new RetryLater($this->reported($error));
-        if ($retry !== $error && !$this->lease->command->retries($error)) {
-            return Entry::encodeError($this->address, 500, $retry->getMessage());
+        if ($error instanceof RetryLater) {
+            return $this->retried(RmbError::UNAVAILABLE, $error);
         }
+        if ($watch->hasTimedOut) {
+            $this->reportTimeout($watch, $error);
+            return $this->retried(504, new RetryLater(self::TOO_LONG));
+        }
+        $reason = $this->reported($error);
+        return $this->lease->command->retries($error)
+            ? $this->retried(RmbError::UNAVAILABLE, new RetryLater($reason))
+            : Entry::encodeError($this->address, 500, $reason);
+    }
+
+    /** Ask for another attempt. If there is none, the caller gets this code. */
+    private function retried(int $code, RetryLater $retry): string
+    {
         $attempt = $this->fields['attempt'] ?? 1;
         $this->retry = $attempt < ($this->lease->command->maxAttempts ?? INF) ? $retry : null;
         $suffix = $this->retry ? '' : " (not retried: $attempt attempts)";
-        return Entry::encodeError($this->address, RmbError::UNAVAILABLE, $retry->getMessage() . $suffix);
+        return Entry::encodeError($this->address, $code, $retry->getMessage() . $suffix);
     }
 
     private function timedOut(Watch $watch, ?Throwable $error): string
     {
+        $this->reportTimeout($watch, $error);
+        return $this->tooLong();
+    }
+
+    private function reportTimeout(Watch $watch, ?Throwable $error): void
+    {
         $event = $watch->isAbandoned ? 'the stopping worker has abandoned' : 'the timeout has ended for';
         $line = "$event the handler of request {$this->fields['ref']}";
         ($this->report)(new RmbError(504, $line, true, $this->fields['ref']), $error ? "$line: $error" : $line);
-        return $this->tooLong();
     }
 
     private function tooLong(): string
     {
-        return Entry::encodeError($this->address, 504, 'the service took too long');
+        return Entry::encodeError($this->address, 504, self::TOO_LONG);
     }
 
     /** Log an error, and return a text for the caller. Errors travel unencrypted, so the message stays in the log. */

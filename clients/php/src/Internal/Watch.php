@@ -12,7 +12,6 @@ use RmbPeer\Job;
 /** @internal Renews the lease of a running job, and knows its signal. It runs only when the handler or an alarm asks. */
 final class Watch
 {
-    /** Whether the outcome is error 504, whatever the handler does. */
     public bool $hasTimedOut = false;
     public bool $isAbandoned = false;
     private bool $mayInterrupt = false;
@@ -52,7 +51,13 @@ final class Watch
         );
     }
 
-    /** At the end of the timeout, run `respond` and interrupt the handler. If it goes on, keep watching it. */
+    /** Whether the outcome is error 504, whatever the handler does. */
+    public function isOverruled(): bool
+    {
+        return $this->isAbandoned || ($this->hasTimedOut && !$this->lease->command->retryTimeouts);
+    }
+
+    /** At the timeout, interrupt the handler, after `respond` if that is final. If it goes on, keep watching it. */
     public function ring(Closure $respond): void
     {
         if ($this->hasTimedOut) {
@@ -63,7 +68,9 @@ final class Watch
         $this->mayInterrupt = true;
         $this->timedOutAt = microtime(true);
         $this->signalledAt ??= $this->timedOutAt;
-        ($this->attempt)($respond);
+        if ($this->isOverruled()) {
+            ($this->attempt)($respond);
+        }
         throw new Interrupted('the timeout has ended');
     }
 

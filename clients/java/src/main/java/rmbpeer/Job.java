@@ -69,6 +69,10 @@ final class Job {
     signal.whenComplete((nothing, error) -> interruptUnlessReturned());
   }
 
+  boolean hasTimedOut() {
+    return timedOut.isDone();
+  }
+
   void unlessReturned(Duration delay, Runnable action) {
     Threads.unlessDone(returned, TimeUnit.MILLISECONDS.convert(delay), action);
   }

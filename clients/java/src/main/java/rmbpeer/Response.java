@@ -15,19 +15,30 @@ import org.json.JSONObject;
 record Response(String entry, RetryLaterException retry) {
   private static final List<String> REACTIVE =
       List.of("reactor.", "io.reactivex.", "io.smallrye.mutiny.");
+  private static final String TOO_LONG = "the service took too long";
+
+  /** If no retry is possible, the error stays 504, because the work may be done. */
+  private static final class TimedOut extends RetryLaterException {
+    private static final long serialVersionUID = 1;
+
+    TimedOut() {
+      super(TOO_LONG);
+    }
+  }
 
   static Response of(Handler handler, Job job, WorkerOptions options) {
     try {
-      Object result = run(handler, job.request(), options);
+      Object result = run(handler, job, options);
       boolean isDiscarded = job.message.optBoolean("one_way") && !isDeferred(result);
       Payload payload = Payload.of(isDiscarded ? null : result);
       return new Response(payload.addTo(address(job)).toString(0), null);
     } catch (RetryLaterException retry) {
       int attempt = job.message.optInt("attempt", 1);
       String reason = Objects.toString(retry.getMessage(), "");
+      int code = retry instanceof TimedOut ? 504 : UNAVAILABLE;
       return attempt < options.maxAttempts
-          ? failure(job, UNAVAILABLE, reason, retry)
-          : failure(job, UNAVAILABLE, reason + " (not retried: " + attempt + " attempts)", null);
+          ? failure(job, code, reason, retry)
+          : failure(job, code, reason + " (not retried: " + attempt + " attempts)", null);
     } catch (ServiceException error) {
       return failure(job, error.code(), error.getMessage(), null);
     } catch (Throwable error) { // also a StackOverflowError fails only its own request
@@ -38,11 +49,11 @@ record Response(String entry, RetryLaterException retry) {
   }
 
   static Response tooLate(Job job) {
-    return failure(job, 504, "the service took too long", null);
+    return failure(job, 504, TOO_LONG, null);
   }
 
-  private static Object run(Handler handler, Request request, WorkerOptions options)
-      throws Throwable {
+  private static Object run(Handler handler, Job job, WorkerOptions options) throws Throwable {
+    Request request = job.request();
     try {
       return handler.handle(request);
     } catch (Throwable thrown) {
@@ -50,6 +61,10 @@ record Response(String entry, RetryLaterException retry) {
           thrown instanceof CompletionException || thrown instanceof ExecutionException;
       Throwable error = isOfFuture ? Objects.requireNonNullElse(thrown.getCause(), thrown) : thrown;
       boolean isDecided = error instanceof ServiceException || error instanceof RetryLaterException;
+      if (!isDecided && options.retryTimeouts && job.hasTimedOut()) {
+        Log.WORKER.error("the handler timed out on request " + request.uid(), error);
+        throw new TimedOut();
+      }
       if (isDecided || !options.retryOn.test(error)) {
         throw error;
       }

@@ -99,7 +99,7 @@ final class Slot {
   }
 
   private void timeOut(Job job) {
-    if (overrule(job) != null) {
+    if (options.retryTimeouts || overrule(job) != null) {
       job.interrupt();
     }
   }

@@ -14,6 +14,7 @@ public final class WorkerOptions {
   int concurrency = 1;
   long leaseSeconds = 30;
   Duration timeout;
+  boolean retryTimeouts;
   Duration stopGrace;
   Predicate<Throwable> retryOn = error -> false;
   int maxAttempts = Integer.MAX_VALUE;
@@ -42,6 +43,14 @@ public final class WorkerOptions {
   public WorkerOptions withTimeout(Duration timeout) {
     require(timeout.compareTo(Duration.ZERO) > 0, "the timeout must be positive");
     return with(copy -> copy.timeout = timeout);
+  }
+
+  /**
+   * Lets the timeout only interrupt the handler. If it then throws, the request is retried. If it
+   * returns, that is the result.
+   */
+  public WorkerOptions withRetryTimeouts(boolean retryTimeouts) {
+    return with(copy -> copy.retryTimeouts = retryTimeouts);
   }
 
   /**
@@ -81,6 +90,7 @@ public final class WorkerOptions {
     copy.concurrency = concurrency;
     copy.leaseSeconds = leaseSeconds;
     copy.timeout = timeout;
+    copy.retryTimeouts = retryTimeouts;
     copy.stopGrace = stopGrace;
     copy.retryOn = retryOn;
     copy.maxAttempts = maxAttempts;
