@@ -17,6 +17,7 @@ var _, _ Caller = (*Client)(nil), Fake(nil)
 
 // Fake is a Caller for tests. It runs a command's handler at once and once, for any site.
 // Of the options, only Key, Traceparent, Keep and a call's Timeout apply. Commands have no Timeout.
+// It remembers nothing: for repeated keys, times and cancellations, use a FakeGateway.
 type Fake map[string]Handler
 
 // Call runs the handler with the caller "test", and encodes payloads and errors as a worker does.

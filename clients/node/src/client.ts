@@ -1,6 +1,6 @@
 import { setMaxListeners } from "node:events";
 import { types } from "node:util";
-import type { CancelOptions, CancelResult } from "./cancelling.js";
+import type { CancelOptions, CancelResult, Target } from "./cancelling.js";
 import { inRange, RmbError } from "./errors.js";
 import { Exchanges, isGroup, type WaitOptions } from "./exchanges.js";
 import { recogniseAcrossBundles } from "./marks.js";
@@ -92,12 +92,7 @@ export class Client {
 
   /** Sends a durable one-way message to a site or a group. Resolves when your gateway has stored it. */
   async send(site: Site, command: string, payload?: unknown, options: SendOptions = {}): Promise<Receipt> {
-    if (Array.isArray(site)) throw new RmbError(400, "send takes one site or one group");
-    warnOfUnknown(options);
-    const { keepSeconds = 7 * 86_400, key, orderingKey } = options;
-    const keep = inRange("keepSeconds", keepSeconds, 1, 30 * 86_400);
-    const durability = { keep, key, ordering_key: orderingKey, one_way: oneWay(options), receipt: "accepted" };
-    const receipts = await this.#exchanges.run({ dst: site, cmd: command, ...durability }, payload, options);
+    const receipts = await this.#exchanges.run(durableFields(site, command, options), payload, options);
     const failed = receipts.filter((receipt) => receipt.err);
     if (!failed.length) return { uid: receipts[0].uid!, stage: "accepted" };
     const error = errorOf(failed[0]);
@@ -113,15 +108,12 @@ export class Client {
 
   /** Cancels the message with a receipt's uid. Resolves to one result for each of its sites. */
   async cancel(uid: string, options: CancelOptions = {}): Promise<CancelResult[]> {
-    if (!uid) throw new RmbError(400, "cancel needs the uid from a receipt");
-    return this.#exchanges.cancel({ uid }, options);
+    return this.#exchanges.cancel(uidTarget(uid), options);
   }
 
   /** Cancels the messages to a site that have this key and no outcome yet. */
   async cancelKey(site: Site, key: string, options: CancelOptions = {}): Promise<CancelResult> {
-    if (!key || isGroup(site)) throw new RmbError(400, "cancelKey needs one site and a key");
-    const isTwinId = /^\d+$/.test(String(site));
-    const [result] = await this.#exchanges.cancel({ key, dst: [isTwinId ? Number(site) : site] }, options);
+    const [result] = await this.#exchanges.cancel(keyTarget(site, key), options);
     return result;
   }
 
@@ -138,6 +130,15 @@ export class Client {
   }
 }
 
+/** Checks the arguments of `send`, and returns the fields of its request. */
+export function durableFields(dst: Site, cmd: string, options: SendOptions) {
+  if (Array.isArray(dst)) throw new RmbError(400, "send takes one site or one group");
+  warnOfUnknown(options);
+  const { keepSeconds = 7 * 86_400, key, orderingKey } = options;
+  const keep = inRange("keepSeconds", keepSeconds, 1, 30 * 86_400);
+  return { dst, cmd, keep, key, ordering_key: orderingKey, one_way: oneWay(options), receipt: "accepted" };
+}
+
 function warnOfUnknown(options: SendOptions): void {
   for (const [name, value] of Object.entries(options)) {
     if (value === undefined || quietOptions.has(name)) continue;
@@ -152,6 +153,17 @@ function oneWay({ notBefore, replace }: SendOptions): true | { not_before?: stri
   return { not_before: notBefore.toISOString(), replace: replace || undefined };
 }
 
+export function uidTarget(uid: string): Target {
+  if (!uid) throw new RmbError(400, "cancel needs the uid from a receipt");
+  return { uid };
+}
+
+export function keyTarget(site: Site, key: string): Target {
+  if (!key || isGroup(site)) throw new RmbError(400, "cancelKey needs one site and a key");
+  const isTwinId = /^\d+$/.test(String(site));
+  return { key, dst: [isTwinId ? Number(site) : site] };
+}
+
 function errorOf({ err, explanation, not_run, uid }: Response): RmbError {
   const message = explanation ? `${err!.message}: ${explanation}` : err!.message;
   return new RmbError(err!.code, message, !not_run, uid ?? explanation?.match(/`rmb-peer where (\S+)`$/)?.[1]);
@@ -162,7 +174,7 @@ function resultOf<T>(response: Response, options: CallOptions): T {
   return decode(response, options.as) as T;
 }
 
-async function outcomeOf<T>(site: Site, getResult: () => T | Promise<T>): Promise<Outcome<T>> {
+export async function outcomeOf<T>(site: Site, getResult: () => T | Promise<T>): Promise<Outcome<T>> {
   try {
     return { site, result: await getResult() };
   } catch (error) {

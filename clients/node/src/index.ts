@@ -2,6 +2,7 @@ export type { CancelOptions, CancelResult } from "./cancelling.js";
 export { Client } from "./client.js";
 export type { Caller, CallOptions, Canceller, Outcome, Receipt, SendOptions, Site } from "./client.js";
 export { RetryLater, RmbError, ServiceError } from "./errors.js";
+export { FakeClient } from "./fake.js";
 export type { Handler } from "./handling.js";
 export type { Request, ServedRequest } from "./job.js";
 export type { ServeOptions } from "./options.js";

@@ -4,28 +4,29 @@ declare(strict_types=1);
 
 namespace RmbPeer;
 
-/** Runs handlers at once, without a network. A `ServiceError` becomes an `RmbError`; other exceptions pass through. */
-final class FakeClient implements Caller
+use DateTimeInterface;
+use RmbPeer\Internal\Cancellation;
+use RmbPeer\Internal\SentMessage;
+use RmbPeer\Internal\SentMessages;
+
+/** Runs handlers without a network. A `ServiceError` becomes an `RmbError`; other exceptions pass through. */
+final class FakeClient implements Canceller
 {
     /** @var list<array{site: string, command: string, payload: Payload, options: array}> */
     public array $requests = [];
+    private readonly SentMessages $sent;
 
     /** @param array<string, callable(Payload, Job): mixed> $handlers by command, for every site */
     public function __construct(private readonly array $handlers = [])
     {
+        $this->sent = new SentMessages();
     }
 
     public function call(string $site, string $command, mixed $payload = null, mixed ...$options): Payload
     {
-        $payload = Payload::of($payload);
-        $this->requests[] = ['site' => $site, 'command' => $command, 'payload' => $payload, 'options' => $options];
-        $handler = $this->handlers[$command] ?? throw new RmbError(404, "no handler for '$command'", mayHaveRun: false);
+        $payload = $this->record($site, $command, $payload, $options);
         $job = Job::fake(key: $options['key'] ?? null, traceparent: $options['traceparent'] ?? null);
-        try {
-            return Payload::of($handler($payload, $job));
-        } catch (ServiceError $error) {
-            throw new RmbError($error->getCode(), $error->getMessage(), mayHaveRun: true);
-        }
+        return $this->run($command, $payload, $job);
     }
 
     /** A group counts as one site. */
@@ -42,10 +43,67 @@ final class FakeClient implements Caller
         return $outcomes;
     }
 
-    /** As with a gateway, the receipt does not depend on the handler's outcome. */
+    /**
+     * Run the handler, unless the message is a repeat or its time is still to come.
+     *
+     * @throws RmbError also with code 409, where a taken key would make the message a dead letter
+     */
     public function send(string $site, string $command, mixed $payload = null, mixed ...$options): Receipt
     {
-        $this->callMany($site, $command, $payload, ...$options);
-        return new Receipt(bin2hex(random_bytes(16)), 'accepted');
+        $payload = $this->record($site, $command, $payload, $options);
+        $message = new SentMessage($site, $command, $payload, ...$options);
+        $this->sent->add($message);
+        $this->runIfDue($message, microtime(true));
+        return new Receipt($message->uid, 'accepted');
+    }
+
+    /** @inheritDoc */
+    public function cancel(string $uid, float $timeout = 5): array
+    {
+        return [$this->sent->cancel(Cancellation::ofUid($uid))];
+    }
+
+    /** @inheritDoc */
+    public function cancelKey(string $site, string $key, float $timeout = 5): CancelResult
+    {
+        return $this->sent->cancel(Cancellation::ofKey($site, $key));
+    }
+
+    /** Run the messages that wait for their time: all, or those that are due at `until`. */
+    public function runScheduled(?DateTimeInterface $until = null): void
+    {
+        foreach ($this->sent->waiting() as $message) {
+            $this->runIfDue($message, $until?->getTimestamp() ?? INF);
+        }
+    }
+
+    private function record(string $site, string $command, mixed $payload, array $options): Payload
+    {
+        $payload = Payload::of($payload);
+        $this->requests[] = ['site' => $site, 'command' => $command, 'payload' => $payload, 'options' => $options];
+        return $payload;
+    }
+
+    private function runIfDue(SentMessage $message, float $now): void
+    {
+        if ($message->due > $now || !$this->sent->take($message)) {
+            return;
+        }
+        $job = Job::fake(key: $message->key, traceparent: $message->traceparent);
+        try {
+            $this->run($message->command, $message->payload, $job);
+        } catch (RmbError) {
+            // As with a gateway, the receipt does not depend on the handler's outcome.
+        }
+    }
+
+    private function run(string $command, Payload $payload, Job $job): Payload
+    {
+        $handler = $this->handlers[$command] ?? throw new RmbError(404, "no handler for '$command'", mayHaveRun: false);
+        try {
+            return Payload::of($handler($payload, $job));
+        } catch (ServiceError $error) {
+            throw new RmbError($error->getCode(), $error->getMessage(), mayHaveRun: true);
+        }
     }
 }

@@ -1,18 +1,38 @@
 package rmbpeer;
 
+import java.util.List;
 import org.json.JSONObject;
 
 /** Gives each call to a test's function, in a thread of its own. */
-record FakeTransport(FakeSites sites) implements Transport {
+record FakeTransport(Responder responder, SentMessages sent) implements Transport {
+  interface Responder {
+    Object respond(Call call) throws Exception;
+  }
+
+  /** No message waits, so none can be cancelled. */
+  FakeTransport(FakeSites sites) {
+    this(call -> ask(sites, call), new SentMessages());
+  }
+
+  static Object ask(FakeSites sites, Call call) throws Exception {
+    JSONObject fields = call.request;
+    return sites.respond(fields.getString("dst"), fields.getString("cmd"), call.payload);
+  }
+
   @Override
   public void add(Call call) {
     Threads.start(() -> respond(call));
   }
 
+  @Override
+  public void cancel(Cancellation cancellation) {
+    cancellation.results.complete(List.of(sent.cancel(cancellation.target)));
+  }
+
   private void respond(Call call) {
     String site = call.request.getString("dst");
     try {
-      Object result = sites.respond(site, call.request.getString("cmd"), call.payload);
+      Object result = responder.respond(call);
       var response = new JSONObject().put("dst", site);
       response.put("uid", call.ref).put("receipt", "accepted");
       call.confirmPush();

@@ -56,11 +56,14 @@ public final class RmbClient implements AutoCloseable {
     transport = new Sender(new Connector(url));
   }
 
-  private RmbClient(Transport transport) {
+  RmbClient(Transport transport) {
     this.transport = transport;
   }
 
-  /** A client for tests. It has no network, and gives each call and message to the function. */
+  /**
+   * A client for tests. It has no network, and gives each call and message to the function at once.
+   * For repeated keys, times and cancellations, use a {@link FakeGateway}.
+   */
   public static RmbClient fake(FakeSites sites) {
     return new RmbClient(new FakeTransport(sites));
   }

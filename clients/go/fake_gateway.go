@@ -1,0 +1,179 @@
+package rmb
+
+import (
+	"bytes"
+	"context"
+	"sort"
+	"sync"
+	"time"
+)
+
+const (
+	codeKeyTaken = 409
+	keepMax      = 30 * 24 * time.Hour
+)
+
+// Canceller is a Caller that can also cancel, as a *Client and a *FakeGateway can.
+type Canceller interface {
+	Caller
+	Cancel(ctx context.Context, uid string, options *CancelOptions) ([]CancelResult, error)
+	CancelKey(ctx context.Context, site, key string, options *CancelOptions) (CancelResult, error)
+}
+
+var _, _ Canceller = (*Client)(nil), (*FakeGateway)(nil)
+
+// FakeGateway is a Fake that treats keys, times, replacements and cancellations as gateways do. A key never expires.
+type FakeGateway struct {
+	Fake
+	mutex sync.Mutex // guards sent, and the state of its messages
+	sent  []*sentMessage
+}
+
+type sentMessage struct {
+	SendOptions
+	*request
+	site, command string
+	payload       Payload
+	first         *sentMessage // the message that it repeats, or itself
+	isWaiting     bool
+	holdsKey      bool
+}
+
+// Send runs the handler, unless the message is a repeat or its time is still to come.
+// Unlike a Client, it returns the error that would make the message a dead letter.
+func (g *FakeGateway) Send(ctx context.Context, site, command string, payload any, options *SendOptions) (Receipt, error) {
+	one, err := newSentMessage(ctx, site, command, payload, options)
+	if err != nil {
+		return Receipt{}, err
+	}
+	if err := g.add(one); err != nil {
+		return Receipt{}, err
+	}
+	return Receipt{one.ref, "accepted"}, g.runIfDue(ctx, one, time.Now())
+}
+
+// RunScheduled runs the waiting messages that are due at a time, or all if that is zero. It stops at the first error.
+func (g *FakeGateway) RunScheduled(ctx context.Context, until time.Time) error {
+	g.mutex.Lock()
+	sent := append([]*sentMessage(nil), g.sent...)
+	g.mutex.Unlock()
+	sort.SliceStable(sent, func(a, b int) bool { return sent[a].NotBefore.Before(sent[b].NotBefore) })
+	for _, one := range sent {
+		if err := g.runIfDue(ctx, one, until); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Cancel removes a waiting message. The UID of a repeat leaves the first message.
+func (g *FakeGateway) Cancel(_ context.Context, uid string, _ *CancelOptions) ([]CancelResult, error) {
+	if _, err := uidTarget(uid); err != nil {
+		return nil, err
+	}
+	g.mutex.Lock()
+	defer g.mutex.Unlock()
+	for _, one := range g.sent {
+		if one.ref == uid && one.first.isWaiting {
+			return []CancelResult{one.cancel()}, nil
+		}
+	}
+	return []CancelResult{{UID: uid, Outcome: "unknown"}}, nil
+}
+
+// CancelKey removes the waiting message with this key.
+func (g *FakeGateway) CancelKey(_ context.Context, site, key string, _ *CancelOptions) (CancelResult, error) {
+	if _, err := keyTarget(site, key); err != nil {
+		return CancelResult{}, err
+	}
+	g.mutex.Lock()
+	defer g.mutex.Unlock()
+	if first := g.holderOf(site, key); first != nil && first.isWaiting {
+		return first.cancel(), nil
+	}
+	return CancelResult{Site: site, Outcome: "unknown"}, nil
+}
+
+// add lets a message wait, unless it is a repeat. It fails if the receiver would reject it.
+func (g *FakeGateway) add(one *sentMessage) error {
+	g.mutex.Lock()
+	defer g.mutex.Unlock()
+	one.first = one
+	switch first := g.holderOf(one.site, one.Key); {
+	case first == nil:
+	case first.command != one.command:
+		return &Error{Code: codeKeyTaken, Message: "the key was already used for another command"}
+	case one.repeats(first):
+		one.first = first
+	case first.isWaiting:
+		first.cancel()
+	default:
+		return &Error{Code: codeKeyTaken, Message: "a worker has already had the message that this one was to replace"}
+	}
+	one.isWaiting = one.first == one
+	one.holdsKey = one.isWaiting && one.Key != ""
+	g.sent = append(g.sent, one)
+	return nil
+}
+
+func (g *FakeGateway) holderOf(site, key string) *sentMessage {
+	for _, one := range g.sent {
+		if one.holdsKey && one.site == site && one.Key == key {
+			return one
+		}
+	}
+	return nil
+}
+
+func (g *FakeGateway) runIfDue(ctx context.Context, one *sentMessage, until time.Time) error {
+	if !until.IsZero() && one.NotBefore.After(until) {
+		return nil
+	}
+	g.mutex.Lock()
+	wasWaiting := one.isWaiting
+	one.isWaiting = false
+	g.mutex.Unlock()
+	if !wasWaiting {
+		return nil
+	}
+	_, err := g.run(withoutCancel{ctx}, one.command, one.payload, one.request, time.Now().Add(one.keep()))
+	return err
+}
+
+// newSentMessage fails if the client or its own gateway would reject the message.
+func newSentMessage(ctx context.Context, site, command string, payload any, options *SendOptions) (*sentMessage, error) {
+	if options == nil {
+		options = &SendOptions{}
+	}
+	sent, err := contentOf(payload)
+	if err != nil {
+		return nil, err
+	}
+	sent.Data = append([]byte(nil), sent.Data...) // the caller may reuse its buffer
+	durable, err := newDurable(ctx, site, command, nil, options)
+	switch {
+	case err != nil:
+		return nil, err
+	case ctx.Err() != nil:
+		return nil, notSent(ctx, "it had passed already")
+	case options.Keep > keepMax || time.Until(options.NotBefore) > options.keep():
+		return nil, invalid("NotBefore must be within Keep, and Keep within 30 days")
+	case options.Replace && options.Key == "":
+		return nil, invalid("Replace needs a Key")
+	}
+	return &sentMessage{SendOptions: *options, request: durable, site: site, command: command, payload: sent.Payload}, nil
+}
+
+func (m *sentMessage) repeats(first *sentMessage) bool {
+	isSame := bytes.Equal(first.payload.Data, m.payload.Data) && first.NotBefore.Equal(m.NotBefore)
+	return !m.Replace || first.Replace && isSame
+}
+
+func (m *sentMessage) cancel() CancelResult {
+	if m.first != m {
+		return CancelResult{m.ref, m.site, "unconfirmed", "it only repeated the key of " + m.first.ref + ": cancel that one"}
+	}
+	m.isWaiting = false
+	m.holdsKey = false
+	return CancelResult{UID: m.ref, Site: m.site, Outcome: "removed"}
+}

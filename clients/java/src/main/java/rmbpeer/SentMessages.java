@@ -1,0 +1,104 @@
+package rmbpeer;
+
+import java.time.Duration;
+import java.time.Instant;
+import java.util.Arrays;
+import java.util.Comparator;
+import java.util.HashMap;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import org.json.JSONObject;
+
+/** What two gateways would know of a fake's durable messages. A key never expires. No I/O. */
+final class SentMessages {
+  private static final long KEEP_SECONDS_MAX = Duration.ofDays(30).toSeconds();
+
+  /** {@code key} is empty if it has none. */
+  record Message(
+      String uid, String site, String command, Payload payload, String key, Instant due,
+      boolean replaces) {
+    /** Throws if the sender's gateway would reject the message. */
+    static Message of(Call call) {
+      JSONObject fields = call.request;
+      JSONObject oneWay = fields.get("one_way") instanceof JSONObject map ? map : new JSONObject();
+      Instant due = Instant.parse(oneWay.optString("not_before", Instant.EPOCH.toString()));
+      long keep = fields.getLong("keep");
+      if (keep > KEEP_SECONDS_MAX || due.isAfter(Instant.now().plusSeconds(keep))) {
+        throw new RmbException(400, "the time must be within keep, and keep within 30 days", false);
+      }
+      if (oneWay.has("replace") && !fields.has("key")) {
+        throw new RmbException(400, "a replacement needs a key", false);
+      }
+      return new Message(
+          call.ref, fields.getString("dst"), fields.getString("cmd"), call.payload,
+          fields.optString("key"), due, oneWay.has("replace"));
+    }
+
+    List<String> siteAndKey() {
+      return List.of(site, key);
+    }
+
+    boolean repeats(Message first) {
+      boolean isSamePayload = Arrays.equals(first.payload.bytes(), payload.bytes());
+      return !replaces || first.replaces && isSamePayload && first.due.equals(due);
+    }
+  }
+
+  private final Set<Message> waiting = new LinkedHashSet<>();
+  private final Map<List<String>, Message> byKey = new HashMap<>();
+  /** The uid of a repeat leads to the first message. */
+  private final Map<String, Message> byUid = new HashMap<>();
+
+  /** Lets a message wait, unless it is a repeat. Throws if the receiver would reject it. */
+  synchronized void add(Message message) {
+    Message first = byKey.get(message.siteAndKey());
+    if (first != null && !first.command.equals(message.command)) {
+      throw new RmbException(409, "the key was already used for another command", false);
+    }
+    if (first != null && message.repeats(first)) {
+      byUid.put(message.uid, first);
+      return;
+    }
+    if (first != null && !take(first)) {
+      String reason = "a worker has already had the message that this one was to replace";
+      throw new RmbException(409, reason, false);
+    }
+    waiting.add(message);
+    byUid.put(message.uid, message);
+    if (!message.key.isEmpty()) {
+      byKey.put(message.siteAndKey(), message);
+    }
+  }
+
+  /** The earliest comes first. */
+  synchronized List<Message> waiting() {
+    return waiting.stream().sorted(Comparator.comparing(Message::due)).toList();
+  }
+
+  /** Ends a message's wait. Returns false if it was not waiting. */
+  synchronized boolean take(Message message) {
+    return waiting.remove(message);
+  }
+
+  synchronized void freeKey(Message message) {
+    byKey.remove(message.siteAndKey());
+  }
+
+  synchronized CancelResult cancel(JSONObject target) {
+    String uid = target.optString("uid", null);
+    String site = uid == null ? target.getJSONArray("dst").optString(0) : null;
+    var message = uid == null ? byKey.get(List.of(site, target.getString("key"))) : byUid.get(uid);
+    if (!waiting.contains(message)) {
+      return new CancelResult(uid, site, "unknown", null);
+    }
+    if (uid != null && !uid.equals(message.uid)) {
+      String detail = "it only repeated the key of " + message.uid + ": cancel that one";
+      return new CancelResult(uid, message.site, "unconfirmed", detail);
+    }
+    take(message);
+    freeKey(message);
+    return new CancelResult(message.uid, message.site, "removed", null);
+  }
+}

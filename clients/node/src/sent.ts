@@ -1,0 +1,73 @@
+// What two gateways would know of a fake client's durable messages. A key never expires.
+import type { CancelResult, Target } from "./cancelling.js";
+import { RmbError } from "./errors.js";
+
+export interface SentMessage {
+  uid: string;
+  site: string;
+  command: string;
+  key?: string;
+  /** The payload in base64. */
+  dat: string;
+  /** In Unix milliseconds; 0 if it is not scheduled. */
+  dueMs: number;
+  replace?: boolean;
+  run: () => Promise<unknown>;
+}
+
+export class SentMessages {
+  #waiting = new Set<SentMessage>();
+  #byKey = new Map<string, SentMessage>();
+  #byUid = new Map<string, SentMessage>(); // the uid of a repeat leads to the first message
+
+  /** Lets a message wait, unless it is a repeat. Throws if either gateway would reject it. */
+  add(message: SentMessage, keepSeconds: number): void {
+    const { uid, site, key, replace } = message;
+    if (message.dueMs > Date.now() + 1000 * keepSeconds) throw new RmbError(400, "notBefore must be within keepSeconds");
+    if (replace && !key) throw new RmbError(400, "replace needs a key");
+    const first = this.#byKey.get(nameOf(site, key));
+    if (first && first.command !== message.command) throw new RmbError(409, "the key was already used for another command");
+    if (first && repeats(message, first)) {
+      this.#byUid.set(uid, first);
+      return;
+    }
+    if (first && !this.take(first)) throw new RmbError(409, "a worker has already had the message that this one was to replace");
+    this.#waiting.add(message);
+    this.#byUid.set(uid, message);
+    if (key) this.#byKey.set(nameOf(site, key), message);
+  }
+
+  /** The earliest comes first. */
+  waiting(): SentMessage[] {
+    return [...this.#waiting].sort((one, other) => one.dueMs - other.dueMs);
+  }
+
+  /** Ends a message's wait. Returns false if it was not waiting. */
+  take(message: SentMessage): boolean {
+    return this.#waiting.delete(message);
+  }
+
+  cancel(target: Target): CancelResult {
+    const uid = "uid" in target ? target.uid : null;
+    const message = "uid" in target ? this.#byUid.get(target.uid) : this.#byKey.get(nameOf(target.dst[0], target.key));
+    if (!message || !this.#waiting.has(message)) {
+      return { uid, site: "dst" in target ? target.dst[0] : null, outcome: "unknown", detail: null };
+    }
+    const { site } = message;
+    if (uid && uid !== message.uid) {
+      return { uid, site, outcome: "unconfirmed", detail: `it only repeated the key of ${message.uid}: cancel that one` };
+    }
+    this.take(message);
+    this.#byKey.delete(nameOf(site, message.key));
+    return { uid: message.uid, site, outcome: "removed", detail: null };
+  }
+}
+
+function nameOf(site: string | number, key?: string): string {
+  return `${site} ${key ?? ""}`;
+}
+
+function repeats(message: SentMessage, first: SentMessage): boolean {
+  if (!message.replace) return true;
+  return Boolean(first.replace) && first.dat === message.dat && first.dueMs === message.dueMs;
+}

@@ -1,0 +1,75 @@
+<?php
+
+declare(strict_types=1);
+
+namespace RmbPeer\Internal;
+
+use RmbPeer\CancelResult;
+use RmbPeer\RmbError;
+
+/** @internal What two gateways would know of a fake client's durable messages. A key never expires. No I/O. */
+final class SentMessages
+{
+    /** @var array<string, SentMessage> by uid */
+    private array $waiting = [];
+    /** @var array<string, SentMessage> by site and key */
+    private array $byKey = [];
+    /** @var array<string, SentMessage> the uid of a repeat leads to the first message */
+    private array $byUid = [];
+
+    /** Let a message wait, unless it is a repeat. Throw if the receiver would reject it. */
+    public function add(SentMessage $message): void
+    {
+        $first = $this->byKey["$message->site $message->key"] ?? null;
+        if ($first && $first->command !== $message->command) {
+            throw new RmbError(409, 'the key was already used for another command', mayHaveRun: false);
+        }
+        if ($first && $message->repeats($first)) {
+            $this->byUid[$message->uid] = $first;
+            return;
+        }
+        if ($first && !$this->take($first)) {
+            $reason = 'a worker has already had the message that this one was to replace';
+            throw new RmbError(409, $reason, mayHaveRun: false);
+        }
+        $this->waiting[$message->uid] = $message;
+        $this->byUid[$message->uid] = $message;
+        if ((string) $message->key !== '') {
+            $this->byKey["$message->site $message->key"] = $message;
+        }
+    }
+
+    /** @return list<SentMessage> the earliest first */
+    public function waiting(): array
+    {
+        $messages = $this->waiting;
+        usort($messages, fn (SentMessage $one, SentMessage $other) => $one->due <=> $other->due);
+        return $messages;
+    }
+
+    /** End a message's wait. Return false if it was not waiting. */
+    public function take(SentMessage $message): bool
+    {
+        $wasWaiting = isset($this->waiting[$message->uid]);
+        unset($this->waiting[$message->uid]);
+        return $wasWaiting;
+    }
+
+    public function cancel(Cancellation $cancellation): CancelResult
+    {
+        $target = $cancellation->target;
+        $uid = $target['uid'] ?? null;
+        $site = $uid === null ? (string) $target['dst'][0] : null;
+        $message = $uid === null ? ($this->byKey["$site {$target['key']}"] ?? null) : ($this->byUid[$uid] ?? null);
+        if (!$message || !isset($this->waiting[$message->uid])) {
+            return new CancelResult($uid, $site, 'unknown');
+        }
+        if ($uid !== null && $uid !== $message->uid) {
+            $detail = "it only repeated the key of $message->uid: cancel that one";
+            return new CancelResult($uid, $message->site, 'unconfirmed', $detail);
+        }
+        $this->take($message);
+        unset($this->byKey["$message->site $message->key"]);
+        return new CancelResult($message->uid, $message->site, 'removed');
+    }
+}
