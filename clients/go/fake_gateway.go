@@ -159,7 +159,7 @@ func newSentMessage(ctx context.Context, site, command string, payload any, opti
 	case options.Keep > keepMax || time.Until(options.NotBefore) > options.keep():
 		return nil, invalid("NotBefore must be within Keep, and Keep within 30 days")
 	case options.Replace && options.Key == "":
-		return nil, invalid("Replace needs a Key")
+		return nil, invalid("a replacement needs a key")
 	}
 	return &sentMessage{SendOptions: *options, request: durable, site: site, command: command, payload: sent.Payload}, nil
 }

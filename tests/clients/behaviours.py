@@ -1,6 +1,6 @@
 """The table of behaviours that every library has. Those that end a program come late, which saves starts."""
 
-from tests.clients import calling, connecting, connection_rules, serving, stopping, urls, values
+from tests.clients import calling, connecting, connection_rules, moving, serving, stopping, urls, values
 
 BEHAVIOURS = (
     # call
@@ -19,6 +19,10 @@ BEHAVIOURS = (
     calling.repeated_key_is_delivered_once,
     calling.scheduled_message_waits_for_its_time,
     calling.time_beyond_keep_is_rejected,
+    # replace and cancel
+    moving.waiting_message_is_replaced_or_cancelled,
+    moving.fake_treats_messages_as_the_gateways_do,
+    moving.cancellation_reports_each_site_and_an_older_gateway,
     # errors
     calling.unknown_site_has_not_run,
     calling.missing_worker_has_not_run,
@@ -45,6 +49,7 @@ BEHAVIOURS = (
     stopping.stopping_worker_holds_no_request_that_it_has_not_started,
     serving.stop_finishes_the_running_jobs,
     stopping.timeout_fails_the_call_and_a_hung_handler_is_reported_and_abandoned,
+    stopping.timeout_is_retried_only_after_its_run_has_failed,
     stopping.stop_abandons_a_handler_only_after_its_own_timeout,
     stopping.long_lease_outlives_an_outage,
     stopping.lease_outlives_a_batch_of_short_blocking_jobs,

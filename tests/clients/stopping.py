@@ -104,6 +104,24 @@ async def timeout_fails_the_call_and_a_hung_handler_is_reported_and_abandoned(be
     assert bench.language.ends_handlers or "abandon" in worker.output
 
 
+async def timeout_is_retried_only_after_its_run_has_failed(bench):
+    worker = await bench.replace_worker(TIMEOUT_SECONDS="1", RETRY_TIMEOUTS="1")
+    release = bench.new_path()
+    job = {"do": "overrun", "release": str(release)}
+    if not bench.language.ends_handlers:
+        ids, _ = await push_jobs(bench, "overrun", 1, until=".", **job)
+        await worker.until("late overrun")
+        await bench.round_trip()
+        assert await _heartbeats(bench.porto.redis)
+        release.touch()
+        await expect_results(bench, "overrun", ids)
+        assert bench.runs("overrun") == ids
+    outcome = await bench.ask("call", command="work", json=job | {"id": "failing"})
+    assert failure(outcome) == (504, True)
+    assert "(not retried: 2 attempts)" in outcome["error"]["message"]
+    await kill(worker)
+
+
 async def stop_abandons_a_handler_only_after_its_own_timeout(bench):
     """Neither worker has set a grace. The end of the one that is stopped later shows that 25 s have passed."""
     if bench.language.ends_handlers:

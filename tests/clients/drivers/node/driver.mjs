@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { existsSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client, Payload, RetryLater, RmbError, serve, ServiceError } from "rmb-peer";
+import { Client, FakeClient, Payload, RetryLater, RmbError, serve, ServiceError } from "rmb-peer";
 import { map, of } from "rxjs";
 
 const VALUES = {
@@ -17,6 +17,7 @@ const VALUES = {
 class Flaky extends Error {}
 
 let client;
+const ran = [];
 
 async function created(path) {
   while (!existsSync(path)) await sleep(20, undefined, { ref: false });
@@ -34,11 +35,12 @@ function optionsOf(order) {
   return {
     timeoutSeconds: order.timeout,
     signal: order.cancel_when && cancellation.signal,
-    as: order.as,
+    as: order.op === "send" ? undefined : order.as,
     failFast: order.fail_fast,
     needWorker: order.need_worker,
     keepSeconds: order.keep,
     key: order.key,
+    replace: order.replace,
     traceparent: order.traceparent,
     orderingKey: order.ordering_key,
     notBefore: order.not_before && new Date(order.not_before),
@@ -56,10 +58,10 @@ async function carryOut(order) {
   const options = optionsOf(order);
   switch (order.op) {
     case "open":
-      client = new Client(order.url);
+      client = order.url === "fake" ? new FakeClient({ manual: (payload) => ran.push(payload) }) : new Client(order.url);
       return {};
     case "close":
-      await client?.close();
+      await client?.close?.();
       return {};
     case "call": {
       const result = await client.call(site, command, payloadOf(order), options);
@@ -71,6 +73,11 @@ async function carryOut(order) {
       const outcomes = await client.callMany(order.sites, command, order.json, options);
       return { outcomes: outcomes.map((one) => ({ ...one, ...(one.error && failure(one.error)) })) };
     }
+    case "cancel":
+      return { results: order.uid ? await client.cancel(order.uid, options) : [await client.cancelKey(site, order.key, options)] };
+    case "due":
+      await client.runScheduled(options.notBefore);
+      return { ran: ran.splice(0) };
     case "send":
       return { uid: (await client.send(site, command, order.json, options)).uid };
   }
@@ -90,6 +97,11 @@ async function work(job, { caller, source, attempt, deadline, signal, traceparen
     case "signal":
       if (!signal.aborted) await once(signal, "abort");
       return console.log("stopped", job.id);
+    case "overrun":
+      if (!signal.aborted) await once(signal, "abort");
+      console.log("late", job.id);
+      await created(job.release);
+      return job.value ?? signal.throwIfAborted();
     case "hang":
       return new Promise(() => {});
     case "flaky":
@@ -132,6 +144,7 @@ if (process.argv[2] === "serve") {
     leaseSeconds: number("LEASE_SECONDS"),
     timeoutSeconds: number("TIMEOUT_SECONDS"),
     stopGraceSeconds: number("GRACE_SECONDS"),
+    retryTimeouts: "RETRY_TIMEOUTS" in process.env,
     retryOn: [Flaky],
     maxAttempts: 2,
     signal: stop.signal,
@@ -140,5 +153,5 @@ if (process.argv[2] === "serve") {
   for await (const line of createInterface({ input: process.stdin })) {
     console.log(JSON.stringify(await carryOut(JSON.parse(line)).catch(failure)));
   }
-  await client?.close();
+  await client?.close?.();
 }

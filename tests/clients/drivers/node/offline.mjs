@@ -40,3 +40,14 @@ for (const query of ["ssl_cert_reqs=optional", "ssl_check_hostname=maybe", "ssl_
   assert.deepEqual(parseUrl(`rediss://localhost?${query}`), parseUrl("rediss://localhost"));
 }
 await assert.rejects(own.serve("work", String, { url: "localhost:1", retryOn: TypeError }), /retryOn/);
+
+const warnings = [];
+process.on("warning", ({ name, message }) => name === "RmbWarning" && warnings.push(message));
+const closed = new own.Client("localhost:1");
+await closed.close();
+for (const options of [{ delay: 5, key: "k", tracestate: "a=b", other: undefined }, { delay: 6, not_before: "six" }]) {
+  await assert.rejects(closed.send("porto", "work", 1, options), { code: 499 });
+}
+await assert.rejects(closed.cancel("uid"), { code: 499, mayHaveRun: false });
+await new Promise(setImmediate);
+assert.deepEqual(warnings.map((text) => text.split('"')[1]), ["delay", "not_before"]);

@@ -4,7 +4,7 @@
 
 declare(strict_types=1);
 
-use RmbPeer\{Client, Interrupted, Job, Outcome, Payload, RetryLater, RmbError, ServiceError, Worker};
+use RmbPeer\{Canceller, Client, FakeClient, Interrupted, Job, Outcome, Payload, RetryLater, RmbError, ServiceError, Worker};
 
 require __DIR__ . '/vendor/autoload.php';
 
@@ -67,12 +67,43 @@ function many(Client $client, object $order): array
     return ['outcomes' => array_map($show, $outcomes)];
 }
 
-function send(Client $client, object $order): array
+function send(Canceller $client, object $order): array
 {
-    $options = array_intersect_key((array) $order, array_flip(['keep', 'key', 'timeout', 'traceparent']));
+    $options = array_intersect_key((array) $order, array_flip(['keep', 'key', 'replace', 'timeout', 'traceparent']));
     $options['orderingKey'] = $order->ordering_key ?? null;
     $options['notBefore'] = isset($order->not_before) ? new DateTimeImmutable($order->not_before) : null;
     return ['uid' => $client->send($order->site, $order->command, payload($order), ...$options)->uid];
+}
+
+function cancel(Canceller $client, object $order): array
+{
+    return ['results' => isset($order->uid)
+        ? $client->cancel($order->uid, $order->timeout)
+        : [$client->cancelKey($order->site, $order->key, $order->timeout)]];
+}
+
+function open(#[SensitiveParameter] string $url, ArrayObject $ran): Canceller
+{
+    return $url === 'fake' ? new FakeClient(['manual' => fn ($payload) => $ran->append($payload->json())]) : new Client($url);
+}
+
+function due(FakeClient $client, object $order, ArrayObject $ran): array
+{
+    $client->runScheduled(new DateTimeImmutable($order->not_before));
+    return ['ran' => $ran->exchangeArray([])];
+}
+
+function overrun(object $task): mixed
+{
+    try {
+        sleep(600);
+    } catch (Interrupted $timeout) {
+        echo "late $task->id\n";
+    }
+    while (!file_exists($task->release)) {
+        usleep(20_000);
+    }
+    return $task->value ?? throw $timeout;
 }
 
 function work(Payload $payload, Job $job): mixed
@@ -94,6 +125,7 @@ function work(Payload $payload, Job $job): mixed
     }
     return match ($task->do) {
         'signal' => print("stopped $task->id\n"),
+        'overrun' => overrun($task),
         'deadline' => $job->deadline->getTimestamp(),
         'trace' => $job->traceparent,
         'flaky' => $job->attempt < $task->value ? throw new Flaky('not yet') : $job->attempt,
@@ -121,17 +153,21 @@ ini_set('zend.exception_string_param_max_len', '200');
 if ($argv[1] === 'serve') {
     $worker = new Worker(lease: (int) getenv('LEASE_SECONDS'), stopGrace: (float) getenv('GRACE_SECONDS') ?: null);
     $worker->stopOnSignals();
-    $worker->serve('work', work(...), (int) getenv('TIMEOUT_SECONDS') ?: null, retryOn: [Flaky::class], maxAttempts: 2);
+    $retries = ['retryOn' => [Flaky::class], 'maxAttempts' => 2, 'retryTimeouts' => (bool) getenv('RETRY_TIMEOUTS')];
+    $worker->serve('work', work(...), (int) getenv('TIMEOUT_SECONDS') ?: null, ...$retries);
     return;
 }
 $client = null;
+$ran = new ArrayObject();
 while ($line = fgets(STDIN)) {
     $order = json_decode($line, flags: JSON_THROW_ON_ERROR);
     try {
-        $client = $order->op === 'open' ? new Client($order->url) : $client;
+        $client = $order->op === 'open' ? open($order->url, $ran) : $client;
         $reply = match ($order->op) {
             'open' => null,
-            'close' => $client?->close(),
+            'close' => $client instanceof Client ? $client->close() : null,
+            'cancel' => cancel($client, $order),
+            'due' => due($client, $order, $ran),
             'call' => call($client, $order),
             'many' => many($client, $order),
             'send' => send($client, $order),

@@ -8,6 +8,7 @@ import time
 import traceback
 from base64 import b64decode, b64encode
 from contextlib import suppress
+from dataclasses import asdict
 from datetime import datetime
 from pathlib import Path
 
@@ -85,10 +86,15 @@ class Operations:
 
     async def send(self, site, command, timeout, keep=3600, **fields):
         options = {name: fields.get(name) for name in ("key", "ordering_key", "traceparent")}
+        options["replace"] = fields.get("replace", False)
         if "not_before" in fields:
             options["not_before"] = datetime.fromisoformat(fields["not_before"])
         receipt = await self.client.send(site, command, fields["json"], keep_s=keep, timeout_s=timeout, **options)
         return {"uid": receipt.uid}
+
+    async def cancel(self, site, timeout, uid=None, key=None, **_):
+        results = await self.client.cancel(uid, key=key, sites=[site] if key else [], timeout_s=timeout)
+        return {"results": [asdict(result) for result in results]}
 
 
 async def call():
@@ -117,6 +123,14 @@ async def hang():
             await asyncio.sleep(60)
 
 
+async def overrun(job):
+    with suppress(asyncio.CancelledError):
+        await asyncio.Event().wait()
+    print("late", job["id"], flush=True)
+    await appears(job["release"])
+    return job["value"]
+
+
 async def work(request):
     job = request.json()
     print("job", job.get("id"), flush=True)
@@ -132,6 +146,8 @@ async def work(request):
             return request.traceparent
         case "signal":
             return await await_signal(request, job["id"])
+        case "overrun":
+            return await overrun(job)
         case "hang":
             await hang()
         case "flaky" if request.attempt < job["value"]:
@@ -167,6 +183,7 @@ def serve():
         work,
         concurrency=int(os.environ["CONCURRENCY"]),
         timeout_s=int(os.environ.get("TIMEOUT_SECONDS", 0)) or None,
+        retry_timeouts="RETRY_TIMEOUTS" in os.environ,
         retry_on=Flaky,
         max_attempts=2,
     )

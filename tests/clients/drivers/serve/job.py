@@ -46,7 +46,7 @@ def result():
             return deadline_s
         case "trace":
             return os.environ.get("TRACEPARENT")
-        case "signal" | "hang":
+        case "signal" | "hang" | "overrun":
             return time.sleep(deadline_s - began_s if began_s < deadline_s and not job.get("one_way") else 600)
         case "retry" | "flaky" if attempt >= max(2, job["value"]):
             return attempt

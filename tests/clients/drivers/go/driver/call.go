@@ -16,6 +16,8 @@ type object = map[string]any
 
 type operation struct {
 	Op, URL, Site, Command, As, Key, Value, Traceparent string
+	UID string
+	Replace bool
 	JSON, Sites                                         json.RawMessage
 	Values                                              []json.RawMessage
 	Text                                                *string
@@ -28,7 +30,15 @@ type operation struct {
 	NotBefore                                           time.Time `json:"not_before"`
 }
 
-var client *rmb.Client
+var (
+	client rmb.Canceller
+	ran    []json.RawMessage
+)
+
+func note(_ context.Context, request *rmb.Request) (any, error) {
+	ran = append(ran, request.Data)
+	return nil, nil
+}
 
 func runOperations() error {
 	input := json.NewDecoder(os.Stdin)
@@ -55,26 +65,50 @@ func (o operation) run() object {
 	}
 	switch o.Op {
 	case "open":
+		if o.URL == "fake" {
+			client = &rmb.FakeGateway{Fake: rmb.Fake{"manual": note}}
+			return object{}
+		}
 		opened, err := rmb.NewClient(o.URL)
 		if err == nil {
 			client = opened
 		}
 		return report(object{}, err)
 	case "close":
-		if client == nil {
-			return object{}
+		if opened, isReal := client.(*rmb.Client); isReal {
+			return report(object{}, opened.Close())
 		}
-		return report(object{}, client.Close())
+		return object{}
+	case "cancel":
+		results, err := o.cancel(ctx)
+		shown := []object{}
+		for _, one := range results {
+			shown = append(shown, object{"uid": one.UID, "site": one.Site, "outcome": one.Outcome})
+		}
+		return report(object{"results": shown}, err)
+	case "due":
+		err := client.(*rmb.FakeGateway).RunScheduled(ctx, o.NotBefore)
+		defer func() { ran = nil }()
+		return report(object{"ran": ran}, err)
 	case "calls":
 		return o.callAtOnce(ctx)
 	case "many":
 		return o.callMany(ctx)
 	case "send":
-		options := rmb.SendOptions{Timeout: duration(o.Timeout), Keep: duration(o.Keep), Key: o.Key, OrderingKey: o.OrderingKey, Traceparent: o.Traceparent, NotBefore: o.NotBefore}
+		options := rmb.SendOptions{Timeout: duration(o.Timeout), Keep: duration(o.Keep), Key: o.Key, OrderingKey: o.OrderingKey, Traceparent: o.Traceparent, NotBefore: o.NotBefore, Replace: o.Replace}
 		receipt, err := client.Send(ctx, o.Site, o.Command, o.payload(), &options)
 		return report(object{"uid": receipt.UID}, err)
 	}
 	return o.result(client.Call(ctx, o.Site, o.Command, o.payload(), o.options()))
+}
+
+func (o operation) cancel(ctx context.Context) ([]rmb.CancelResult, error) {
+	options := &rmb.CancelOptions{Timeout: duration(o.Timeout)}
+	if o.UID != "" {
+		return client.Cancel(ctx, o.UID, options)
+	}
+	result, err := client.CancelKey(ctx, o.Site, o.Key, options)
+	return []rmb.CancelResult{result}, err
 }
 
 func (o operation) callAtOnce(ctx context.Context) object {

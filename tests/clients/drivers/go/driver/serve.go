@@ -25,6 +25,7 @@ func serve() error {
 		Concurrency: concurrency,
 		RetryOn:     func(err error) bool { return errors.Is(err, errFlaky) },
 		MaxAttempts: 2,
+		RetryTimeouts: os.Getenv("RETRY_TIMEOUTS") != "",
 	})
 }
 
@@ -39,6 +40,7 @@ func work(ctx context.Context, request *rmb.Request) (any, error) {
 	var job struct {
 		ID, Value any
 		Do, Until string
+		Release string
 		Block     float64
 		Code      int64
 	}
@@ -65,6 +67,14 @@ func work(ctx context.Context, request *rmb.Request) (any, error) {
 			fmt.Println("stopped", job.ID)
 		}
 		return nil, request.Context().Err()
+	case "overrun":
+		<-ctx.Done()
+		fmt.Println("late", job.ID)
+		awaitFile(job.Release)
+		if job.Value == nil {
+			return nil, ctx.Err()
+		}
+		return job.Value, nil
 	case "hang":
 		select {}
 	case "flaky":

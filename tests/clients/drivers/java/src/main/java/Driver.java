@@ -8,6 +8,8 @@ import rmbpeer.*;
 
 public class Driver {
   static RmbClient client;
+  static final List<Object> ran = new ArrayList<>();
+  static final FakeGateway fake = new FakeGateway((site, command, payload) -> ran.add(payload.json()));
 
   static class Flaky extends IOException {}
 
@@ -22,13 +24,13 @@ public class Driver {
   static Payload respond(String line) {
     try {
       return Payload.of(perform(new JSONObject(line)));
-    } catch (RuntimeException error) {
+    } catch (Exception error) {
       error.printStackTrace();
       return Payload.of(Map.of("error", describe(error)));
     }
   }
 
-  static Map<String, Object> describe(RuntimeException error) {
+  static Map<String, Object> describe(Exception error) {
     if (error instanceof RmbException known) {
       Object uid = known.uid() == null ? JSONObject.NULL : known.uid();
       return Map.of("code", known.code(), "message", known.getMessage(), "may_have_run", known.mayHaveRun(), "uid", uid);
@@ -36,10 +38,10 @@ public class Driver {
     return Map.of("code", JSONObject.NULL, "message", error.toString(), "may_have_run", JSONObject.NULL);
   }
 
-  static Map<String, Object> perform(JSONObject order) {
+  static Map<String, Object> perform(JSONObject order) throws Exception {
     return switch (order.getString("op")) {
       case "open" -> {
-        client = new RmbClient(order.getString("url"));
+        client = order.get("url").equals("fake") ? fake.client() : new RmbClient(order.getString("url"));
         yield Map.of();
       }
       case "close" -> {
@@ -49,6 +51,13 @@ public class Driver {
       case "call" -> Map.of("result", call(order));
       case "calls" -> Map.of("results", calls(order));
       case "many" -> Map.of("outcomes", many(order).stream().map(Driver::shown).toList());
+      case "cancel" -> Map.of("results", cancel(order));
+      case "due" -> {
+        fake.runScheduled(OffsetDateTime.parse(order.getString("not_before")).toInstant());
+        var payloads = List.copyOf(ran);
+        ran.clear();
+        yield Map.of("ran", payloads);
+      }
       case "send" -> Map.of("uid", send(order).uid());
       default -> throw new IllegalArgumentException("unknown op");
     };
@@ -128,6 +137,7 @@ public class Driver {
     var options = SendOptions.DEFAULT
         .withTimeout(Duration.ofSeconds(order.getLong("timeout")))
         .withTraceparent(order.optString("traceparent", null))
+        .withReplace(order.optBoolean("replace"))
         .withKey(order.optString("key", null))
         .withOrderingKey(order.optString("ordering_key", null));
     if (order.has("not_before")) {
@@ -139,10 +149,19 @@ public class Driver {
     return client.send(order.getString("site"), order.getString("command"), payload(order), options);
   }
 
+  static List<CancelResult> cancel(JSONObject order) {
+    var timeout = Duration.ofSeconds(order.getLong("timeout"));
+    if (order.has("uid")) {
+      return client.cancel(order.getString("uid"), timeout);
+    }
+    return List.of(client.cancelKey(order.getString("site"), order.getString("key"), timeout));
+  }
+
   static void serve() {
     var options = WorkerOptions.DEFAULT
         .withLease(Duration.ofSeconds(Long.parseLong(System.getenv("LEASE_SECONDS"))))
         .withConcurrency(Integer.parseInt(System.getenv("CONCURRENCY")))
+        .withRetryTimeouts(System.getenv("RETRY_TIMEOUTS") != null)
         .withRetryOn(Flaky.class)
         .withMaxAttempts(2);
     if (System.getenv("TIMEOUT_SECONDS") != null) {
@@ -164,7 +183,9 @@ public class Driver {
     if (job.has("until")) {
       awaitFile(job.getString("until"));
     }
-    Thread.sleep((long) (1000 * job.optDouble("block", 0)));
+    if (job.has("block")) {
+      Thread.sleep((long) (1000 * job.getDouble("block")));
+    }
     return switch (job.getString("do")) {
       case "json" -> job.opt("value");
       case "bytes" -> Base64.getDecoder().decode(job.getString("value"));
@@ -178,6 +199,15 @@ public class Driver {
       case "trace" -> request.traceparent();
       case "value" -> value(job.getString("value"));
       case "hang" -> new java.util.concurrent.CompletableFuture<>().join();
+      case "overrun" -> {
+        try {
+          Thread.sleep(Long.MAX_VALUE);
+        } catch (InterruptedException timeout) {
+          System.out.println("late " + job.get("id"));
+        }
+        awaitFile(job.getString("release"));
+        yield job.get("value");
+      }
       case "signal" -> {
         request.signal().get();
         System.out.println("stopped " + job.optString("id"));

@@ -1,0 +1,116 @@
+"""Behaviours of replacing and cancelling a sent message, with gateways and with the library's fake."""
+
+import json
+
+import pytest
+
+from rmb_peer.queues import keys
+from rmb_peer.queues.codec.cancel_messages import CancelResult, confirmation_json
+from rmb_peer.queues.codec.messages import local_error
+from tests.clients.calling import failure, time_in
+from tests.clients.own_redis import own_redis
+from tests.support.waiting import until
+
+NO_KEYS = "malformed cancellation: give the request's `uid`, or its `ref` and `ret`"
+NO_REPLACING = 'malformed request: as an object, `one_way` must have "not_before" and no other key'
+
+
+async def _send(bench, payload, key, in_s=None, **fields):
+    if in_s is not None:
+        fields["not_before"] = time_in(in_s).isoformat()
+    receipt = await bench.ask("send", json=payload, key=key, keep=7200, **fields)
+    assert "uid" in receipt
+    return receipt["uid"]
+
+
+async def _cancel(bench, **fields):
+    outcome = await bench.ask("cancel", **fields)
+    assert "results" in outcome
+    [result] = outcome["results"]
+    return result["uid"] or None, result["outcome"]
+
+
+async def _move_and_cancel(bench, expect_run):
+    """Messages travel in order, so each one that runs shows that the earlier ones have arrived."""
+    first = await _send(bench, "first", "by-uid", 3600)
+    repeat = await _send(bench, "repeat", "by-uid")
+    keyed = await _send(bench, "keyed", "by-key", 3600)
+    await _send(bench, "original", "moved", 3600)
+    await _send(bench, "postponed", "moved", 5400, replace=True)
+    for _ in range(2):
+        await _send(bench, "brought forward", "moved", replace=True)
+    await expect_run("brought forward")
+    assert await _cancel(bench, uid=repeat) == (repeat, "unconfirmed")
+    assert await _cancel(bench, uid=first) == (first, "removed")
+    assert await _cancel(bench, key="by-key") == (keyed, "removed")
+    assert await _cancel(bench, key="unused") == (None, "unknown")
+    for key in ("by-uid", "by-key"):
+        await _send(bench, "its key is free", key)
+        await expect_run("its key is free")
+    assert "key" in (await bench.ask("send", json=1, replace=True))["error"]["message"]
+    assert "error" in await bench.ask("cancel", site="@shops", key="moved")
+
+
+async def waiting_message_is_replaced_or_cancelled(bench):
+    async def expect_run(payload):
+        request = await bench.request()
+        assert request["json"] == payload
+        await bench.respond(request)
+
+    await _move_and_cancel(bench, expect_run)
+
+
+async def fake_treats_messages_as_the_gateways_do(bench):
+    async def expect_run(*payloads, in_s=0):
+        assert await bench.ask("due", not_before=time_in(in_s).isoformat()) == {"ran": list(payloads)}
+
+    if bench.language.name == "python":
+        pytest.skip("rmb_peer.testing has its own tests")
+    assert not await bench.open("fake")
+    await _move_and_cancel(bench, expect_run)
+    assert failure(await bench.ask("send", json="too late", key="moved", replace=True))[0] == 409
+    assert failure(await bench.ask("send", command="other", json=1, key="moved"))[0] == 409
+    assert failure(await bench.ask("send", json=1, not_before=time_in(14 * 86400).isoformat())) == (400, False)
+    for site, in_s in (("porto", 6000), ("faro", 2000), ("braga", 1000)):
+        await _send(bench, site, "shared", in_s, site=site)
+    await expect_run("braga", "faro", in_s=3000)
+    await expect_run("porto", in_s=7200)
+
+
+async def cancellation_reports_each_site_and_an_older_gateway(bench):
+    """The test is the gateway. Its two rejections are those of 0.8.0."""
+
+    async def confirm(*entries):
+        cancellation = json.loads(await until(lambda: redis.rpop(keys.CANCELLATIONS)))
+        await redis.lpush(cancellation["confirm"], *map(confirmation_json, entries))
+        return cancellation
+
+    async def expect_upgrade_hint():
+        outcome = await bench.outcome()
+        assert failure(outcome) == (501, False)
+        assert "0.9.0" in outcome["error"]["message"]
+
+    if bench.language.name == "python":
+        pytest.skip("the SDK waits for a real gateway")
+    async with own_redis(bench) as servers:
+        redis = servers.primary.client
+        assert not await bench.open(servers.url)
+        bench.begin("send", json=1, key="k", replace=True)
+        request = json.loads(await until(lambda: redis.rpop(keys.LOCAL_REQUESTS)))
+        await redis.lpush(request["ret"], local_error(request["ref"], 400, NO_REPLACING))
+        await expect_upgrade_hint()
+
+        bench.begin("cancel", site="7", key="k")
+        cancellation = await confirm([CancelResult(None, None, "invalid", NO_KEYS)])
+        await expect_upgrade_hint()
+        assert cancellation["dst"] == [7]
+        assert not await redis.exists(cancellation["confirm"])
+
+        for timeout_s in (1, 8, 40):  # the next one, if the machine was too slow
+            bench.begin("cancel", uid="u", timeout=timeout_s)
+            await confirm([CancelResult("u", site, "sent") for site in (7, "faro")], [CancelResult("u", 7, "stopped")])
+            outcomes = {str(one["site"]): one["outcome"] for one in (await bench.outcome())["results"]}
+            if "stopped" in outcomes.values():
+                break
+        assert outcomes == {"7": "stopped", "faro": "unconfirmed"}
+        await bench.close()
