@@ -16,8 +16,8 @@ type object = map[string]any
 
 type operation struct {
 	Op, URL, Site, Command, As, Key, Value, Traceparent string
-	UID string
-	Replace bool
+	UID                                                 string
+	Replace                                             bool
 	JSON, Sites                                         json.RawMessage
 	Values                                              []json.RawMessage
 	Text                                                *string

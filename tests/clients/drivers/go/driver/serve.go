@@ -19,12 +19,12 @@ func serve() error {
 	defer stop()
 	concurrency, _ := strconv.Atoi(os.Getenv("CONCURRENCY"))
 	return rmb.Serve(ctx, "work", work, &rmb.ServeOptions{
-		Lease:       setting("LEASE_SECONDS"),
-		Timeout:     setting("TIMEOUT_SECONDS"),
-		StopGrace:   setting("GRACE_SECONDS"),
-		Concurrency: concurrency,
-		RetryOn:     func(err error) bool { return errors.Is(err, errFlaky) },
-		MaxAttempts: 2,
+		Lease:         setting("LEASE_SECONDS"),
+		Timeout:       setting("TIMEOUT_SECONDS"),
+		StopGrace:     setting("GRACE_SECONDS"),
+		Concurrency:   concurrency,
+		RetryOn:       func(err error) bool { return errors.Is(err, errFlaky) },
+		MaxAttempts:   2,
 		RetryTimeouts: os.Getenv("RETRY_TIMEOUTS") != "",
 	})
 }
@@ -40,7 +40,7 @@ func work(ctx context.Context, request *rmb.Request) (any, error) {
 	var job struct {
 		ID, Value any
 		Do, Until string
-		Release string
+		Release   string
 		Block     float64
 		Code      int64
 	}
