@@ -31,7 +31,7 @@ async def _cancel(bench, **fields):
 
 
 async def _move_and_cancel(bench, expect_run):
-    """Messages travel in order, so each one that runs shows that the earlier ones have arrived."""
+    """`expect_run` checks the payload of the next message that a handler gets."""
     first = await _send(bench, "first", "by-uid", 3600)
     repeat = await _send(bench, "repeat", "by-uid")
     keyed = await _send(bench, "keyed", "by-key", 3600)
@@ -51,11 +51,20 @@ async def _move_and_cancel(bench, expect_run):
     assert "error" in await bench.ask("cancel", site="@shops", key="moved")
 
 
+async def _wait_for_deliveries(bench):
+    """Return when the sender knows of each earlier delivery, and so which messages were repeats."""
+    receipts = bench.new_path().name
+    message = {"cmd": "marker", "dst": "porto", "json": 0, "keep": 7200, "one_way": True}
+    await bench.lisbon.redis.lpush(keys.LOCAL_REQUESTS, json.dumps(message | {"ret": receipts, "receipt": "delivered"}))
+    await until(lambda: bench.lisbon.redis.llen(receipts), equals=2)
+
+
 async def waiting_message_is_replaced_or_cancelled(bench):
     async def expect_run(payload):
         request = await bench.request()
         assert request["json"] == payload
         await bench.respond(request)
+        await _wait_for_deliveries(bench)
 
     await _move_and_cancel(bench, expect_run)
 

@@ -105,7 +105,7 @@ async def timeout_fails_the_call_and_a_hung_handler_is_reported_and_abandoned(be
 
 
 async def timeout_is_retried_only_after_its_run_has_failed(bench):
-    worker = await bench.replace_worker(TIMEOUT_SECONDS="1", RETRY_TIMEOUTS="1")
+    worker = await bench.replace_worker(TIMEOUT_SECONDS="1", RETRY_TIMEOUTS="1", GRACE_SECONDS="1")
     release = bench.new_path()
     job = {"do": "overrun", "release": str(release)}
     if not bench.language.ends_handlers:
@@ -119,6 +119,11 @@ async def timeout_is_retried_only_after_its_run_has_failed(bench):
     outcome = await bench.ask("call", command="work", json=job | {"id": "failing"})
     assert failure(outcome) == (504, True)
     assert "(not retried: 2 attempts)" in outcome["error"]["message"]
+    if not bench.language.ends_handlers:  # an abandoned handler may still run, so it is not retried
+        bench.begin("call", command="work", json={"id": "endless", "do": "hang"})
+        await until(lambda: bench.runs("endless"))
+        worker.process.terminate()
+        assert failure(await bench.outcome()) == (504, True)
     await kill(worker)
 
 
