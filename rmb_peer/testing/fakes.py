@@ -30,11 +30,15 @@ class FakeClient(Caller):
     """Stands in for a `Client` in `call`, `call_many`, `send` and `cancel`. Every site has the commands of one service.
 
     Each request runs once, and `send` waits for its handler. A retry is error 503, and an unknown command 404.
-    A message for a later time waits for `run_scheduled`.
     """
 
-    def __init__(self, service: Service, *, source_name: str | None = None) -> None:
-        """Use the handlers of `service`, which need not run. They see `source_name` as the caller's site."""
+    def __init__(self, service: Service, *, source_name: str | None = None, like_gateway: bool = False) -> None:
+        """Use the handlers of `service`, which need not run. They see `source_name` as the caller's site.
+
+        With `like_gateway`, a repeated key runs once, and a message for a later time waits for `run_scheduled`.
+        Without it, every message runs at once.
+        """
+        self._like_gateway = like_gateway
         self._commands = service.on(_UNUSED_URL)._commands
         self._source_name = source_name
         self._sent = SentMessages()
@@ -56,6 +60,10 @@ class FakeClient(Caller):
         call = message._call
         request = replace(self._request(call, message._keep_s), one_way=True, key=message._keys.get("key"))
         sent = SentMessage(call.twins[0], request, message.not_before, message.replace)
+        if not (self._like_gateway or message.replace):
+            await self._finish(sent, timeout_s)
+            return Receipt(request.uid, "finished")
+        self._check_like_gateway()
         try:
             first = self._sent.add(sent, message._keep_s)
         except ServiceError as error:
@@ -99,6 +107,7 @@ class FakeClient(Caller):
     ) -> list[CancelResult]:
         """Cancel a message of `send`, like `Client.cancel`."""
         check_timeout(timeout_s)
+        self._check_like_gateway()
         checked_cancellation(uid, key, sites, command)
         if uid is not None:
             results = [self._sent.cancel_uid(uid)]
@@ -108,6 +117,10 @@ class FakeClient(Caller):
 
     async def close(self) -> None:
         self._commands.close()
+
+    def _check_like_gateway(self) -> None:
+        if not self._like_gateway:
+            raise ValueError("this fake runs every message at once: to replace or cancel one, pass like_gateway=True")
 
     async def _finish(self, message: SentMessage, timeout_s: float, *, is_repeat: bool = False) -> None:
         """Run a message's handler unless it has started, wait for it, and raise its error."""
@@ -141,9 +154,9 @@ class FakeClient(Caller):
 class FakeSyncClient(SyncClient):
     """Stands in for a `SyncClient`, like `FakeClient`."""
 
-    def __init__(self, service: Service, *, source_name: str | None = None) -> None:
+    def __init__(self, service: Service, *, source_name: str | None = None, like_gateway: bool = False) -> None:
         super().__init__(_UNUSED_URL)
-        self._fake = FakeClient(service, source_name=source_name)
+        self._fake = FakeClient(service, source_name=source_name, like_gateway=like_gateway)
         self._client = cast(Client, self._fake)
 
     @property

@@ -33,7 +33,7 @@ class App:
         self.ran = []
         self.service = Service(net.sites[1].store.url)
         self.service.add("remind", self._remind)
-        self.client = FakeClient(self.service) if kind == "fake" else Client(net.sites[0].store.url)
+        self.client = FakeClient(self.service, like_gateway=True) if kind == "fake" else Client(net.sites[0].store.url)
         self._receiver = net.sites[1].redis
 
     async def _remind(self, request):

@@ -38,7 +38,7 @@ def test_scheduled_messages_are_shown_and_run_in_the_order_of_their_times():
     service = Service("redis://localhost")
     service.add("remind", lambda request: seen.append(request.json()))
     times = {days: datetime.now(UTC) + timedelta(days=days) for days in (3, 1, 4, 2)}
-    with FakeSyncClient(service) as client:
+    with FakeSyncClient(service, like_gateway=True) as client:
         for days, time in times.items():
             client.send("porto", "remind", days, key=str(days), not_before=time, replace=True)
         assert client.cancel(key="4", sites=["porto"])[0].outcome == "removed"
@@ -47,3 +47,15 @@ def test_scheduled_messages_are_shown_and_run_in_the_order_of_their_times():
         assert seen == [1, 2]
         client.run_scheduled()
         assert (seen, client.scheduled) == ([1, 2, 3], [])
+
+
+def test_by_default_every_message_runs_at_once():
+    seen = []
+    service = Service("redis://localhost")
+    service.add("remind", lambda request: seen.append(request.json()))
+    with FakeSyncClient(service) as client:
+        for days in (1, 14):
+            client.send("porto", "remind", days, key="k", not_before=datetime.now(UTC) + timedelta(days=days))
+        with pytest.raises(ValueError, match="like_gateway"):
+            client.cancel(key="k", sites=["porto"])
+    assert seen == [1, 14]

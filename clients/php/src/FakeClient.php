@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace RmbPeer;
 
 use DateTimeInterface;
+use LogicException;
 use RmbPeer\Internal\Cancellation;
 use RmbPeer\Internal\SentMessage;
 use RmbPeer\Internal\SentMessages;
@@ -16,8 +17,11 @@ final class FakeClient implements Canceller
     public array $requests = [];
     private readonly SentMessages $sent;
 
-    /** @param array<string, callable(Payload, Job): mixed> $handlers by command, for every site */
-    public function __construct(private readonly array $handlers = [])
+    /**
+     * @param array<string, callable(Payload, Job): mixed> $handlers by command, for every site
+     * @param bool $likeGateway treat keys and times as a gateway does, instead of running every message at once
+     */
+    public function __construct(private readonly array $handlers = [], private readonly bool $likeGateway = false)
     {
         $this->sent = new SentMessages();
     }
@@ -50,9 +54,13 @@ final class FakeClient implements Canceller
      */
     public function send(string $site, string $command, mixed $payload = null, mixed ...$options): Receipt
     {
+        if (!$this->likeGateway && !($options['replace'] ?? false)) {
+            $this->callMany($site, $command, $payload, ...$options);
+            return new Receipt(bin2hex(random_bytes(16)), 'accepted');
+        }
         $payload = $this->record($site, $command, $payload, $options);
         $message = new SentMessage($site, $command, $payload, ...$options);
-        $this->sent->add($message);
+        $this->remembered()->add($message);
         $this->runIfDue($message, microtime(true));
         return new Receipt($message->uid, 'accepted');
     }
@@ -60,13 +68,13 @@ final class FakeClient implements Canceller
     /** @inheritDoc */
     public function cancel(string $uid, float $timeout = 5): array
     {
-        return [$this->sent->cancel(Cancellation::ofUid($uid))];
+        return [$this->remembered()->cancel(Cancellation::ofUid($uid))];
     }
 
     /** @inheritDoc */
     public function cancelKey(string $site, string $key, float $timeout = 5): CancelResult
     {
-        return $this->sent->cancel(Cancellation::ofKey($site, $key));
+        return $this->remembered()->cancel(Cancellation::ofKey($site, $key));
     }
 
     /** Run the messages that wait for their time: all, or those that are due at `until`. */
@@ -75,6 +83,12 @@ final class FakeClient implements Canceller
         foreach ($this->sent->waiting() as $message) {
             $this->runIfDue($message, $until?->getTimestamp() ?? INF);
         }
+    }
+
+    private function remembered(): SentMessages
+    {
+        $advice = 'this fake runs every message at once: to replace or cancel one, pass likeGateway: true';
+        return $this->likeGateway ? $this->sent : throw new LogicException($advice);
     }
 
     private function record(string $site, string $command, mixed $payload, array $options): Payload

@@ -84,7 +84,8 @@ function cancel(Canceller $client, object $order): array
 
 function open(#[SensitiveParameter] string $url, ArrayObject $ran): Canceller
 {
-    return $url === 'fake' ? new FakeClient(['manual' => fn ($payload) => $ran->append($payload->json())]) : new Client($url);
+    $handlers = ['manual' => fn ($payload) => $ran->append($payload->json())];
+    return $url === 'fake' ? new FakeClient($handlers, likeGateway: true) : new Client($url);
 }
 
 function due(FakeClient $client, object $order, ArrayObject $ran): array
