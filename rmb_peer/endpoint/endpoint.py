@@ -230,7 +230,12 @@ class Endpoint:
     @property
     def idle(self) -> bool:
         """Whether every send has succeeded or failed, and every received message is acknowledged."""
-        return self.pool.only_responses_wait and self._receiver.idle and self._crypto.idle
+        return self.pool.only_responses_wait and not self.is_receiving
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a received message has yet to be verified, handled or acknowledged."""
+        return not (self._receiver.idle and self._crypto.idle)
 
     @property
     def postponed(self) -> int:

@@ -322,7 +322,7 @@ class Service:
             watch.needs_timeout = self._needs_timeout
         self._clock_ahead_s = lambda: heart.clock_ahead_s
         retries = {c.name: self._retries if c.retries is None else c.retries for c in self._commands}
-        janitor = Janitor(RedisAdapter(redis, heart.store), period_s=min(PERIOD_S, self._lease_s))
+        janitor = Janitor(RedisAdapter(redis, heart.store), period_s=min(PERIOD_S, self._lease_s), is_worker=True)
         try:
             async with asyncio.TaskGroup() as tasks:
                 waker = tasks.create_task(self._wake_on_stop())

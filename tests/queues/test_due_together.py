@@ -89,3 +89,28 @@ async def test_a_gateway_without_leasing_workers_looks_every_second(redis, monke
     assert time.time() >= due_s
     watching.cancel()
     await asyncio.gather(watching, return_exceptions=True)
+
+
+async def test_a_hold_stops_only_scheduled_messages_and_a_crash_does_not_renew_it(redis, monkeypatch):
+    monkeypatch.setattr(janitor, "DUE_ENTRIES", 2)
+    retries = {b"01:1:y" + request("given back"): 6, b"1:1:y" + request("abandoned"): 6}
+    await redis.zadd(keys.LATER, {member(number): 5 for number in range(5)} | retries)
+    await lease_upkeep.await_workers(redis, is_embedded=True)
+    assert await Janitor(redis).sweep() == await redis.llen("msgbus.y") == 2
+    await redis.expire(keys.SCHEDULE_HOLD, keys.SCHEDULE_HOLD_KEPT_S - keys.SCHEDULE_HOLD_S)
+    await lease_upkeep.await_workers(redis, is_embedded=True)
+    await Janitor(redis, is_worker=True).sweep()
+    assert await queued(redis) == list(range(5))
+
+
+async def test_a_start_with_nothing_due_holds_nothing(redis):
+    await redis.zadd(keys.LATER, {member(1): time.time() + 3600})
+    await lease_upkeep.await_workers(redis, is_embedded=True)
+    assert not await redis.exists(keys.SCHEDULE_HOLD)
+
+
+@pytest.mark.parametrize(("hold_s", "released"), [(10**6, 0), (0, 1)])
+async def test_a_worker_that_reaches_a_new_redis_first_waits_for_the_gateway(redis, monkeypatch, hold_s, released):
+    monkeypatch.setattr(keys, "SCHEDULE_HOLD_S", hold_s)
+    await redis.zadd(keys.LATER, {member(1): 5})
+    assert await Janitor(redis, is_worker=True).sweep() == released

@@ -1,0 +1,85 @@
+"""Ends the wait of overdue scheduled messages after a start, once the cancellations at the relays have been handled.
+
+`lease_upkeep.await_workers` begins that wait, and every janitor observes it; see `keys.SCHEDULE_HOLD`.
+"""
+
+import asyncio
+import inspect
+import logging
+import os
+import time
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from rmb_peer.endpoint.answers import Answer
+from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.gateway.monitoring.probe import Prober
+from rmb_peer.queues import keys
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.runtime.logs import event, get_logger
+
+_Work = Coroutine[Any, Any, Answer]
+
+_POLL_S = 0.05
+_LOG = get_logger("gateway")
+
+
+class ScheduleHold:
+    """Follows the mailboxes and the `rmb.cancel` requests from the gateway's start until the hold ends."""
+
+    def __init__(self, endpoint: Endpoint, store: RetryingStore, cancel: Callable[[Arrival], _Work]) -> None:
+        """`cancel` handles `rmb.cancel`. Register `answer` in its place."""
+        self._endpoint = endpoint
+        self._store = store
+        self._cancel = cancel
+        self._cancellations: list[_Work] = []
+        self._has_ended = False
+
+    def answer(self, arrival: Arrival) -> _Work:
+        """Handle an `rmb.cancel` request, and let the hold last until it is done."""
+        work = self._cancel(arrival)
+        if not self._has_ended:
+            self._cancellations.append(work)
+        return work
+
+    async def run(self) -> None:
+        """End the hold, if there is one."""
+        if await self._store.call(("EXISTS", keys.SCHEDULE_HOLD)):
+            try:
+                async with asyncio.timeout(keys.SCHEDULE_HOLD_S):
+                    await self._wait_for_mailboxes()
+                    await _until(self._is_all_handled)
+            except TimeoutError:
+                event(_LOG, logging.INFO, "scheduled messages no longer wait for cancellations from the relays")
+            await self._store.call(("DEL", keys.SCHEDULE_HOLD))
+        self._has_ended = True
+        self._cancellations.clear()
+
+    async def _wait_for_mailboxes(self) -> None:
+        """No relay marks the end of a mailbox, but a probe returns behind its content."""
+        pool = self._endpoint.pool
+        await pool.anyone_connected.wait()
+        await _until(lambda: all(link.let_in for link in pool.status()))
+        prober = Prober(self._endpoint, time.monotonic, os.urandom)
+        while (await prober.probed()).problem:  # noqa: ASYNC110 - the prober limits its own rate
+            await asyncio.sleep(_POLL_S)
+        if len(pool.status()) > 1:  # the probe has passed only one of them
+            await self._wait_for_silence()
+
+    async def _wait_for_silence(self) -> None:
+        from rmb_peer.endpoint.relay_follower import QUIET_S  # slow to import
+
+        before = None
+        while (received := [link.received for link in self._endpoint.pool.status()]) != before:
+            before = received
+            await asyncio.sleep(QUIET_S)
+
+    def _is_all_handled(self) -> bool:
+        states = map(inspect.getcoroutinestate, self._cancellations)
+        return not self._endpoint.is_receiving and all(state == inspect.CORO_CLOSED for state in states)
+
+
+async def _until(condition: Callable[[], bool]) -> None:
+    while not condition():  # noqa: ASYNC110 - none of the conditions has an event
+        await asyncio.sleep(_POLL_S)
