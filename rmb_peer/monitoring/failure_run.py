@@ -38,6 +38,10 @@ class FailureRun:
             self.failed_s = now_s
             self.why = failure
 
+    def saved(self) -> tuple[int, float, str, float] | tuple[()]:
+        """Return the first fields, which survive a restart. A short run has none, so it causes no write."""
+        return (self.in_a_row, self.failed_s, self.why, self.first_s) if self.in_a_row >= FAILURES_MIN else ()
+
     def is_reported(self, now_s: float) -> bool:
         """Return whether the failures are lasting and recent."""
         is_lasting = self.in_a_row >= FAILURES_MIN and self.failed_s - self.first_s >= SPAN_S_MIN

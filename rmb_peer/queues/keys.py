@@ -108,6 +108,9 @@ The score is negated while no worker without a lease is busy."""
 SERVED = "rmb:served"
 """String. A JSON object of the commands that have had a worker, with their consecutive failures; see `CommandCalls`."""
 
+PARTNER_CALLS = "rmb:partner-calls"
+"""String. A JSON array of the partners' commands that have worked, with their failures; see `PartnerCalls`."""
+
 DEPARTED = "rmb:departed"
 """Hash. The twins whose received requests become dead letters, each with the reason; see `departed.py`."""
 

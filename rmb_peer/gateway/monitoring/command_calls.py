@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 import orjson
 
-from rmb_peer.monitoring.failure_run import FAILURES_MIN, FailureRun
+from rmb_peer.monitoring.failure_run import FailureRun
 from rmb_peer.monitoring.histogram import Histogram
 from rmb_peer.monitoring.prometheus import family, head
 from rmb_peer.queues.lists.unanswered import REQUESTS_MAX
@@ -35,7 +35,7 @@ def failure_of(code: int) -> str | None:
 
 @dataclass(slots=True)
 class _Figures(FailureRun):
-    """What is known about a command's calls. The first four fields survive a restart, from `FAILURES_MIN` failures."""
+    """What is known about a command's calls."""
 
     calls: int = 0
     failures: int = 0
@@ -120,10 +120,7 @@ class CommandCalls:
 
     def dump(self) -> bytes:
         """Return the value of `keys.SERVED`. It stays the same while the same commands work."""
-        state = {
-            command: (one.in_a_row, one.failed_s, one.why, one.first_s) if one.in_a_row >= FAILURES_MIN else ()
-            for command, one in self._served.items()
-        }
+        state = {command: one.saved() for command, one in self._served.items()}
         return orjson.dumps(state, option=orjson.OPT_SORT_KEYS)
 
     def restore(self, dumped: bytes) -> None:

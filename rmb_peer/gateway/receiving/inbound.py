@@ -115,6 +115,7 @@ class Inbound:
         openings: IncomingOpenings | None = None,
         takes_frame: Callable[[Arrival], bool] = lambda _: False,
         on_queued: Callable[[Envelope, int], None] = lambda _request, _ends_s: None,
+        on_partner_response: Callable[[int, PendingRequest, int | None], None] = lambda _twin, _request, _code: None,
     ) -> None:
         """Register with `endpoint` for all incoming messages that no other callback takes; `run` pushes them to Redis
         lists.
@@ -133,11 +134,14 @@ class Inbound:
             openings: gets the requests that open a connection to a service on the gateway's socket.
             takes_frame: handles a response if it is a frame of a connection, and returns whether it was.
             on_queued: gets each request that was pushed, and the Unix time of its expiry.
+            on_partner_response: gets a partner's site that has responded, the request, and the code of an error.
         """
         self.is_cancelled: Callable[[Arrival], bool] = lambda _: False
         """Returns whether a request's caller has cancelled it already; it is then dropped."""
         self._takes_frame = takes_frame
         self._on_queued = on_queued
+        self._on_partner_response = on_partner_response
+        self._guests = endpoint.gate.guests.ids
         self._openings = openings or IncomingOpenings(endpoint, journal)
         self._unstored = UnstoredOpenings(endpoint, self._openings, lambda: cannot_save(queues.trouble))
         self.streams = streams
@@ -393,6 +397,8 @@ class Inbound:
             return None
         if is_error and envelope.error.code in STALE_RECORD_CODES:
             self._endpoint.renew_record(twin)
+        if twin in self._guests:
+            self._on_partner_response(twin, waiting, envelope.error.code if is_error else None)
         if waiting.stream and self._interrupts_stream(waiting, arrival):
             return None
         value = incoming_response(
