@@ -1,5 +1,6 @@
 """Problems come and go as a network's sites, relays, keys and partners change."""
 
+import asyncio
 import os
 import re
 from dataclasses import replace
@@ -17,6 +18,7 @@ from tests.gateway.stories.steps import (
     comes,
     healthy,
     manage,
+    pop,
     reload,
     restart,
     run,
@@ -101,6 +103,25 @@ async def test_a_partner_is_not_let_in(network):
     await comes(hq, "partner_call_denied")
     clock().leap(600)
     await healthy(hq)
+
+    async def fail_for_a_minute():
+        for _ in range(3):
+            await depot.send("hq@acme", "price", ret="failed", exp=5)
+            assert (await pop(depot, "failed"))["err"]
+            await asyncio.sleep(31)
+
+    await restart(hq, allow=("depot@globex:price",))
+    await call(depot, "hq@acme", hq)
+    await hq.stop()
+    await fail_for_a_minute()
+    assert depot.listed() == []
+    await hq.start(allow=("depot@globex:prize",))
+    await restart(depot)
+    await fail_for_a_minute()
+    assert (await comes(depot, "calls_failing")).subject == "hq@acme:price"
+    await restart(hq, allow=("depot@globex:price",))
+    await call(depot, "hq@acme", hq)
+    await healthy(depot)
 
 
 @story
