@@ -156,3 +156,39 @@ def test_a_relay_without_redis_wakes_somebody_only_if_no_other_is_ready(check):
     look = [series(alertname="RmbWarning", level="look", **a, **one) for one in (stalled, blind)]
     wake = [series(alertname="RmbProblem", level="wake", **one) for one in (a | stalled, a | blind, b | stalled)]
     check("1m", inputs, {"5m": [], "60m": look, "65m": wake})
+
+
+@pytest.mark.parametrize(
+    ("code", "level", "direct", "relayed"),
+    [
+        ("calls_failing", "wake", "RmbProblem", "RmbSiteProblem"),
+        ("disk_low", "look", "RmbWarning", "RmbSiteWarning"),
+        ("reader_absent", "look", "RmbLastingWarning", "RmbLastingWarning"),
+    ],
+)
+def test_sites_with_one_name_in_two_networks_alert_once_each(check, code, level, direct, relayed):
+    staging, live = ({"network": name, "site": "shop", "code": code, "severity": "warning"} for name in "ab")
+    inputs = {series("relay_site_problems", **one): "1x73" for one in (staging, live)}
+    inputs[series("rmb_problems", instance="shop", **staging)] = "1x73"
+    alerts = [
+        series(alertname=direct, level=level, instance="shop", **staging),
+        series(alertname=relayed, level=level, **live),
+    ]
+    check("1h", inputs, {"72h": alerts})
+
+
+def test_a_dead_worker_wakes_somebody_once(check):
+    inputs, alerts = {}, []
+    for subject, code, severity, values, fires in (
+        ("patient", "service_stuck", "error", "1x9", True),
+        ("patient", "service_too_slow", "error", "0 1x8", False),
+        ("patient", "calls_failing", "warning", "0 1x8", False),
+        ("hasty", "service_too_slow", "error", "1x9", True),
+        ("hasty", "calls_failing", "warning", "0 1x8", False),
+        ("rare", "service_stuck", "error", "1 0 " * 5, False),
+        ("rare", "calls_failing", "warning", "1x9", True),
+    ):
+        labels = {"subject": subject, "code": code, "severity": severity}
+        inputs[series("rmb_problems", **labels)] = values
+        alerts += [series(alertname="RmbProblem", level="wake", **labels)] * fires
+    check("1m", inputs, {f"{minute}m": alerts for minute in range(2, 9)})

@@ -37,8 +37,15 @@ groups:
           rmb_problems > 0 and on (code, severity) rmb:waking_codes
           unless ((rmb_problems{code="not_ready"} or rmb_problems{code="network_unknown"})
           and on (job, replica_group) rmb:working_replicas)
+      # A dead worker causes up to three problems of one command. Only a firing alert hides the others, so a problem
+      # that comes and goes hides nothing.
       - alert: RmbProblem
-        expr: rmb:waking_problems
+        expr: >-
+          rmb:waking_problems
+          unless ((rmb_problems{code="calls_failing"} or rmb_problems{code="service_too_slow"})
+          and on (job, instance, subject) ALERTS{alertstate="firing", code="service_stuck", subject!=""})
+          unless (rmb_problems{code="calls_failing"}
+          and on (job, instance, subject) ALERTS{alertstate="firing", code="service_too_slow", subject!=""})
         for: 2m
         labels: {level: wake}
         annotations:
@@ -53,7 +60,7 @@ groups:
           description: The program's status command shows the cause and the remedy.
       - alert: RmbLastingWarning
         expr: >-
-          (rmb_problems > 0 or max without (instance) (relay_site_problems) > 0)
+          (rmb_problems > 0 or on (network, site, code) max without (instance) (relay_site_problems) > 0)
           and on (code) rmb:harmless_at_first_codes
         for: 3d
         labels: {level: look}
@@ -81,10 +88,11 @@ groups:
           summary: "{{ $labels.instance }} has not responded to Prometheus for three days"
       # What the relays know of the sites. Scrape the relays of one network in one job, with the same labels.
       # If you also scrape a site directly, give that target the label site, so that each problem alerts once.
+      # With several networks, give every target the label network, because their sites can have the same name.
       - alert: RmbSiteProblem
         expr: >-
           max without (instance) (relay_site_problems) > 0
-          and on (code, severity) rmb:waking_codes unless on (site, code) rmb_problems > 0
+          and on (code, severity) rmb:waking_codes unless on (network, site, code) rmb_problems > 0
         for: 2m
         labels: {level: wake}
         annotations:
@@ -94,7 +102,7 @@ groups:
         expr: >-
           max without (instance) (relay_site_problems) > 0
           unless on (code, severity) rmb:waking_codes unless on (code) rmb:harmless_at_first_codes
-          unless on (site, code) rmb_problems > 0
+          unless on (network, site, code) rmb_problems > 0
         for: 1h
         labels: {level: look}
         annotations:
