@@ -188,6 +188,7 @@ class DeadLetter:
         reason: a human-readable sentence.
         uid: the message's id, if known.
         list_name: the list that rejected `raw`, if that was the failure.
+        ending: the label of an `Ending`, for a malformed durable message that must raise `durable_failed`.
     """
 
     kind: LetterKind
@@ -195,6 +196,7 @@ class DeadLetter:
     reason: str
     uid: str = ""
     list_name: str = ""
+    ending: str = ""
 
 
 @dataclass(frozen=True, slots=True)

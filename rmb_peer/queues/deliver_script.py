@@ -70,7 +70,7 @@ def deliver_arguments(
         words += name, len(marks), marks_s, mode, life_s, how, uid, "" if alone else str(twin), str(kept_s)
     plan: list[object] = [words, *digests_and_names(all_marks), is_compact, exempt or {}]
     if letters or entries:
-        described = [(letter.kind, letter.reason, letter.uid, letter.list_name) for letter in letters]
+        described = [(letter.kind, letter.reason, letter.uid, letter.list_name, letter.ending) for letter in letters]
         plan += described, list(entries), [keys.OUTBOX_LARGE_PREFIX + entry for entry in large_entries]
         values += [letter.raw for letter in letters]
     return orjson.dumps(plan), *values

@@ -5,6 +5,7 @@ import logging
 import time
 from collections.abc import Sequence
 
+from rmb_peer.durable.endings import Ending
 from rmb_peer.endpoint.drafts import Sending
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gateway.sending.outbox_writer import OutboxEntryTracker, OutboxWriter
@@ -194,8 +195,10 @@ class SendOutcomes:
         self._writer.acknowledge((taken.entry,))
 
     def add_dead_letter(self, taken: TakenItem, error: RmbError, uid: str) -> None:
-        """Queue a dead letter for an item."""
-        self._writer.add_dead_letter(DeadLetter(taken.kind, taken.raw, str(error), uid))
+        """Queue a dead letter for an item. That of a durable message raises a problem if no program gets its error."""
+        is_unheard = isinstance(error, MalformedMessage) and error.is_durable and not error.reply_to
+        ending = Ending.UNDELIVERED.value.label if is_unheard else ""
+        self._writer.add_dead_letter(DeadLetter(taken.kind, taken.raw, str(error), uid, ending=ending))
 
     def _uid_of(self, taken: TakenItem) -> str:
         """Return the correlation id (uid) of a request or response taken from Redis, for the event log and dead

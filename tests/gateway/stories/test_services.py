@@ -81,6 +81,18 @@ async def test_workers_are_absent_or_lose_a_request(network):
 
 
 @story
+async def test_no_program_hears_that_its_durable_message_is_malformed(network):
+    [hq] = await sites(network, "hq")
+    without_zone = {"keep": 60, "one_way": {"not_before": "2027-01-02T06:00:00"}}
+    await hq.send("hq", "heard", **without_zone)
+    await hq.send("hq", "call", ret=None)
+    await hq.send("hq", "unheard", ret=None, **without_zone)
+    assert ": 1. The latest: 'unheard'" in (await comes(hq, "durable_failed")).cause
+    await run(hq, dead, "acknowledge")
+    await healthy(hq)
+
+
+@story
 async def test_every_call_fails(network):
     hq, shop = await sites(network, "hq", "shop")
 
