@@ -12,6 +12,7 @@ from relay.limits.client_address import site_of
 from relay.registry.responses import (
     Rejected,
 )
+from rmb_peer.registry.credentials import NAME_ADVICE
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.name_record import SignedName
@@ -103,7 +104,7 @@ async def read_claim(request: web.Request, audiences: Collection[str], shown: Co
     claim = Claim.from_json(await read_json(request))
     if claim.audience not in audiences:
         names = ", ".join(sorted(shown)[:_NAMES_SHOWN_MAX]) or "no name at all"
-        raise Rejected(403, f"the claim is made out to another registry; this one is known as {names}")
+        raise Rejected(403, f"the claim is made out to another registry; this one is known as {names}. {NAME_ADVICE}")
     claim.verify()
     return claim
 

@@ -23,6 +23,8 @@ PROOF_AGE_S_MAX = 300
 A header with a greater difference is rejected.
 """
 
+NAME_ADVICE = "Use such an address, or add yours with its port to the relay's --domain, as in localhost:8080"
+
 _PROOF = re.compile(rf"{SCHEME} +([0-9a-f]{{64}}) (\S+) ([0-9]{{1,12}}) ([0-9a-f]{{130}})", re.IGNORECASE | re.ASCII)
 
 
@@ -81,7 +83,8 @@ def proven_account(authorization: str, names: Collection[str], now_s: float) -> 
     audience = proof[2]
     made_at_s = int(proof[3])
     if audience not in names:
-        raise BadRequest(f"the proof is made out to another registry; this one is known as {', '.join(sorted(names))}")
+        known = ", ".join(sorted(names))
+        raise BadRequest(f"the proof is made out to another registry; this one is known as {known}. {NAME_ADVICE}")
     if abs(now_s - made_at_s) > PROOF_AGE_S_MAX:
         raise BadRequest(f"the proof is {abs(now_s - made_at_s):.0f} s off: set the clock that is wrong, best by NTP")
     verify_claim(bytes.fromhex(proof[4]), account, _signed(audience, made_at_s))

@@ -137,7 +137,7 @@ async def test_a_private_ca(server: Server, ca_file: Path) -> None:
     with RelayTrust(ca_file=ca_file).applied():
         await server.websocket()
         await server.http()
-    with pytest.raises(RegistryUnavailable, match="set relay-pin, or ca-file"):
+    with pytest.raises(RegistryUnavailable, match=r"set relay-pin, or ca-file.*`rmb-peer join"):
         await server.http()
 
 

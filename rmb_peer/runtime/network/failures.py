@@ -36,7 +36,7 @@ def why_unreachable(error: BaseException) -> str:
         return f"its certificate {wrong}, or this machine has a wrong clock: it says {now:%Y-%m-%d %H:%M} UTC"
     text = _TLS_CONTEXT.sub("", str(error))
     if isinstance(cause, ssl.SSLCertVerificationError) and cause.verify_code in _UNKNOWN_AUTHORITY:
-        return f"{text}; set relay-pin, or ca-file for a private CA"
+        return f"{text}; set relay-pin, or ca-file for a private CA. `rmb-peer join INVITATION` sets the pin"
     return _system_reason(error) or text or type(error).__name__
 
 

@@ -273,7 +273,8 @@ async def test_claims_that_prove_nothing(api: Api) -> None:
     status, answer = await api.claim("a", "elsewhere.test")
     assert (status, answer["error"]) == (
         403,
-        "the claim is made out to another registry; this one is known as other.test:8080, relay.test",
+        "the claim is made out to another registry; this one is known as other.test:8080, relay.test. "
+        "Use such an address, or add yours with its port to the relay's --domain, as in localhost:8080",
     )
     good = Claim.make(signer("a"), NAME).to_json()
     for wrong in (
