@@ -15,7 +15,7 @@ from rmb_peer.commands.shared.command_line import make_parser
 from rmb_peer.durable.keys import AWAITED_DEADLINES, DEADLINES
 from rmb_peer.embedded.backup_commands import EXIT_OK, add_check_flag, check_command, reporting_errors, restore_command
 from rmb_peer.queues.dead.dead_totals import RESTORED_FIELD
-from rmb_peer.queues.keys import DEAD, DEAD_TOTALS, ORDERED
+from rmb_peer.queues.keys import DEAD, DEAD_TOTALS, LATER, ORDERED
 from rmb_peer.runtime.configuration.arguments import SuggestingParser
 from rmb_peer.runtime.configuration.settings import path_type
 from rmb_peer.runtime.display.printable import printable
@@ -71,7 +71,21 @@ def main(argv: list[str]) -> int:
 
 
 def _check(file: Path, redis: Any) -> list[str]:
-    return [*(f"it has the bridge's {name}" for name in names_in(file)), *_ordered_note(redis), *_rules_note(redis)]
+    return [*(f"it has the bridge's {name}" for name in names_in(file)), *_warnings(redis)]
+
+
+def _warnings(redis: Any) -> list[str]:
+    return [*_ordered_note(redis), *_later_note(redis), *_rules_note(redis)]
+
+
+def _later_note(redis: Any) -> list[str]:
+    """Return a warning if the time of waiting messages has passed, since the former machine may have run them."""
+    if not (count := redis.zcount(LATER, "-inf", redis.time()[0])):
+        return []
+    return [
+        f"warning: overdue scheduled messages and retries in this backup: {count}. Those that have run since will run "
+        "again: if their handlers are not safe to repeat, see `rmb-peer queues` before you start the workers"
+    ]
 
 
 def _ordered_note(redis: Any) -> list[str]:
@@ -122,7 +136,7 @@ def _restore(file: Path, redis: Any, url: str | None, finish: Callable[[], None]
         logins = ["kept the present application logins instead of the backup's: see `rmb-peer app list`"]
     else:
         logins = _logins_note(read_logins(redis.hgetall(LOGINS)), url)
-    return done, [*logins, *_ordered_note(redis), *_rules_note(redis)]
+    return done, [*logins, *_warnings(redis)]
 
 
 def _logins_note(logins: list[Login], url: str | None) -> list[str]:

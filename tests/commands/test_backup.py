@@ -88,15 +88,18 @@ def test_a_restore_names_the_data_that_is_in_its_way(store_of_worker: str, tmp_p
 
 @pytest.mark.slow
 @pytest.mark.parametrize("waiting", [0, 2])
-def test_a_restore_counts_what_may_be_ordered_again(store_of_worker: str, tmp_path: Path, capsys, waiting) -> None:
+def test_a_restore_counts_what_may_happen_again(store_of_worker: str, tmp_path: Path, capsys, waiting) -> None:
     with Redis.from_url(store_of_worker) as redis:
         redis.flushall()
         for name in ("answers", *[keys.ORDERED] * waiting):
             redis.rpush(name, "{}")
+        redis.zadd(keys.LATER, {"not due": 2**34} | {f"overdue {number}": 5 for number in range(waiting)})
         back_up(redis, GATEWAY, file := tmp_path / "x", pause_s=30)
         redis.flushall()
     assert main([str(file), "--redis", store_of_worker]) == 0
-    assert (f"ordered lists wait in this backup: {waiting}." in capsys.readouterr().out) == bool(waiting)
+    printed = capsys.readouterr().out
+    for what in ("ordered lists wait", "scheduled messages and retries"):
+        assert (f"{what} in this backup: {waiting}." in printed) == bool(waiting)
 
 
 @pytest.mark.slow
