@@ -98,6 +98,12 @@ def test_the_nearest_site_is_used_unless_one_is_named(site, below, started):
     assert started("--config", str(site), "true")[1]["RMB_REDIS"] == f"unix://{site}/store/valkey.sock"
 
 
+@pytest.mark.parametrize("place", ["src", "src/app/rmb-gateway"])
+async def test_no_site_above_takes_the_place_of_an_ignored_one(site, below, started, place):
+    make_site(site.parent / place).chmod(0o777)
+    assert (await run_here(main, "exec", "--", "true")).code == 2
+
+
 async def test_a_site_that_others_can_change_is_not_used(site, below, caplog):
     site.chmod(0o777)
     ended = await run_here(main, "exec", "--", "true")

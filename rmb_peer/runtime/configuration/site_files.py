@@ -65,10 +65,8 @@ def nearby_config(directory: Path = Path()) -> Path | None:
     Raises:
         BadRequest: the file is invalid.
     """
-    for path in (directory / CONFIG_NAME, directory / DIRECTORY_DEFAULT / CONFIG_NAME):
-        if not os.path.isfile(path):  # noqa: PTH113 - never raises
-            continue
-        if reason := foreign_site(path) if os.access(path, os.R_OK) else "it is unreadable":
+    for path in _configs_in(directory):
+        if reason := _why_ignored(path):
             from rmb_peer.runtime.logs import event, get_logger  # slow to import
 
             event(get_logger("site"), logging.WARNING, f"{path} is ignored, because {reason}: name it with --config")
@@ -77,14 +75,30 @@ def nearby_config(directory: Path = Path()) -> Path | None:
     return None
 
 
+def _configs_in(directory: Path) -> list[Path]:
+    return list(filter(os.path.isfile, (directory / CONFIG_NAME, directory / DIRECTORY_DEFAULT / CONFIG_NAME)))
+
+
+def _why_ignored(file: Path) -> str:
+    return foreign_site(file) if os.access(file, os.R_OK) else "it is unreadable"
+
+
 def config_above() -> Path | None:
     """Return the result of `nearby_config` for the nearest parent of the working directory that has one.
+
+    The search ends at an ignored site: the user has probably meant that one, and would act as another.
 
     Raises:
         BadRequest: the file is invalid.
     """
     with suppress(FileNotFoundError):  # the working directory was deleted
-        return next(filter(None, map(nearby_config, Path.cwd().parents)), None)
+        below = Path.cwd()
+        for directory in below.parents:
+            if any(map(_why_ignored, _configs_in(below))):
+                break
+            if site := nearby_config(directory):
+                return site
+            below = directory
     return None
 
 
