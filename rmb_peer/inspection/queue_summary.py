@@ -16,6 +16,7 @@ class Queue:
         oldest_s: the age of the oldest entry, if known.
         left_s: the time until the earliest known deadline.
         used_ratio: the largest known share of an entry's lifetime that has passed.
+        oldest_uid: the `ref` of a service's oldest request, as its sender has chosen it.
     """
 
     name: str
@@ -24,6 +25,7 @@ class Queue:
     oldest_s: float | None = None
     left_s: float | None = field(default=None, kw_only=True)
     used_ratio: float | None = field(default=None, kw_only=True)
+    oldest_uid: str | None = field(default=None, kw_only=True)
 
     def with_lifetimes(self, lifetimes: Sequence[tuple[float, float]], now_s: float) -> Self:
         """Return a copy with `left_s` and `used_ratio`, given the Unix times at which entries began and expire."""

@@ -1,10 +1,13 @@
 """Judges the queues in a gateway's Redis by their progress and by their messages' deadlines. No I/O."""
 
 from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
 
 from rmb_peer.inspection.durable_messages import queue_label
 from rmb_peer.inspection.retries import RetryQueue
 from rmb_peer.inspection.store_reader import DurableQueue, Queue
+from rmb_peer.protocol.cancellation import check_uid
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.queues import keys
@@ -52,10 +55,9 @@ def _problems(queue: Queue, serving: Collection[str], has_relay: bool) -> Iterat
             yield Problem("service_waiting", Severity.WARNING, text, advice, command)
     elif queue.what == "service":
         text = f"Requests for {command!r}: {_waiting_text(queue)}"
-        advice = (
-            "start the service, or give it more workers. If the command is mistyped, find the request with "
-            "`rmb-peer where`, and run `rmb-peer cancel UID` at the site that sent it"
-        )
+        advice = "start the service, or give it more workers. If the command is mistyped, run `rmb-peer cancel UID`"
+        with suppress(BadRequest):
+            advice += f"; the oldest request has the UID {check_uid(queue.oldest_uid)}"
         if _is_near_deadline(queue, is_moving=command in serving):
             yield Problem("service_stuck", Severity.ERROR, text, advice, command)
         elif command not in serving:

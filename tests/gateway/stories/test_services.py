@@ -81,6 +81,21 @@ async def test_workers_are_absent_or_lose_a_request(network):
 
 
 @story
+async def test_the_receiver_cancels_a_mistyped_command(network):
+    hq, shop = await sites(network, "hq", "shop")
+    await hq.send("shop", "prize", keep=WEEK_S, key="k", one_way=True, exp=900)
+    uid = (await comes(shop, "service_stuck")).remedy.split()[-1]
+    await hq.send("shop", "prize", json="another", ret="others", exp=900)
+    await until(lambda: shop.redis.llen("msgbus.prize"), equals=2)
+    await run(shop, cancel, uid)
+    assert (await pop(hq))["err"]["code"] == 499
+    assert await serve(shop, "prize") == "another"
+    await hq.send("shop", "price", keep=WEEK_S, key="k", json="corrected")
+    assert await serve(shop, "price") == "corrected"
+    await healthy(shop)
+
+
+@story
 async def test_no_program_hears_that_its_durable_message_is_malformed(network):
     [hq] = await sites(network, "hq")
     without_zone = {"keep": 60, "one_way": {"not_before": "2027-01-02T06:00:00"}}
