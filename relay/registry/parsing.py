@@ -12,12 +12,12 @@ from relay.limits.client_address import site_of
 from relay.registry.responses import (
     Rejected,
 )
-from rmb_peer.registry.credentials import NAME_ADVICE
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.claim import Claim
+from rmb_peer.registry.credentials import NAME_ADVICE
 from rmb_peer.registry.read_limits import VALUES_MAX, has_too_many_values
 
 BODY_BYTES_MAX = 16 * 1024
