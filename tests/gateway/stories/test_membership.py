@@ -84,8 +84,8 @@ async def test_a_working_key_expires(network):
     await rotate(network.folder / "second.key")
 
 
-@story
-async def test_a_partner_is_not_let_in(network):
+async def partners(network):
+    """Return our site, a partner's shared one, and their relays."""
     [hq] = await sites(network, "hq")
     globex = Network(network.folder, network.stack)
     await globex.relay("globex", "--network=globex")
@@ -93,6 +93,12 @@ async def test_a_partner_is_not_let_in(network):
     ours, theirs = network.primary.now, globex.primary.now
     await make_partners(ours, theirs)
     await share(theirs, ours, depot)
+    return hq, depot, ours, theirs
+
+
+@story
+async def test_a_partner_is_not_let_in(network):
+    hq, depot, ours, theirs = await partners(network)
     reload(hq, topic_members=("news=hq,*@globex",))
     await subscribe(hq, "news")
     await comes(hq, "topic_without_partner")
@@ -104,13 +110,20 @@ async def test_a_partner_is_not_let_in(network):
     clock().leap(600)
     await healthy(hq)
 
+
+@story
+async def test_every_call_to_a_partner_fails(network):
+    hq, depot, ours, theirs = await partners(network)
+    await share(ours, theirs, hq)
+
     async def fail_for_a_minute():
         for _ in range(3):
             await depot.send("hq@acme", "price", ret="failed", exp=5)
             assert (await pop(depot, "failed"))["err"]
             await asyncio.sleep(31)
 
-    await restart(hq, allow=("depot@globex:price",))
+    reload(hq, allow=("depot@globex:price",))
+    await asyncio.sleep(10)
     await call(depot, "hq@acme", hq)
     await hq.stop()
     await fail_for_a_minute()
@@ -119,7 +132,8 @@ async def test_a_partner_is_not_let_in(network):
     await restart(depot)
     await fail_for_a_minute()
     assert (await comes(depot, "calls_failing")).subject == "hq@acme:price"
-    await restart(hq, allow=("depot@globex:price",))
+    reload(hq, allow=("depot@globex:price",))
+    await asyncio.sleep(10)
     await call(depot, "hq@acme", hq)
     await healthy(depot)
 

@@ -83,8 +83,8 @@ async def test_workers_are_absent_or_lose_a_request(network):
 @story
 async def test_the_receiver_cancels_a_mistyped_command(network):
     hq, shop = await sites(network, "hq", "shop")
-    await hq.send("shop", "prize", keep=WEEK_S, key="k", one_way=True, exp=900)
-    uid = (await comes(shop, "service_stuck")).remedy.split()[-1]
+    await hq.send("shop", "prize", keep=WEEK_S, key="k", one_way=True)
+    uid = (await comes(shop, "service_waiting", everywhere=False)).remedy.split()[-1]
     await hq.send("shop", "prize", json="another", ret="others", exp=900)
     await until(lambda: shop.redis.llen("msgbus.prize"), equals=2)
     await run(shop, cancel, uid)
