@@ -29,7 +29,7 @@ def cancel_untaken(store: StoreReader, uid: str) -> bool:
     head = b'{"ver":1,"ref":"%b","src":' % uid.encode()
     for name in _service_lists(store):
         if entry := _find(store, name, head):
-            source, end = cancellation(entry, int(store.now_s()))
+            source, end = cancellation(entry, int(store.now_s()), "request")
             if end.reply_list:
                 names = name, end.reply_list, OWED_PREFIX + mark_of(source, uid)
                 return bool(store.call("EVAL", _CANCEL, len(names), *names, entry, end.answer, source, uid))

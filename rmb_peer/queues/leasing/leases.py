@@ -208,10 +208,10 @@ def overdue(entry: bytes, now_s: int, *, is_untaken: bool = False) -> GiveUp | N
     return _give_up(return_to, request.timestamp_s, now_s, EXPIRED, with_last_error(text, request.last_error))
 
 
-def cancellation(entry: bytes, now_s: int) -> tuple[str, GiveUp]:
-    """Return the source of a request that waits for a retry, and its end if the operator cancels it."""
+def cancellation(entry: bytes, now_s: int, noun: str = "retry") -> tuple[str, GiveUp]:
+    """Return the source of a waiting request, and its end if the operator cancels it."""
     request, return_to = _read(entry)
-    what = "scheduled message" if request and request.is_scheduled else "retry"
+    what = "scheduled message" if request and request.is_scheduled else noun
     text = with_last_error(f"{OPERATOR_TEXT} {what}", request.last_error if request else "")
     return return_to.source if return_to else "", _give_up(return_to, 0, now_s, CANCELLED, text)
 
