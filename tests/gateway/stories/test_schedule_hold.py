@@ -37,10 +37,11 @@ async def test_overdue_messages_wait_for_cancellations_but_not_for_ever(network)
     await clinic.stop()
     await lab.redis.lpush(keys.CANCELLATIONS, json.dumps({"uid": uid}))
     await asyncio.sleep(70)
-    opened_s = time.time()
+    hold_s = keys.SCHEDULE_HOLD_S
+    keys.SCHEDULE_HOLD_S = keys.SCHEDULE_HOLD_KEPT_S  # so only the read mailbox ends this hold
     await clinic.start()
     assert (await pop(clinic, "msgbus.remind"))["json"] == "kept"
-    assert time.time() - opened_s < keys.SCHEDULE_HOLD_S - 1  # on the stepped clock
+    keys.SCHEDULE_HOLD_S = hold_s
 
     await schedule(lab, "offline")
     await clinic.stop()
