@@ -17,6 +17,7 @@ var _, _ Caller = (*Client)(nil), Fake(nil)
 
 // Fake is a Caller for tests. It runs a command's handler at once and once, for any site.
 // Of the options, only Key, Traceparent, Keep and a call's Timeout apply. Commands have no Timeout.
+// It remembers nothing: for repeated keys, times and cancellations, use a FakeGateway.
 type Fake map[string]Handler
 
 // Call runs the handler with the caller "test", and encodes payloads and errors as a worker does.
@@ -44,11 +45,7 @@ func (f Fake) Send(ctx context.Context, site, command string, payload any, optio
 	if err != nil {
 		return Receipt{}, err
 	}
-	keep := defaultKeep
-	if options != nil && options.Keep != 0 {
-		keep = options.Keep
-	}
-	_, err = f.run(ctx, command, payload, durable, time.Now().Add(keep))
+	_, err = f.run(ctx, command, payload, durable, time.Now().Add(options.keep()))
 	return Receipt{durable.ref, "accepted"}, err
 }
 
