@@ -57,15 +57,17 @@ class ScheduleHold:
         self._cancellations.clear()
 
     async def _wait_for_mailboxes(self) -> None:
-        """No relay marks the end of a mailbox, but a probe returns behind its content."""
+        """No relay marks the end of a mailbox, but a probe returns only once its content is on the link.
+
+        The probe passes only one relay, and can overtake other senders on a slow link. So silence must follow.
+        """
         pool = self._endpoint.pool
         await pool.anyone_connected.wait()
         await _until(lambda: all(link.let_in for link in pool.status()))
         prober = Prober(self._endpoint, time.monotonic, os.urandom)
         while (await prober.probed()).problem:  # noqa: ASYNC110 - the prober limits its own rate
             await asyncio.sleep(_POLL_S)
-        if len(pool.status()) > 1:  # the probe has passed only one of them
-            await self._wait_for_silence()
+        await self._wait_for_silence()
 
     async def _wait_for_silence(self) -> None:
         from rmb_peer.endpoint.relay_follower import QUIET_S  # slow to import
