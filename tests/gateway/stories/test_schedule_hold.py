@@ -28,7 +28,7 @@ async def test_overdue_messages_wait_for_cancellations_but_not_for_ever(network)
     remove = CancelSearch.remove
 
     async def remove_slowly(*arguments):
-        await asyncio.sleep(3)
+        await asyncio.sleep(6)
         await remove(*arguments)
 
     CancelSearch.remove = remove_slowly  # a story has its own process
