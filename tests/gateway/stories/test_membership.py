@@ -1,5 +1,6 @@
 """Problems come and go as a network's sites, relays, keys and partners change."""
 
+import asyncio
 import os
 from dataclasses import replace
 
@@ -18,6 +19,7 @@ from tests.gateway.stories.steps import (
     healthy,
     manage,
     paste,
+    pop,
     reload,
     restart,
     sites,
@@ -101,8 +103,8 @@ async def test_a_working_key_expires(network):
     await rotate(network.folder / "second.key")
 
 
-@story
-async def test_a_partner_is_not_let_in(network):
+async def partners(network):
+    """Return our site, a partner's shared one, and their relays."""
     [hq] = await sites(network, "hq")
     globex = Network(network.folder, network.stack)
     await globex.relay("globex", "--network=globex")
@@ -110,6 +112,12 @@ async def test_a_partner_is_not_let_in(network):
     ours, theirs = network.primary.now, globex.primary.now
     await make_partners(ours, theirs)
     await share(theirs, ours, depot)
+    return hq, depot, ours, theirs
+
+
+@story
+async def test_a_partner_is_not_let_in(network):
+    hq, depot, ours, theirs = await partners(network)
     reload(hq, topic_members=("news=hq,*@globex",))
     await subscribe(hq, "news")
     await comes(hq, "topic_without_partner")
@@ -120,6 +128,33 @@ async def test_a_partner_is_not_let_in(network):
     await comes(hq, "partner_call_denied")
     clock().leap(600)
     await healthy(hq)
+
+
+@story
+async def test_every_call_to_a_partner_fails(network):
+    hq, depot, ours, theirs = await partners(network)
+    await share(ours, theirs, hq)
+
+    async def fail_for_a_minute():
+        for _ in range(3):
+            await depot.send("hq@acme", "price", ret="failed", exp=5)
+            assert (await pop(depot, "failed"))["err"]
+            await asyncio.sleep(31)
+
+    reload(hq, allow=("depot@globex:price",))
+    await asyncio.sleep(10)
+    await call(depot, "hq@acme", hq)
+    await hq.stop()
+    await fail_for_a_minute()
+    assert depot.listed() == []
+    await hq.start(allow=("depot@globex:prize",))
+    await restart(depot)
+    await fail_for_a_minute()
+    assert (await comes(depot, "calls_failing")).subject == "hq@acme:price"
+    reload(hq, allow=("depot@globex:price",))
+    await asyncio.sleep(10)
+    await call(depot, "hq@acme", hq)
+    await healthy(depot)
 
 
 @story
