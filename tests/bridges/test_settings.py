@@ -324,3 +324,10 @@ def test_relay_bytes_for_all_buckets():
     buckets = [{"twin": 1, "bucket": "one"}, {"twin": 1, "bucket": "two", "relay-bytes": "2MiB"}]
     read = toml_settings.read({"bridge": {"relay-bytes": "1MiB", "subscribe": {"buckets": buckets}}})
     assert [one.relay_bytes for one in read.buckets.subscribe] == [1 << 20, 2 << 20]
+
+
+def test_a_subscription_in_the_file_of_rhio_takes_a_start(tmp_path):
+    settings, _ = read_rhio(tmp_path, RHIO.replace('subject: "plant.>",', 'subject: "plant.>", start: 1200,'))
+    assert settings.subscribe[0].options.start.sequence == 1200
+    with pytest.raises(BadSetting, match=r"start.*in quotes"):
+        read_rhio(tmp_path, RHIO.replace('subject: "plant.>",', 'subject: "plant.>", start: 2026-03-01,'))

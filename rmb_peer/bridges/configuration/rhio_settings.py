@@ -7,6 +7,7 @@ The keys, environment variables and rules are the same as in rhio. These keys ar
 - `direct_address`: the public address of those links, behind a forwarded port.
 - `iroh_relay`: reaches nodes that cannot be dialled.
 - `readers`, in a publication: restricts who may read it. By default every peer may, as in rhio.
+- `start`, in a subscription: the first message to copy.
 - `data`: the data directory.
 - `relay_bytes`: the size of the largest object that goes through relays.
 """
@@ -30,6 +31,7 @@ from rmb_peer.bridges.configuration.settings import (
     check_rules,
     check_stream,
 )
+from rmb_peer.bridges.configuration.subscription import CopyOptions, read_start
 from rmb_peer.bridges.core.subjects import check_filter
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.messages.message_server import Publication
@@ -286,4 +288,5 @@ def _wanted(entry: Fields) -> SubscriptionSettings:
         entry.checked("stream", check_stream),
         entry.checked("public_key", check_author),
         readers=None,
+        options=CopyOptions(read_start(entry)),
     )

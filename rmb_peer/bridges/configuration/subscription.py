@@ -3,8 +3,9 @@
 import hashlib
 import zlib
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 
+from rmb_peer.bridges.configuration.fields import Fields
 from rmb_peer.bridges.core.positions import WINDOW
 from rmb_peer.bridges.core.requests import NUMBER_MAX
 from rmb_peer.bridges.core.start import ALL, NEW, Start
@@ -34,6 +35,13 @@ def parse_start(text: str) -> Start:
             f"expected all, new, a sequence, or a time and zone such as 2026-03-01T08:00:00Z, not {text[:80]!r}"
         )
     return start
+
+
+def read_start(entry: Fields) -> Start:
+    """Return the setting `start` of a subscription, or raise `BadSetting`."""
+    if any(isinstance(value, date) for value in entry.several("start")):
+        raise entry.wrong("start", 'put the time in quotes, as in "2026-03-01T08:00:00Z"')
+    return entry.checked("start", parse_start) if entry.text("start", None) else ALL
 
 
 @dataclass(frozen=True)

@@ -22,7 +22,6 @@ The caller adds `allow` and `deny` as `BridgeSettings.rules`.
 """
 
 from collections.abc import Mapping
-from datetime import date
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -41,9 +40,8 @@ from rmb_peer.bridges.configuration.settings import (
     check_rules,
     check_stream,
 )
-from rmb_peer.bridges.configuration.subscription import CopyOptions, Publication, parse_start
+from rmb_peer.bridges.configuration.subscription import CopyOptions, Publication, read_start
 from rmb_peer.bridges.core.positions import WINDOW
-from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.core.subjects import check_filter, check_mapping
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.protocol.live_sets import LiveSet, TwinSet
@@ -161,12 +159,10 @@ def _wanted(entry: Fields) -> SubscriptionSettings:
 
 
 def _options(entry: Fields) -> CopyOptions:
-    if any(isinstance(value, date) for value in entry.several("start")):
-        raise entry.wrong("start", 'put the time in quotes, as in "2026-03-01T08:00:00Z"')
     mapping = partial(check_mapping, entry.needed("subject"))
     is_short = entry.one_of("headers", ("full", "short"), "full") == "short"
     return CopyOptions(
-        entry.checked("start", parse_start) if entry.text("start", None) else ALL,
+        read_start(entry),
         entry.checked("target-subject", mapping) if entry.text("target-subject", None) else None,
         entry.one_of("oversized", ("block", "skip"), "block") == "skip",
         entry.number("max-in-flight", WINDOW, least=1, most=WINDOW),
