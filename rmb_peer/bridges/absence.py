@@ -17,6 +17,8 @@ class Absence(str):
 def error_text(error: Exception) -> str:
     """Return an error as one short line, which is an `Absence` if the error's cause means that."""
     text = short(str(error))
+    if isinstance(error, RmbError) and error.cause is Cause.EXPIRED:
+        return f"{text}: the other bridge was not reached in time; check that its relay runs, and both sites' clocks"
     is_silent = isinstance(error, RmbError) and error.cause in (Cause.NO_ANSWER, Cause.OFFLINE)
     return Absence(text) if is_silent or isinstance(error, NoDirectLink) else text
 

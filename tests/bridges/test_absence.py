@@ -8,6 +8,7 @@ from rmb_peer.bridges.health import health
 from rmb_peer.bridges.messages import subscriber
 from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import NoAnswer
 from tests.bridges.test_app import relay  # noqa: F401
 from tests.support.bridge_programs import running
@@ -20,6 +21,10 @@ def test_another_error_outranks_an_absence():
     assert isinstance(summary_of(absent, [absent, ""]), Absence)
     assert not isinstance(summary_of(absent, [absent, "messages were lost"]), Absence)
     assert not isinstance(summary_of("", [""]), Absence)
+
+
+def test_an_expired_request_points_to_the_relay_of_the_publisher():
+    assert "its relay" in error_text(ErrorAnswer(0, "message has expired", from_relay=True))
 
 
 @pytest.mark.slow

@@ -341,6 +341,9 @@ class NatsConnection:
                 raise NatsUnavailable(self.last_error or "the connection was lost")
             return finished.result()
         except nats.errors.NoRespondersError:
+            if self.has_domain:  # a leaf node closes its link after a response that is too large
+                advice = f"check `domain`, the leaf's link to the stream{_LEAF_LIMIT}"
+                raise NatsUnavailable(f"JetStream does not respond on {self.api_prefix}: {advice}") from None
             raise NatsUnavailable(
                 f"JetStream does not respond on {self.api_prefix}: is it enabled on this server? "
                 "If it runs elsewhere, set `domain` or `api-prefix`"

@@ -91,6 +91,12 @@ async def test_a_large_job_behind_a_leaf_node_passes_the_check_and_its_timeout_n
         await message_at(connection, "S", 1)
 
 
+async def test_a_domain_without_a_link_names_the_limit_too(tmp_path):
+    async with nats_server(tmp_path) as server, connected(NatsLogin((server.url,), domain="hub")) as connection:
+        with pytest.raises(NatsUnavailable, match=r"`domain`.*max_payload"):
+            await message_at(connection, "S", 1)
+
+
 @pytest.mark.parametrize(
     ("values", "words"),
     [
