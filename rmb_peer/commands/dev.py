@@ -3,6 +3,7 @@
 import argparse
 import asyncio
 import json
+import shlex
 import signal
 import tempfile
 from collections.abc import Iterator
@@ -47,8 +48,8 @@ A site's directory may hold your programs; its keys and data are added to its .g
 
 --json: one object: folder, parts (name, pid, address, twin, purpose), pages (URL by part), examples (shell text by
 tool), ms, steps (ms, part, what), again_ms (a second message), answer, problem (null if the payload was echoed);
-with --bridges also bridges: nats_urls, steps, again_ms, s3_urls, object_ms; with --partners also
-operator_examples (shell text by purpose).
+with --bridges also bridges: nats_urls, steps, again_ms, s3_urls, object_ms, settings (text by file);
+with --partners also operator_examples (shell text by purpose).
 
 exit codes:
   0  stopped by Ctrl-C or SIGTERM; with --once: the message came back
@@ -370,6 +371,12 @@ def _print_crossing(crossing: "BridgeDemoResult") -> None:
     print(f"Messages published on demo.> at {a} are replicated to the stream DEMO at {b}.")
     a, b = crossing.s3_urls
     print(f"An object in the bucket demo was replicated from {a} to {b} in {crossing.object_ms:.0f} ms.\n")
+    heading = "The bridges' settings, with the S3 keys. Edit the entries in a file, and its bridge reloads them:"
+    _print_examples(heading, {file: text.rstrip() for file, text in crossing.settings.items()})
+    print("Show what the bridges are doing:")
+    for file in crossing.settings:
+        print(f"  rmb-peer bridge status --config {shlex.quote(file)}")
+    print()
 
 
 def _print_steps(trip: "RoundTrip") -> None:

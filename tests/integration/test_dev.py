@@ -180,6 +180,7 @@ async def test_bridges_carry_a_message_and_an_object(folder: Path) -> None:
     ]  # fmt: skip
     assert "'hello from side A' on demo.hello" in shown["bridges"]["steps"][1][1]
     assert shown["bridges"]["object_ms"] > 0
+    assert ["secret-key" in text for text in shown["bridges"]["settings"].values()] == [True, True]
     assert processes_of(folder) == set()
 
 

@@ -35,6 +35,7 @@ class BridgeDemoResult:
         again_ms: latency of a second message, published after the first arrived.
         s3_urls: the S3 servers of sides A and B.
         object_ms: time until an object appeared in side B's bucket.
+        settings: the text of each bridge's configuration file, by path. It includes the key of that side's S3 server.
     """
 
     nats_urls: list[str]
@@ -42,6 +43,7 @@ class BridgeDemoResult:
     again_ms: float = 0.0
     s3_urls: list[str] = field(default_factory=list)
     object_ms: float = 0.0
+    settings: dict[str, str] = field(default_factory=dict)
 
 
 async def bridge_sides(
@@ -59,6 +61,7 @@ async def bridge_sides(
 
     connections: list[NatsConnection] = []
     urls = []
+    settings = {}
     stores = await _stores(stack, network, folder)
     offers = f'[[bridge.publish.subjects]]\nsubject = "{FILTER}"\nstream = "{STREAM}"\nreaders = [{network.twins[1]}]\n'
     offers += f'[[bridge.publish.buckets]]\nbucket = "{BUCKET}"\nreaders = [{network.twins[1]}]\n'
@@ -81,19 +84,19 @@ async def bridge_sides(
         file = folder / f"bridge-{side}.toml"
         login = stores[number].login
         file.touch(mode=0o600)
-        file.write_text(
+        settings[str(file)] = (
             f'relay = "{relay_url}"\nredis = "{network.redis_urls[number]}"\ndata = "{folder / f"bridge-{side}"}"\n'
             f'key-type = "{key_type}"\n[bridge.nats]\nserver = "{server.url}"\n'
             f'[bridge.s3]\nendpoint = "{login.endpoint}"\naccess-key = "{login.access_key}"\n'
-            f'secret-key = "{login.secret_key}"\npoll-s = 1\n{entries}',
-            encoding="utf-8",
+            f'secret-key = "{login.secret_key}"\npoll-s = 1\n{entries}'
         )
+        file.write_text(settings[str(file)], encoding="utf-8")
         words = ["rmb_peer", "bridge", "--config", str(file), "--log-format", "json"]
         part = await network.add(stack, f"bridge-{side}", words, folder, network.secrets[number])
         await part.until("bridge runs", READY_S_MAX)
         twin = network.twins[number]
         network.parts.append(PartInfo(f"bridge-{side}", part.pid, relay_url, twin, f"bridge of side {side.upper()}"))
-    crossing = BridgeDemoResult(urls)
+    crossing = BridgeDemoResult(urls, settings=settings)
     await _cross(crossing, connections[0], connections[1], 1)
     began = time.monotonic()
     await _cross(BridgeDemoResult([]), connections[0], connections[1], 2)
