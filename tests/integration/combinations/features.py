@@ -212,7 +212,13 @@ async def _message_is_copied(source, target):
     async def has_arrived():
         return said in await _in_stream(target)
 
-    await until(has_arrived)
+    try:
+        await until(has_arrived)
+    except (Exception, asyncio.CancelledError):  # the timeout of the whole cell cancels this
+        for site in (source, target):
+            (status,) = await asyncio.gather(_bridge_status(site), return_exceptions=True)
+            print(f"the bridge of {site.name}: {json.dumps(status, default=repr)}")
+        raise
 
 
 async def _no_message_is_copied(net, shop):
