@@ -29,6 +29,7 @@ from rmb_peer.bridges.problems import state_problems
 from rmb_peer.bridges.state.former_stores import TakingOver, leave, left_in
 from rmb_peer.bridges.state.positions import OWNER, SAVED_BY, STATUS_EVERY_S, Positions, open_positions
 from rmb_peer.bridges.state.positions import STATUS as STATUS
+from rmb_peer.bridges.state.store_note import StoreNote
 from rmb_peer.bridges.transports.admission import Admission
 from rmb_peer.bridges.transports.transport import BridgeTransport, open_carrier
 from rmb_peer.endpoint.answers import ErrorAnswer, UnknownCommand
@@ -122,6 +123,8 @@ class Bridge:
         self._groups.use(settings.rules.groups)
         self._groups.on_change = self._admission.regroup
         self._positions_error = ""
+        self._unnoted_store: Positions | None = None
+        self._positions_left_in = ""
         self._new_holders: list[tuple[str, str]] = []
         self._stop = asyncio.Event()
         self._changed = asyncio.Event()
@@ -183,6 +186,7 @@ class Bridge:
                 stack.push_async_callback(end_tasks, [asyncio.create_task(_check_replicas(self.settings.redis))])
             if self._standby is None:
                 positions = await stack.enter_async_context(open_positions(self.settings.redis, self.settings.data))
+                self._unnoted_store = positions  # a standby needs no note, because it has a copy in `data`
                 # The bridge has run without Redis before. Without those positions, it would copy everything again.
                 if self.settings.redis is not None and (former := left_in(self.settings.data)):
                     await leave(former, self.author)
@@ -395,6 +399,7 @@ class Bridge:
             try:
                 await self._admission.closed.sync(positions)
                 self._new_holders = [] if self._carrier is None else await self._carrier.new_holders()
+                await self._note_store()
                 if await positions.load(SAVED_BY) != self.author.hex():
                     await positions.save(SAVED_BY, self.author.hex())
                 if self._carrier is not None and (twin := self._carrier.twin) is not None and twin != owner:
@@ -412,6 +417,13 @@ class Bridge:
                     event(_LOG, logging.ERROR, "cannot save positions; retrying", reason=str(error))
                 self._positions_error = f"cannot save positions: {error}"
             await asyncio.sleep(STATUS_EVERY_S)
+
+    async def _note_store(self) -> None:
+        """Find out, once, whether this start has left the positions in another Redis."""
+        if self._unnoted_store is not None:
+            note = StoreNote(self.settings.data, self.settings.redis)
+            self._positions_left_in = await note.record_start(self._unnoted_store)
+            self._unnoted_store = None
 
     def _is_status_served(self) -> bool:
         """Return whether the control socket can replace the saved status, which other machines read from a server."""
@@ -476,6 +488,7 @@ class Bridge:
             "relay_error": "" if self._carrier is None else self._carrier.relay_error,
             "nats": "" if nats is None or not self.settings.needs_nats else nats.last_error,
             "positions_error": positions_error,
+            "positions_left_in": self._positions_left_in,
             **streams,
             "counts": dict(self._admission.counts) | ({} if self._streams is None else self._streams.counts),
             "buckets": {"published": [], "subscribed": []} if self._buckets is None else self._buckets.status(path_to),

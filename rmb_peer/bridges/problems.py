@@ -5,7 +5,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from rmb_peer.bridges.absence import Absence
+from rmb_peer.bridges.core.progress import RANGES_MAX
 from rmb_peer.bridges.restarts import short
+from rmb_peer.bridges.state.store_note import REMEDY, left_behind_text
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.runtime.problems import Problem, Severity
 
@@ -30,6 +32,8 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
         yield Problem("nats_disconnected", Severity.CRITICAL, cause, "check the NATS server and the login")
     if cause := status.get("positions_error"):
         yield Problem("positions_unsaved", Severity.ERROR, cause, "check Redis or the data directory")
+    if (former := status.get("positions_left_in")) and status["subscribed"]:
+        yield Problem("positions_left_behind", Severity.WARNING, left_behind_text(former), REMEDY)
     if cause := status.get("lease_error"):
         yield Problem("lease_unavailable", Severity.CRITICAL, cause, "check the server that holds the lease")
     if cause := status.get("standby_error"):
@@ -88,6 +92,13 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             cause = f"mirrors offer {short(' '.join(subjects))}, but only the publisher's share is copied"
             remedy = "ask the publisher to share all of it with this site, or none; or narrow the subscription"
             yield Problem("share_partial", Severity.WARNING, cause, remedy)
+        if (count := entry.get("mirror_gaps", 0)) >= RANGES_MAX // 2:
+            cause = (
+                f"mirrors have supplied {_name(entry)} with {count} gaps in its sequence; "
+                f"from {RANGES_MAX} on, a target that removes messages can get some twice or miss some"
+            )
+            remedy = "read the publisher directly, or copy all subjects of its stream at the mirror and here"
+            yield Problem("mirror_gaps", Severity.WARNING, cause, remedy)
         for cause in entry.get("key_warnings", ()):
             flags = shlex.join(("--source", entry["source"].removeprefix("twin "), "--subject", entry["subject"]))
             remedy = (

@@ -71,11 +71,15 @@ def main(argv: list[str]) -> int:
 
 
 def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
-    from rmb_peer.inspection.health import is_locked_out, problem_fields, site_problems
+    from rmb_peer.commands.bridge.stopped import is_bridge_stopped
+    from rmb_peer.inspection.health import BRIDGE_NOT_RUNNING, is_locked_out, problem_fields, site_problems
     from rmb_peer.runtime.problems import is_healthy
 
     status = store.status()
-    problems = site_problems(status, store.waiting_queues(), _entries(arguments.site_file or arguments.config))
+    file = arguments.site_file or arguments.config
+    problems = site_problems(status, store.waiting_queues(), _entries(file))
+    if file is not None and is_bridge_stopped(file):
+        problems.append(BRIDGE_NOT_RUNNING)
     status["healthy"] = is_healthy(problems)
     status["problems"] = [problem_fields(problem) for problem in problems]
     relays = _relays(status["live"])

@@ -41,6 +41,13 @@ _STARTING = Problem(
     "gateway_starting", Severity.ERROR, "The gateway has not begun to connect to its relays", "see its log"
 )
 
+BRIDGE_NOT_RUNNING = Problem(
+    "bridge_not_running",
+    Severity.WARNING,
+    "The settings have entries for a bridge, but none runs with them",
+    "start `rmb-peer bridge`, unless it has its own --data or you only use `bridge sync`",
+)
+
 
 def component_of(problem: Problem) -> str:
     """Return the affected component: the field `what` of `status` and `doctor`."""

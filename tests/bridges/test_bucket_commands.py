@@ -5,6 +5,7 @@ import json
 import sys
 import tomllib
 from dataclasses import replace
+from operator import methodcaller
 
 import pytest
 
@@ -82,6 +83,14 @@ async def test_an_operator_checks_repairs_and_confirms(tmp_path, relay, capsys):
             code, (result,) = await command("check", "--repair")
             assert (code, result["repaired"]) == (0, 1)
             assert await contents(store, "into") == await contents(store, "out")
+
+            for state, inside in (("Enabled", 1), ("Suspended", 0)):
+                change = {"Bucket": "into", "VersioningConfiguration": {"Status": state}}
+                await store._call(methodcaller("put_bucket_versioning", **change), "into")
+                assert await asyncio.to_thread(bridge.main, ["check", "--config", str(config)]) == 0
+                notes = capsys.readouterr().err
+                assert f"in the trusted setup: {inside} of 1" in notes
+                assert ("versioning is off in into" in notes) == (not inside)
 
 
 @pytest.mark.parametrize("words", [["--dry-run"], ["check", "--dry-run"], ["sync", "--repair"]])

@@ -83,6 +83,15 @@ def share_partial(bridge, patch):
     subscribed_with(bridge, patch, only_mirrored=["a.b"])
 
 
+def mirror_gaps(bridge, patch):
+    subscribed_with(bridge, patch, mirror_gaps=5000)
+
+
+def positions_left_behind(bridge, patch):
+    subscribed_with(bridge, patch)
+    patch.setattr(bridge, "_positions_left_in", "redis://former")
+
+
 def reader_absent(bridge, patch):
     entry = {"subject": "a", "stream": "A", "readers": [7], "last_error": ""}
     entry["durable"] = {"consumer": "rmb-bridge-0", "waiting": 1, "absent_readers": [7]}
@@ -189,6 +198,8 @@ SEVERITIES = {
     queue_overflowing: "warning",
     target_too_small: "warning",
     share_partial: "warning",
+    mirror_gaps: "warning",
+    positions_left_behind: "warning",
     reader_absent: "warning",
     consumer_unused: "warning",
     messages_left_queued: "warning",

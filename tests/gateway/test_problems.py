@@ -124,6 +124,7 @@ ELSEWHERE = {
     ),
     "own_record_incomplete": "gateway/test_record_check.py::test_a_missing_relay_is_reported_until_it_is_listed",
     "own_record_wrong": "gateway/test_record_check.py::test_a_rewritten_record_is_reported_and_not_written_back",
+    "bridge_not_running": "bridges/test_trusted_setup.py::test_the_commands_follow_a_subscription_through_changes",
     "standby_blocked": "gateway/test_problems.py::test_a_waiting_standby_shows_that_it_has_lost_redis",
     **dict.fromkeys(
         ("tunnels_not_loaded", "tunnels_not_working"),

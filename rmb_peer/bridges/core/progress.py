@@ -408,7 +408,12 @@ class Progress:
     @property
     def room(self) -> int:
         """How many more records `ahead` can list for certain."""
-        return max(0, RANGES_MAX - len(self.ahead.bounds) // 2)
+        return max(0, RANGES_MAX - self.ranges_ahead)
+
+    @property
+    def ranges_ahead(self) -> int:
+        """How many separate ranges of sequences are stored beyond the position."""
+        return len(self.ahead.bounds) // 2
 
     @property
     def supplied_filters(self) -> list[str]:

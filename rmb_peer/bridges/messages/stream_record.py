@@ -7,7 +7,7 @@ releases look for it; the record changes only with the settings and keys.
 
 import asyncio
 import json
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 from weakref import WeakValueDictionary
@@ -45,6 +45,26 @@ async def saved_streams(positions: Positions, own: Subscription) -> dict[str, Pr
     prefix = _record_name(own, "")
     streams = (name.removeprefix(prefix) for name in saved if name.startswith(prefix))
     return {stream: Progress.from_text(text) for stream in streams if (text := saved.get(own.position_name(stream)))}
+
+
+def progress_by_filter(saved: Mapping[str, str]) -> dict[tuple[str, str], list[Progress]]:
+    """Return the progress in a store's values by publisher and filter, under both `twin N` and the key in hex."""
+    found: dict[tuple[str, str], list[Progress]] = {}
+    for name in filter(lambda name: name.startswith("stream "), saved):
+        twin = name.split()[1]
+        for entry in _entries_in(saved[name]):
+            progress = Progress.from_text(saved.get(entry.name))
+            author = entry.name.partition(":")[0]
+            for source in (f"twin {twin}", author):
+                found.setdefault((source, entry.scope.subject), []).append(progress)
+    return found
+
+
+def _entries_in(record: str) -> list[_Entry]:
+    return [
+        _Entry(name, Scope(subject, target, tuple(excluded)), is_current)
+        for name, (subject, target, excluded), is_current in json.loads(record)
+    ]
 
 
 def _record_name(own: Subscription, stream: str) -> str:
@@ -145,11 +165,7 @@ class StreamRecord:
         return [*(key for key in reversed(earlier) if key != own.author), own.author]
 
     async def _entries(self) -> list[_Entry]:
-        saved = json.loads(await self._positions.load(self._name) or "[]")
-        return [
-            _Entry(name, Scope(subject, target, tuple(excluded)), is_current)
-            for name, (subject, target, excluded), is_current in saved
-        ]
+        return _entries_in(await self._positions.load(self._name) or "[]")
 
     async def _unlisted(self, entries: Sequence[_Entry]) -> list[_Entry]:
         """Return where releases without a record saved this subscription's progress."""

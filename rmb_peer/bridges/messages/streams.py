@@ -332,6 +332,7 @@ class Streams:
             "overflowing_queues": target.overflowing if target else [],
             "size_warnings": [text for name in targets if (text := self._sizes.warnings.get(name))],
             "only_mirrored": [] if follower is None else follower.only_mirrored[:3],
+            "mirror_gaps": max((copy.progress.ranges_ahead for copy in copies if wanted.also), default=0),
         }
 
     def _direct_link(self, follower: Follower | None) -> dict[str, Any] | None:

@@ -278,6 +278,11 @@ class S3Store:
         """Raise `StoreError` unless a listing shows that the bucket exists and lacks the object `key`."""
         await self._call(partial(confirm_absence, bucket, key), bucket)
 
+    async def is_versioned(self, bucket: str) -> bool:
+        """Return whether a bucket keeps deleted and replaced objects. Raise `StoreError` if the request fails."""
+        response = await self._call(lambda s3: s3.get_bucket_versioning(Bucket=bucket), bucket)
+        return bool(response.get("Status") == "Enabled")
+
     async def head(self, bucket: str, key: str, *, tags: bool = False) -> tuple[Version, Headers]:
         """Return an object's current version and metadata, including its tags if `tags` is set.
 

@@ -55,7 +55,7 @@ _COMMANDS = {
         ("", "--dry-run", "--bucket reports --json"),
     ),
     "check": (
-        "compare the local buckets with their expected content, with or without a running bridge",
+        "name the entries outside the trusted setup, and verify the local buckets; needs no running bridge",
         ("", "--bucket reports --repair", "--json | jq '.[].differences'"),
     ),
     "confirm": (

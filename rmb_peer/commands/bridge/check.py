@@ -51,11 +51,18 @@ def check(
 ) -> int:
     """Compare the local buckets with the changes received from their publishers, and return the exit code.
 
-    With `repair`, missing and overwritten objects are fetched again.
+    With `repair`, missing and overwritten objects are fetched again. Entries outside the trusted setup are named first.
 
     Raises:
         LocalError: the bucket is unknown, or the state cannot be read.
     """
+    from rmb_peer.commands.bridge.trusted_setup import print_setup
+
+    asyncio.run(print_setup(settings, bucket))
+    is_for_buckets = bucket or repair or (settings.buckets and settings.buckets.subscribe)
+    if not is_for_buckets and (settings.publish or settings.subscribe):
+        print("[]" if as_json else "no copy was compared: this bridge has no bucket subscription")
+        return EXIT_OK
     own = identity() if repair and running_status(settings) is None else None  # fail before anything is changed
     results = asyncio.run(_compare(settings, bucket, repair=repair))
     lost = [one["missing"] + one["replaced"] for one in results]

@@ -78,7 +78,7 @@ def show_status(
         complain(PROG, "no bridge runs with this file: start `rmb-peer bridge --config FILE`")
         return EXIT_FAILED
     status = json.loads(text)
-    known = asyncio.run(_site_names(settings, local_names or {}))
+    known = asyncio.run(site_names(settings, local_names or {}))
     shown = _twins_in(status)
     names = {twin: known[twin] for twin in known if twin in shown}
     if name and name not in known.values() and status.get("twin"):
@@ -95,7 +95,7 @@ def show_status(
     return EXIT_OK if is_healthy(problems) and not health.problems(status) else EXIT_TROUBLE
 
 
-async def _site_names(settings: "BridgeSettings", local: Mapping[str, int]) -> dict[int, str]:
+async def site_names(settings: "BridgeSettings", local: Mapping[str, int]) -> dict[int, str]:
     """Return the names that are pinned where the bridge keeps its state, or are in `local`. No registry is asked."""
     from rmb_peer.commands.shared.pinned_names import pinned_ids
     from rmb_peer.registry.errors import RegistryUnavailable

@@ -1,0 +1,124 @@
+"""`bridge check` names what is outside the trusted setup, and nothing else."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from rmb_peer.bridges import trusted_setup
+from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.configuration.subscription import Publication
+from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.state.positions import SAVED_BY
+from rmb_peer.bridges.state.store_note import FILE, StoreNote
+from rmb_peer.commands import bridge, status
+from rmb_peer.commands.shared.bridge_file import BridgeFile
+from tests.support.bridge_programs import running, two_clusters
+from tests.support.nats import connected, make_stream, nats_server
+from tests.support.ports import CLOSED
+from tests.support.processes import run_here
+from tests.support.scripted_streams import SavedPositions
+from tests.support.services import valkey
+from tests.support.waiting import until, until_slowly
+
+STREAMS = {
+    "LOG": ({}, "another program has written to stream LOG"),
+    "JOBS": ({"retention": "workqueue"}, "stream JOBS is a queue, so a job can arrive twice"),
+    "KV_a": ({}, "stream KV_a is a KV bucket"),
+    "OBJ_a": ({}, "stream OBJ_a is an object store"),
+    "BUSY": ({"max_consumers": 1}, "stream BUSY has reached its max_consumers"),
+    "MAPPED": ({"subject_transform": {"src": "MAPPED", "dest": "b"}}, "stream MAPPED has a subject transform"),
+}
+
+
+async def test_each_kind_of_stream_has_its_reason(tmp_path):
+    async with nats_server(tmp_path / "nats") as server, connected(NatsLogin((server.url,))) as connection:
+        for name, (config, _) in STREAMS.items():
+            await make_stream(connection, name, name, **config)
+        await connection.api("CONSUMER.CREATE.BUSY.a", {"stream_name": "BUSY", "config": {"durable_name": "a"}})
+        for subject in ("LOG", "JOBS"):
+            await connection.request(subject, b"local")
+        wanted = {SubscriptionSettings(name, name, twin=7): [reason] for name, (_, reason) in STREAMS.items()}
+        offered = {Publication("LOG", "LOG"): [], Publication("JOBS", "JOBS"): [STREAMS["JOBS"][1]]}
+        login = NatsLogin((server.url,))
+        settings = BridgeSettings(nats=login, publish=tuple(offered), subscribe=tuple(wanted), data=tmp_path)
+        assert await trusted_setup.examine_streams(settings) == wanted | offered
+        assert (await connection.api("STREAM.INFO.JOBS"))["state"]["messages"] == 1
+
+
+async def test_what_cannot_be_checked_is_not_trusted(tmp_path, monkeypatch):
+    monkeypatch.setattr(trusted_setup, "CONNECT_S_MAX", 0.01)
+    (tmp_path / "bridge.json").write_text("damaged")
+    wanted = SubscriptionSettings("a", "A", twin=7, also=(8,))
+    settings = BridgeSettings(nats=NatsLogin((f"127.0.0.1:{CLOSED}",)), subscribe=(wanted,), data=tmp_path)
+    found = await trusted_setup.examine_streams(replace(settings, standby=True))
+    for reason, words in zip(found[wanted], ("standby", "mirrors", "its positions", "its stream"), strict=True):
+        assert words in reason
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "has_positions", "left"),
+    [
+        ("redis://:secret@a", "redis://b", False, "redis://a"),
+        ("redis://a", "redis://b", True, ""),
+        ("redis://a", "redis://:secret@a", False, ""),
+        ("redis://a", None, True, "redis://a"),
+        (None, "redis://a", False, ""),
+    ],
+)
+async def test_positions_in_a_former_redis_are_reported_for_one_run(tmp_path, first, second, has_positions, left):
+    assert await StoreNote(tmp_path, first).record_start(SavedPositions()) == ""
+    positions = SavedPositions({SAVED_BY: "key"} if has_positions else {})
+    note = StoreNote(tmp_path, second)
+    assert await note.left_in(positions) == left
+    assert await note.record_start(positions) == left
+    assert await note.left_in(positions) == left
+    assert "secret" not in (tmp_path / FILE).read_text()
+    assert await note.record_start(positions) == ""
+
+
+@pytest.mark.slow
+async def test_the_commands_follow_a_subscription_through_changes(tmp_path):
+    file = tmp_path / "gateway.toml"
+
+    def configured(redis, subject):
+        file.write_text(
+            f'relay = "{relay.url}"\nredis = "{redis}"\ndata = "{tmp_path / "data"}"\n'
+            f'[bridge.nats]\nserver = "{here.nats.url}"\n[[bridge.subscribe.subjects]]\n'
+            f'twin = {twin.id}\nsubject = "{subject}"\nstream = "PLANT"\nheaders = "short"'
+        )
+        return replace(BridgeFile(file).named.read(), register=True)
+
+    async def notes():
+        ended = await run_here(bridge.main, "check", "--config", str(file), "--json")
+        assert (ended.code, json.loads(ended.out)) == (0, [])
+        return ended.err
+
+    async def stop_reports():
+        ended = await run_here(status.main, "--config", str(file), "--redis", redis_url, "--json")
+        return [one["severity"] for one in json.loads(ended.out)["problems"] if one["code"] == "bridge_not_running"]
+
+    async with two_clusters(tmp_path) as (relay, there, here), valkey(tmp_path / "valkey") as (store, _):
+        redis_url = store.url
+        offers = BridgeSettings(relays=(relay.url,), register=True, data=tmp_path / "publisher")
+        offers = replace(offers, nats=NatsLogin((there.nats.url,)), publish=(Publication("plant.>", "PLANT", None),))
+        async with running(offers, 1) as publisher:
+            twin = await until(lambda: publisher.twin)
+            await there.say("plant.a")
+            await there.say("plant.b")
+            async with running(configured(redis_url, "plant.a"), 2):
+                await here.until_stored("PLANT", 1)
+                await until_slowly(stop_reports, equals=[])
+            assert await stop_reports() == ["warning"]
+            assert "in the trusted setup: 1 of 1" in await notes()
+
+            async with running(configured(redis_url, "plant.>"), 2):
+                await here.until_stored("PLANT", 2)
+            assert f"plant.> of twin {twin.id} is outside the trusted setup: its filter" in await notes()
+
+            without_redis = configured("embedded", "plant.>")
+            assert "the positions were left in" in await notes()
+            async with running(without_redis, 2) as reader:
+                await until(lambda: "positions_left_behind" in str(reader.status()["problems"]))
+                await until_slowly(stop_reports, equals=[])
+            assert await stop_reports() == ["warning"]
