@@ -74,6 +74,7 @@ READING = re.compile(
 PROCEDURES = {
     "px certs renew",
     "rmb-peer app add",
+    "rmb-peer bridge",
     "rmb-peer join",
     "rmb-peer keys rotate",
     "rmb-peer reload",
