@@ -112,6 +112,7 @@ BY_NAME = {
     "rmb-peer send twin": ("send {} note --wait delivered --json", '"stage": "delivered"'),
     "rmb-peer commands site": ("commands {}", "no service at"),
     "rmb-peer cancel site": ("cancel --site {}", r"no waiting durable message matches\n"),
+    "rmb-peer where site": ("where --site {} --key unused", r"for that site\n"),
     "rmb-peer peers after": ("peers --after {} --json", r'"peers": \[\{"twin": 3,'),
     "rmb-peer doctor to": ("doctor --to {}", "ok +porto +responded"),
     "rmb-peer topic say peer": ("topic say other hello --peer {}", r"\A\Z"),

@@ -1,7 +1,6 @@
 """What a reader would replace in an example: addresses, paths, secrets and ids."""
 
 import re
-from datetime import UTC, datetime, timedelta
 
 RELAY = "127.0.0.1:8443"
 OTHER_HOST = "127.0.1."
@@ -34,7 +33,6 @@ PLACEHOLDERS = {
     r"\b1760000000000-0": "{letter}",
     r"5EWpy8kzz8\w+": "{account}",
     # a scheduled message must be due within its `keep`
-    r"(?<=--at )2030-01-02": f"{datetime.now(UTC) + timedelta(days=2):%F}",
     # two relays on one machine, with the TLS that a reverse proxy would add
     r"--domain a\.example\.org": f"--domain 127.0.0.1:8081 --listen 127.0.0.1:8081 {_CERTIFICATE} --data a",
     r"--domain b\.example\.org": f"--domain 127.0.0.1:8082 --listen 127.0.0.1:8082 {_CERTIFICATE} --data b",
