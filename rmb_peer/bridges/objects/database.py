@@ -1,14 +1,28 @@
-"""A thread-safe SQLite database with schema migrations, used by one process."""
+"""A thread-safe SQLite database with schema migrations."""
 
+import fcntl
+import os
 import sqlite3
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Literal
 
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.runtime.files.output_files import make_directory
+
+
+@contextmanager
+def _locked(directory: Path) -> Iterator[None]:
+    """Let one program at a time create or upgrade a database. A transaction cannot include the switch to WAL."""
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        with suppress(OSError):  # some network file systems cannot lock a directory
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
 
 
 class Database:
@@ -29,17 +43,23 @@ class Database:
         self._lock = threading.Lock()
         self._is_closed = False
         try:
-            self._connection = sqlite3.connect(path, check_same_thread=False, isolation_level=None)
-            self._connection.execute("PRAGMA journal_mode = WAL")
-            self._connection.execute(f"PRAGMA synchronous = {sync}")
-            self._connection.execute("PRAGMA recursive_triggers = ON")  # or a replaced row would not count as deleted
-            (found,) = self._connection.execute("PRAGMA user_version").fetchone()
-            if found > len(migrations):
-                raise OtherError(f"{path} was written by a newer version of this program: use that one")
-            for version, script in enumerate(migrations[found:], found + 1):
-                self._connection.executescript(f"BEGIN; {script} PRAGMA user_version = {version}; COMMIT;")
+            with _locked(path.parent):
+                self._connection = sqlite3.connect(path, check_same_thread=False, isolation_level=None)
+                self._prepare(path, migrations, sync)
         except sqlite3.Error as error:
             raise OtherError(f"{path} cannot be used ({error}): move it away to start from scratch") from None
+        except OSError as error:
+            raise OtherError(f"cannot lock {path.parent}: {error.strerror}") from None
+
+    def _prepare(self, path: Path, migrations: Sequence[str], sync: str) -> None:
+        self._connection.execute("PRAGMA journal_mode = WAL")
+        self._connection.execute(f"PRAGMA synchronous = {sync}")
+        self._connection.execute("PRAGMA recursive_triggers = ON")  # or a replaced row would not count as deleted
+        (found,) = self._connection.execute("PRAGMA user_version").fetchone()
+        if found > len(migrations):
+            raise OtherError(f"{path} was written by a newer version of this program: use that one")
+        for version, script in enumerate(migrations[found:], found + 1):
+            self._connection.executescript(f"BEGIN; {script} PRAGMA user_version = {version}; COMMIT;")
 
     @contextmanager
     def change(self) -> Iterator[sqlite3.Connection]:
