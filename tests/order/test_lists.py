@@ -501,3 +501,8 @@ async def test_a_stop_is_not_lost_when_the_member_fails_at_the_same_time(turns: 
     running.cancel()
     await asyncio.wait([running], timeout=PATIENCE_S)
     assert running.cancelled()
+
+
+@pytest.mark.parametrize("name", ["px.sock", "px.socket", "socket"])
+def test_the_settings_are_valid_before_the_member_has_made_its_socket(tmp_path, name):
+    assert config_of([("file", {"order": str(tmp_path / name)})]).order_socket() == tmp_path / name

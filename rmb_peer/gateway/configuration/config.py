@@ -279,6 +279,8 @@ class GatewayConfig:
         with suppress(OSError):  # reading it as a file reports the error
             if self.order is None or self.order.suffix == ".sock" or self.order.is_socket():
                 return self.order
+            if self.order.suffix != ".json" and not self.order.exists():  # the member has not started yet
+                return self.order
         from rmb_peer.px.settings import read_settings
 
         assert self.order is not None
