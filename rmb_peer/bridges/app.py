@@ -86,6 +86,7 @@ class Bridge:
         settings: the current settings.
         reload_failure: why the last changed settings were rejected, if they were.
         name_problems: returns a sentence for each site name that still stands for its former holder.
+        why_unresolved: returns why a site name in `settings.waiting` has no twin.
         author: this bridge's public key, which subscribers name in their subscriptions.
     """
 
@@ -101,6 +102,7 @@ class Bridge:
         self.settings = settings
         self.reload_failure = ""
         self.name_problems: Callable[[], list[str]] = list
+        self.why_unresolved: Callable[[str], str] = lambda name: "it has no twin"
         self._identity = identity
         self._health_is_liveness = health_is_liveness
         self._key = author_key(identity)
@@ -470,6 +472,10 @@ class Bridge:
             "role_problems": [f"{problem.cause}; {problem.remedy}" for problem in of_roles],
             "group_problems": [f"{problem.cause}: {problem.remedy}" for problem in of_settings],
             "name_problems": self.name_problems(),
+            "waiting_entries": [
+                {"entry": one.label, "name": one.name, "reason": self.why_unresolved(one.name)}
+                for one in self.settings.waiting
+            ],
             "twin": None if self.twin is None else self.twin.id,
             "author": self.author.hex(),
             "relay": None if is_waiting else self._carrier is not None and self._carrier.has_relay,

@@ -17,7 +17,7 @@ NOT_SENT = "not sent: "
 
 _OBJECT_STATES = ("left_out", "replaced", "held_deletions", "source_unreadable", "source_archived")
 
-_FAILING_WARNINGS = ("publisher_absent",)
+_FAILING_WARNINGS = ("name_unknown", "publisher_absent")
 """They wake nobody, but released probes take a healthy bridge to be up to date."""
 
 

@@ -36,6 +36,10 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
         yield Problem("standby_not_ready", Severity.ERROR, cause, "check its relay settings and its network")
     for cause in status.get("name_problems", ()):
         yield Problem("name_conflict", Severity.ERROR, cause, "check which twin should have the name")
+    for entry in status.get("waiting_entries", ()):
+        cause = f"{entry['entry']} waits for the site name {entry['name']} ({short(entry['reason'])})"
+        remedy = "unless that site has yet to join or a server is down, compare the name with `rmb-peer peers`"
+        yield Problem("name_unknown", Severity.WARNING, cause, remedy)
     for entry in (*status["published"], *status["buckets"]["published"]):
         if cause := entry["last_error"]:
             yield Problem("publication_failing", Severity.ERROR, cause, f"check the publication {_name(entry)}")

@@ -70,6 +70,7 @@ class RunningBridge(WatchedBridge):
         self._names = names
         if names is not None:
             self._bridge.name_problems = names.problems
+            self._bridge.why_unresolved = names.why_unresolved
 
     async def _watch_file(self, _bridge: Bridge) -> None:
         seen = self._file_signature()

@@ -10,6 +10,7 @@ from typing import Any
 
 from rmb_peer.bridges.configuration.fields import BadSetting, key_of
 from rmb_peer.bridges.configuration.settings import BridgeSettings
+from rmb_peer.bridges.configuration.waiting_entries import without_placeholders
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import Groups, is_group_word, is_guest_word
@@ -131,6 +132,7 @@ class NamedSettings:
         self._configured = ConfiguredNames()
         self._earlier_ids: dict[str, int] = {}
         self._kept: set[str] = set()
+        self._placeholders: dict[str, int] = {}
         self._metered = False
         self._moved_lookups = 0
 
@@ -162,18 +164,29 @@ class NamedSettings:
         self._kept.add(name)
         return self._earlier_ids.get(name)
 
+    def earlier_id_or_placeholder(self, name: str) -> int | None:
+        """Like `earlier_id`, but make up an id for a name that never had a twin. `read` then lets its entries wait."""
+        return self.earlier_id(name) or placeholders(self._placeholders)(name)
+
+    def why_unresolved(self, name: str) -> str:
+        """Return why a name has no twin."""
+        return self._configured.failures.get(name, "its lookup is not applied yet")
+
     def problems(self) -> list[str]:
-        """Return a sentence for each name for which the last `read` has kept the earlier twin."""
+        """Return a sentence for each disputed name for which the last `read` has kept the earlier twin."""
         return [
             f"the bridge still uses twin {self._earlier_ids[name]} as {name}: {reason}"
             for name, reason in self._configured.failures.items()
-            if name in self._kept and name in self._earlier_ids
+            if name in self._kept and name in self._earlier_ids and name not in self._configured.unanswered
         ]
 
     def read(self) -> BridgeSettings:
         """Return the settings with the twin ids that `resolve` has found. Raise `BadSetting` if they are invalid."""
         self._kept.clear()
-        return self._parse(self._configured.ids.get)
+        self._placeholders.clear()
+        settings = self._parse(self._configured.ids.get)
+        names = {twin: name for name, twin in self._placeholders.items()}
+        return without_placeholders(settings, names) if names else settings
 
     def outline(self) -> tuple[BridgeSettings, list[str]]:
         """Return the settings with a placeholder id for each site name, and the names. Do not run a bridge with it."""
@@ -196,13 +209,20 @@ class NamedSettings:
         self._configured.warn(name_warnings(wanted, self._groups(), self._local_names()))
         async with self._site_names(settings) as names:
             changed = await self._configured.refresh(names, wanted)
-            for name in self._configured.failures:  # so that one replaced site does not prevent the next start
-                if (pinned := names.pinned_id(name)) is not None:
-                    self._earlier_ids.setdefault(name, pinned)
+            changed |= await self._recall_pins(names)
         self._earlier_ids |= self._configured.ids
         if self.outline()[1] != wanted:  # the file was edited during the lookups
             return await self.resolve() or changed
         return changed
+
+    async def _recall_pins(self, names: SiteNames) -> bool:
+        """Give the unresolved names their pinned twins as earlier ids, and return whether any has got one."""
+        missing = self._configured.failures.keys() - self._earlier_ids
+        if missing & self._configured.unanswered:  # a lookup can time out before it has read its pin
+            await names.load()
+        pinned = {name: twin for name in missing if (twin := names.pinned_id(name)) is not None}
+        self._earlier_ids |= pinned
+        return bool(pinned)
 
     async def id_of(self, name: str) -> int:
         """Return the twin that a site name stands for at this bridge, whether or not the settings use it.

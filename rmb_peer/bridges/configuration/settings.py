@@ -81,6 +81,21 @@ class DirectLinks:
 
 
 @dataclass(frozen=True)
+class WaitingEntry:
+    """A subscription or durable publication with a site name that has no twin yet.
+
+    Attributes:
+        name: that site name.
+        label: the entry, as the status calls it.
+        needs_nats: whether it copies messages.
+    """
+
+    name: str
+    label: str
+    needs_nats: bool
+
+
+@dataclass(frozen=True)
 class BridgeSettings:
     """The complete configuration of a bridge.
 
@@ -108,6 +123,7 @@ class BridgeSettings:
         pin_partner_names: a partner's site name in the settings allows only its accepted holder, as for a gateway.
         configured_relays_only: add no relays of a named network, as for a gateway.
         configured_data: the data directory without `--data`, whose positions a standby takes over.
+        waiting: the entries that wait for a site name. Such a subscription is not in `subscribe` or `buckets`.
     """
 
     network: str = NETWORK
@@ -136,11 +152,13 @@ class BridgeSettings:
     follow_names: bool = False
     pin_partner_names: bool = field(default=False, kw_only=True)
     configured_data: Path | None = None
+    waiting: tuple[WaitingEntry, ...] = field(default=(), kw_only=True)
 
     @property
     def needs_nats(self) -> bool:
         """Whether the bridge needs a NATS connection: for publications, subscriptions or S3 events."""
-        return bool(self.publish or self.subscribe or (self.buckets is not None and self.buckets.events))
+        has_events = self.buckets is not None and self.buckets.events
+        return bool(self.publish or self.subscribe or has_events or any(one.needs_nats for one in self.waiting))
 
     @property
     def _lease_servers(self) -> tuple[str, ...]:
@@ -155,9 +173,8 @@ class BridgeSettings:
         buckets = self.buckets
         if buckets is not None:
             buckets = replace(buckets, publish=(), subscribe=(), login=S3Login(buckets.login.endpoint))
-        return replace(
-            self, publish=(), subscribe=(), buckets=buckets, rules=Rules(), nats=NatsLogin(self._lease_servers)
-        )
+        nats = NatsLogin(self._lease_servers)
+        return replace(self, publish=(), subscribe=(), waiting=(), buckets=buckets, rules=Rules(), nats=nats)
 
     def with_entries_of(self, other: "BridgeSettings") -> "BridgeSettings":
         """Return a copy that has the publications, subscriptions, access rules and credentials of `other`.
@@ -173,7 +190,7 @@ class BridgeSettings:
             buckets = replace(buckets, publish=others.publish, subscribe=others.subscribe, login=login)
         nats = other.nats if self._lease_servers in ((), other.nats.servers) else self.nats
         return replace(
-            self, publish=other.publish, subscribe=other.subscribe, buckets=buckets, rules=other.rules, nats=nats
+            self, publish=other.publish, subscribe=other.subscribe, waiting=other.waiting, buckets=buckets, rules=other.rules, nats=nats
         )
 
     def permits(self, twin: int, command: str) -> bool:

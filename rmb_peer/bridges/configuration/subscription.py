@@ -135,9 +135,11 @@ class Publication:
         stream: the local stream that holds the subjects.
         readers: twins that may read them; none by default.
         durable: a durable consumer holds the messages until all readers have stored them.
+        awaits_reader: a further reader's site name has no twin yet, so that consumer holds every message.
     """
 
     subject: str
     stream: str
     readers: Readers = frozenset()
     durable: bool = False
+    awaits_reader: bool = False

@@ -143,6 +143,7 @@ class Streams:
                 one.readers or (),
                 deliveries=self._server.deliveries(one.stream),
                 names=names,
+                awaits_reader=one.awaits_reader,
             )
             for one in settings.publish
             if one.durable

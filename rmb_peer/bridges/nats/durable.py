@@ -82,11 +82,14 @@ class Durable:
         readers: Iterable[int],
         deliveries: Deliveries | None = None,
         names: DurableNames | None = None,
+        *,
+        awaits_reader: bool = False,
     ) -> None:
         """Prepare a JetStream consumer that keeps the messages on `subject` in `stream` until all `readers` have them.
 
         `readers` are the subscribers' twin ids. With `deliveries`, a confirmation counts only for what was sent.
         Without `names`, the consumer is named after the key `author`, and that name is not saved.
+        With `awaits_reader`, a further reader has no twin id yet, and every message is kept for it.
         """
         self._connection = connection
         self._stream = stream
@@ -97,6 +100,7 @@ class Durable:
         self.unused_consumers: list[str] = []
         self._check_others_s = 0.0
         self._readers = tuple(readers)
+        self._awaits_reader = awaits_reader
         self._confirmations = Confirmations(self._readers)
         self._deliveries = deliveries
         self.passed_over = self._no_room = ""
@@ -249,7 +253,7 @@ class Durable:
         It redelivers them less often if they are many or wait for an absent reader, which spares the disk.
         """
         room = len(self._passed)
-        least = _SLOWDOWN_WHILE_ABSENT if self.absent_readers else 1
+        least = _SLOWDOWN_WHILE_ABSENT if self.absent_readers or self._awaits_reader else 1
         slowdown = max(least, 1 + (room + len(self._held)) // _REDELIVERIES_MAX)
         if (room, slowdown) == (self._room, self._slowdown):
             return
@@ -308,7 +312,7 @@ class Durable:
             self._held = self._passed | self._held
             self._passed = {}
             self.passed_over = ""
-        last = self._confirmations.stored_at_most()
+        last = 0 if self._awaits_reader else self._confirmations.stored_at_most()
         confirmed = [
             sequence
             for sequence, (subject, _, metadata) in self._held.items()

@@ -193,6 +193,11 @@ def _execute(arguments: argparse.Namespace, file: "BridgeFile") -> int:
     if site_names:
         asyncio.run(named.resolve())
         settings = named.read()
+    if settings.waiting and arguments.what != "run":
+        name = settings.waiting[0].name
+        advice = "see `rmb-peer peers`, or use [names]"
+        complain(PROG, f"cannot resolve the site name {name} ({named.why_unresolved(name)}): {advice}")
+        return EXIT_FAILED
     if arguments.what in ("check", "confirm"):
         from rmb_peer.commands.bridge.check import check, confirm
 

@@ -103,7 +103,7 @@ class BridgeFile:
         holders = {name: self.named.holders(name) for name in ids}
         allow, deny = (access and access.resolved_by(ids.get, holders_of=holders.__getitem__) for access in lists)
         deny = deny and deny.with_listed_guests(self._live.listed_guests)
-        table = with_ids(given["bridge"], id_of, groups=groups, earlier_id=self.named.earlier_id)
+        table = with_ids(given["bridge"], id_of, groups=groups, earlier_id=self.named.earlier_id_or_placeholder)
         return replace(
             toml_settings.read(given | {"bridge": table}),
             rules=Rules(allow, deny, groups, self._live),

@@ -33,8 +33,8 @@ class Saved(dict):
 
 
 @asynccontextmanager
-async def running(connection, readers=(7,), names=None):
-    durable = Durable(connection, bytes(32), "S", "s.>", readers, names=names)
+async def running(connection, readers=(7,), names=None, **options):
+    durable = Durable(connection, bytes(32), "S", "s.>", readers, names=names, **options)
     task, before = asyncio.create_task(durable.run()), durable.last_error
     try:
         await until(lambda: durable.last_error != before)
@@ -67,6 +67,19 @@ async def test_messages_stay_until_the_slowest_reader_has_confirmed_them(connect
         durable.confirm(8, ALL, 5, cursor)
         await until_left(connection, 0)
         assert durable.last_error == ""
+
+
+@pytest.mark.slow
+async def test_messages_stay_for_a_reader_whose_name_has_no_twin_yet(connection):
+    await make_stream(connection, "S", "s.>", retention="interest")
+    async with running(connection, awaits_reader=True) as durable:
+        await connection.request("s.a", b"")
+        cursor = await opened(connection, "S", ALL)
+        assert len(await read_all(cursor)) == 1
+        await until(lambda: durable.waiting == 1)
+        durable.confirm(7, ALL, 1, cursor)
+        await until(lambda: not durable._has_changed)
+        assert (durable.waiting, durable.absent_readers) == (1, [])
 
 
 @pytest.mark.slow

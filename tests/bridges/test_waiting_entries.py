@@ -1,0 +1,83 @@
+"""A site name that has no twin yet makes only its own entry wait."""
+
+import pytest
+
+from rmb_peer.bridges.configuration.settings import BridgeSettings
+from rmb_peer.bridges.configuration.subscription import Publication
+from rmb_peer.bridges.configuration.waiting_entries import without_placeholders
+from rmb_peer.bridges.core.requests import MESSAGES
+from rmb_peer.bridges.health import problems
+from rmb_peer.bridges.runner import RunningBridge
+from rmb_peer.commands.shared.bridge_file import BridgeFile
+from rmb_peer.protocol.live_sets import LiveSet, TwinSet, listed
+from rmb_peer.protocol.twin import Twin
+from tests.support.ports import CLOSED
+from tests.support.programs import new_secret
+
+SUBSCRIPTION = "subscribe.subjects = [{subject = 'a', stream = 'A', twin = 'faro'}]\n"
+ENTRIES = """\
+publish.subjects = [{subject = 'jobs', stream = 'JOBS', durable = true, readers = [7, 'faro']}]
+subscribe.subjects = [{subject = 'a', stream = 'A', twin = 'faro'}, {subject = 'a', stream = 'A', twin = 7}]
+subscribe.buckets = [{bucket = 'photos', twin = 'faro'}, {bucket = 'reports', twin = 7}]
+"""
+
+
+@pytest.fixture
+def write(tmp_path):
+    def write(entries, top=""):
+        path = tmp_path / "gateway.toml"
+        path.write_text(f"relay = 'ws://127.0.0.1:{CLOSED}'\ndata = '{tmp_path}'\n{top}\n[bridge]\n{entries}")
+        return BridgeFile(path, {"mnemonic": new_secret()})
+
+    return write
+
+
+def bridge_of(file):
+    return RunningBridge(file.named.read, file.identity(), None, names=file.named)
+
+
+def test_the_other_entries_stay_and_the_name_grants_nothing(write):
+    settings = write(ENTRIES).named.read()
+    assert [one.twin for one in (*settings.subscribe, *settings.buckets.subscribe)] == [7, 7]
+    assert settings.publish == (Publication("jobs", "JOBS", frozenset({7}), durable=True, awaits_reader=True),)
+    assert [one.label.split()[-1] for one in settings.waiting] == ["jobs", "a", "photos"]
+    assert settings.permits(7, MESSAGES)
+    assert not write(ENTRIES, "deny = ['faro:*']").named.read().permits(7, MESSAGES)
+
+
+def test_the_name_of_a_partners_site_grants_nothing_either():
+    readers = TwinSet(frozenset({7, 99}), frozenset({LiveSet("hq@acme"), LiveSet("faro@acme")}))
+    settings = BridgeSettings(publish=(Publication("jobs", "JOBS", readers, durable=True),))
+    (publication,) = without_placeholders(settings, {99: "faro@acme"}).publish
+    assert listed(publication.readers) == [7, "hq@acme"]
+
+
+async def test_the_status_shows_the_wait_until_the_name_is_resolved(write):
+    file = write(SUBSCRIPTION)
+    await file.named.resolve()
+    running = bridge_of(file)
+    status = running._bridge.status()
+    (problem,) = [one for one in status["problems"] if one["code"] == "name_unknown"]
+    assert problem["cause"].startswith("the subscription a waits for the site name faro")
+    assert str(CLOSED) in problem["cause"]
+    assert problem["cause"] in problems(status)
+    write(SUBSCRIPTION, "names = {faro = 5}")
+    assert await file.named.resolve()
+    running.reload()
+    assert running._bridge.status()["waiting_entries"] == []
+    assert running._bridge.settings.subscribe[0].twin == 5
+
+
+def test_a_standby_whose_only_entry_waits_still_has_nats_for_its_lease(write):
+    assert bridge_of(write(f"standby = true\n{SUBSCRIPTION}"))._bridge.settings.needs_nats
+
+
+async def test_a_pinned_name_keeps_its_twin_if_its_lookup_never_gets_a_turn(write, monkeypatch):
+    named = write(SUBSCRIPTION).named
+    async with named._site_names(named.outline()[0]) as names:
+        await names._registry.name_pins().check("faro", Twin(5, bytes(32), frozenset(), None))
+    monkeypatch.setattr("rmb_peer.registry.configured_names.LOOKUPS_MAX", 0)
+    monkeypatch.setattr("rmb_peer.registry.configured_names.LOOKUP_S_MAX", 0)
+    assert await named.resolve()
+    assert named.read().subscribe[0].twin == 5
+    assert named.problems() == []
