@@ -190,7 +190,13 @@ class BridgeSettings:
             buckets = replace(buckets, publish=others.publish, subscribe=others.subscribe, login=login)
         nats = other.nats if self._lease_servers in ((), other.nats.servers) else self.nats
         return replace(
-            self, publish=other.publish, subscribe=other.subscribe, waiting=other.waiting, buckets=buckets, rules=other.rules, nats=nats
+            self,
+            publish=other.publish,
+            subscribe=other.subscribe,
+            waiting=other.waiting,
+            buckets=buckets,
+            rules=other.rules,
+            nats=nats,
         )
 
     def permits(self, twin: int, command: str) -> bool:
