@@ -20,10 +20,10 @@ async def warn_while_open(redis_url: str, command: str) -> None:
     advice = None
     async with open_redis(redis_url) as redis:
         while True:
-            # The service reports failures of Redis. Gateways before 0.5.0 do not publish their rules.
+            # The service reports failures of Redis. A gateway publishes no rules while it starts, or before 0.5.0.
             with suppress(*AWAY, ValueError, LookupError, TypeError):
                 published = orjson.loads(await redis.get(STATUS_LIVE) or b"{}")["access"]
-                before, advice = advice, restricting_rule(published, command)
+                before, advice = advice, published and restricting_rule(published, command)
                 if advice and not before:
                     text = "every site that no rule denies may connect to this service"
                     event(get_logger("serve"), logging.WARNING, text, command=command, advice=advice)
