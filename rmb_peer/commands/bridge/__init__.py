@@ -193,7 +193,8 @@ def _execute(arguments: argparse.Namespace, file: "BridgeFile") -> int:
     if site_names:
         asyncio.run(named.resolve())
         settings = named.read()
-    if settings.waiting and arguments.what != "run":
+    is_for_one_source = arguments.what == "confirm" and arguments.source
+    if settings.waiting and arguments.what != "run" and not is_for_one_source:
         name = settings.waiting[0].name
         advice = "see `rmb-peer peers`, or use [names]"
         complain(PROG, f"cannot resolve the site name {name} ({named.why_unresolved(name)}): {advice}")
