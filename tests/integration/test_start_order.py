@@ -15,7 +15,6 @@ import pytest
 from rmb_peer.commands.systemd.programs import BRIDGE, FORWARD, GATEWAY, KINDS, PROXY, PX, RELAY, SERVE, TUNNELS, WORKER
 from rmb_peer.px.api.socket_client import connected
 from rmb_peer.px.settings import read_settings
-from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.sdk import CallError, Client
 from tests.support.bridges import sides
 from tests.support.nats import make_stream
@@ -26,7 +25,7 @@ from tests.support.px_members import cluster_files
 from tests.support.s3 import contents, login_of, s3_server, s3_store
 from tests.support.services import valkey
 from tests.support.tcp_proxy import TcpProxy
-from tests.support.units import Supervised
+from tests.support.units import Supervised, stop
 from tests.support.waiting import PATIENCE_S, until, until_slowly
 
 pytestmark = pytest.mark.slow
@@ -157,7 +156,8 @@ async def test_sites_and_their_relay_start_in_reverse_order_twice(servers, tmp_p
                 await proxy.open()
             await check_work(servers, ports, boot)
             for stage in started:
-                await end_tasks(stage)
+                await stop(stage)
+        assert not [service.kind.name for stage in stages for service in stage if service.has_traceback()]
         for proxy in servers.proxies.values():
             await proxy.close()
 
@@ -172,4 +172,4 @@ async def test_a_px_member_starts_before_its_quorum_twice():
                 await until(socket.exists)
                 async with connected(socket) as member:
                     assert await member.submit("test", boot, [b"message"]) == [boot]
-                await end_tasks(started)
+                await stop(started)

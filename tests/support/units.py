@@ -19,6 +19,13 @@ _NUMBERS = count()
 _PROGRAMS = {"rmb-peer": ("-m", "rmb_peer"), "rmb-relay": ("-m", "relay")}
 
 
+async def stop(services: Sequence[asyncio.Task[None]]) -> None:
+    """Stop the services whose tasks `Supervised.start` has returned, and wait until their programs have exited."""
+    for task in services:
+        task.cancel()
+    await asyncio.wait(services)
+
+
 class Supervised:
     """One service, which runs in `folder` and keeps its log there. A worker's `words` are those of Python."""
 
@@ -46,6 +53,10 @@ class Supervised:
         """Wait until the log since `start` contains `text`."""
         await until(lambda: text in self._log.read_text())
 
+    def has_traceback(self) -> bool:
+        """Return whether the log since `start` shows an unhandled exception."""
+        return "Traceback" in self._log.read_text()
+
     async def _supervise(self) -> None:
         with TemporaryDirectory() as short, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices:
             notices.bind(f"{short}/notify")
@@ -58,7 +69,7 @@ class Supervised:
                 raise AssertionError(f"{self.kind.name} stays down after exit code {code}")
             finally:
                 loop.remove_reader(notices)
-                print(f"{self._log}:\n{self._log.read_text()[-3000:]}")
+                print(f"{self._log}:\n{self._log.read_text()}")
 
     def _read_notice(self, notices: socket.socket) -> None:
         self._has_tried |= b"READY=1" in notices.recv(4096)
