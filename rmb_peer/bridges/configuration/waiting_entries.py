@@ -30,10 +30,10 @@ def _waiting(settings: BridgeSettings, names: Mapping[int, str]) -> Iterator[Wai
         for name in _awaited_readers(publication, names):
             yield WaitingEntry(name, f"the durable publication {publication.subject}", needs_nats=True)
     for subscription in settings.subscribe:
-        if subscription.twin in names:
+        if subscription.twin is not None and subscription.twin in names:
             yield WaitingEntry(names[subscription.twin], f"the subscription {subscription.subject}", needs_nats=True)
     for bucket in settings.buckets.subscribe if settings.buckets else ():
-        if bucket.twin in names:
+        if bucket.twin is not None and bucket.twin in names:
             yield WaitingEntry(names[bucket.twin], f"the subscription {bucket.remote}", needs_nats=False)
 
 
