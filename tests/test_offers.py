@@ -1,7 +1,7 @@
 """Each command that a problem offers, and that changes something, has a test that runs the printed text.
 
 The test causes the problem and, if there can be one, an unrelated item of the same kind. The command must end the
-problem, and leave that item. The bridge's problems are not covered.
+problem, and leave that item.
 """
 
 import ast
@@ -37,6 +37,11 @@ TESTED = {
         "rmb-relay rename": _NETWORK,
         "rmb-relay twins resume": _NETWORK,
     },
+    "rmb_peer/bridges/objects/subscriber.py": {"rmb-peer bridge check --repair": "bridges/test_bucket_commands.py"},
+    "rmb_peer/bridges/problems.py": {
+        "rmb-peer bridge confirm": "bridges/test_stream_commands.py",
+        "rmb-peer bridge confirm --bucket": "bridges/objects/test_offered_confirmations.py",
+    },
     "rmb_peer/endpoint/relay_follower.py": {"rmb-peer twin update --config": _MEMBERSHIP},
     "rmb_peer/gateway/monitoring/held_back.py": {
         "rmb-peer cancel --retries": _CANCELLATIONS,
@@ -68,7 +73,8 @@ TESTED = {
 """For each source file: its commands up to their first flag or argument, and the test file that runs each."""
 
 READING = re.compile(
-    r"(rmb-peer|rmb-relay|px) (doctor|history|queues|relays|sites|(px )?status|where|\w+ (list|show|--help)( --\w+)?)"
+    r"(rmb-peer|rmb-relay|px) "
+    r"(doctor|history|peers|queues|relays|sites|(px |bridge )?status|where|\w+ (list|show|--help)( --\w+)?)"
 )
 
 PROCEDURES = {
@@ -91,14 +97,13 @@ OF_REDIS = {"CLUSTER FORGET", "SENTINEL RESET", "valkey-cli --cluster"}
 
 _HAS_PROBLEMS = re.compile(r"\b(Problem|notice)\(|def \w*problems\(|\b_?ADVICE =")
 _OTHER_TEXTS = (
-    "rmb_peer/bridges/",
     "rmb_peer/commands/",
     "rmb_peer/http/",
     "rmb_peer/registry/tfchain/registry.py",
     "relay/commands/",
     "relay/settings/",
 )
-"""The bridge, and modules whose commands are in errors or help texts."""
+"""Modules whose commands are in errors or help texts."""
 
 _COMMAND = re.compile(
     r"(?:rmb-peer|rmb-relay|(?:redis|valkey)-cli|(?:(?<=`)|(?<=: )|(?<=run ))px)"

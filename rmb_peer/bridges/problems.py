@@ -81,7 +81,7 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             yield Problem("copy_outdated", Severity.WARNING, cause, remedy)
         if count := entry.get("kept"):
             cause = f"{entry['local_bucket']} keeps {count} objects that the source lacks, as after a restore"
-            command = f"rmb-peer bridge confirm --bucket {entry['local_bucket']}"
+            command = confirm_command(entry["source"], entry["bucket"])
             remedy = f"to keep them, copy them back to the source; `{command}` deletes what may be their last copy"
             yield Problem("objects_kept", Severity.WARNING, cause, remedy)
         if subjects := entry.get("only_mirrored"):
@@ -96,6 +96,11 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
                 "`bridge rewind --to all` copies a KV bucket's values again; upgrade an older publisher"
             )
             yield Problem("keys_unequal", Severity.WARNING, cause, remedy)
+
+
+def confirm_command(source: str, remote_bucket: str) -> str:
+    """Return the command that confirms the deletions of exactly one bucket subscription."""
+    return f"rmb-peer bridge confirm --bucket {remote_bucket} --source {source.removeprefix('twin ')}"
 
 
 def _distinct(status: dict[str, Any], field: str) -> list[str]:

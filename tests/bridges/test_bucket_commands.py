@@ -14,6 +14,7 @@ from tests.bridges.test_app import relay
 from tests.bridges.test_buckets import settings, settings_text
 from tests.support.bridge_programs import running
 from tests.support.objects import becomes
+from tests.support.offers import offered
 from tests.support.s3 import contents, s3_server, s3_store
 from tests.support.waiting import until
 
@@ -57,7 +58,12 @@ async def test_an_operator_checks_repairs_and_confirms(tmp_path, relay, capsys):
                 await store.put("into", "a", b"x")
                 code, (result,) = await command("check")
                 assert (code, result["objects"], result["differences"]) == (3, 4, [{"key": "a", "state": "replaced"}])
-                code, (result,) = await command("check", "--repair")
+
+                def error():
+                    return reader.status()["buckets"]["subscribed"][0]["last_error"]
+
+                await until(lambda: "replaced" in error())
+                code, (result,) = await command(*offered(error(), "rmb-peer bridge check --repair")[2:])
                 assert (code, result["objects"], result["repaired"]) == (0, 5, 1)
                 await becomes(store, "into", source)
 

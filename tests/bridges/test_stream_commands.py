@@ -1,7 +1,6 @@
 """The optional settings of stream entries, and the operator commands of a running bridge."""
 
 import asyncio
-import shlex
 
 import pytest
 
@@ -19,6 +18,7 @@ from rmb_peer.commands.bridge import build_parser, control
 from rmb_peer.protocol.errors import BadRequest
 from tests.support.bridge_programs import running, two_clusters
 from tests.support.nats import make_stream
+from tests.support.offers import offered
 from tests.support.waiting import until
 
 
@@ -119,9 +119,9 @@ async def test_the_command_that_a_warning_offers_deletes_the_kept_keys(tmp_path,
                     return [one.remedy for one in state_problems(shop.status()) if one.code == "keys_unequal"]
 
                 await until(remedies)
-                keeping, _, rest = remedies()[0].partition("`rmb-peer bridge ")
-                assert keeping.startswith("to keep a value")
-                arguments = build_parser().parse_args([*shlex.split(rest.partition("`")[0]), "--config", __file__])
+                assert remedies()[0].startswith("to keep a value")
+                words = offered(remedies()[0], "rmb-peer bridge confirm")
+                arguments = build_parser().parse_args([*words[2:], "--config", __file__])
                 assert control.is_for_stream(arguments)
                 await asyncio.to_thread(control.send, b.folder, arguments)
                 assert "deleted or repaired 1 keys; 0 are still kept" in capsys.readouterr().out

@@ -153,7 +153,7 @@ class ChangeFeed:
         return is_listed and self.has_reached_end
 
     async def _review(self) -> None:
-        if self._needs_review and self._deletions is not None:
+        if self._deletions is not None and (self._needs_review or self._deletions.awaits_successors):
             await asyncio.to_thread(self._deletions.review, time.time())
         self._needs_review = False
 

@@ -2,15 +2,17 @@
 
 A deletion is first stored as pending. The pending deletions are then counted together with the deletions of the last
 hour. If the sum is within the limit, all pending deletions run. Otherwise they are held, and so is every later
-deletion.
+deletion. A percentage omits those that have a successor (`successors.py`).
 """
 
 import sqlite3
+from collections.abc import Container
 
 from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.subscriber_db import HELD, IS_KEPT, PENDING, WANTED
+from rmb_peer.bridges.objects.successors import Successors, find_successors
 
 WINDOW_MINUTES = 60
 
@@ -29,17 +31,22 @@ class Deletions:
     Attributes:
         limit: the effective limit, if any.
         held: how many deletions wait for `confirm`.
+        awaits_successors: whether a download can change the result of the last review.
     """
 
-    def __init__(self, database: Database, subscription: int, wanted: BucketSubscription) -> None:
+    def __init__(
+        self, database: Database, subscription: int, wanted: BucketSubscription, failing: Container[int] = ()
+    ) -> None:
         """Set up the `max-delete` safeguard for one bucket subscription, with the state saved in `database`.
 
         Deletions that waited for the operator's confirmation keep waiting. If the limit has changed, all deletions not
-        yet executed are checked against the new limit instead.
+        yet executed are checked against the new limit instead. `failing` has the rows of the failing downloads.
         """
         self._database = database
         self._id = subscription
         self._follows_deletion = wanted.follows_deletion
+        self._failing = failing
+        self.awaits_successors = False
         self.limit = wanted.delete_limit
         setting = "" if self.limit is None else str(self.limit)
         with database.change() as rows:
@@ -51,7 +58,7 @@ class Deletions:
             if stored != setting:
                 rows.execute("INSERT OR REPLACE INTO delete_limits VALUES (?, ?, 0)", (self._id, setting))
                 self._move(rows, *((WANTED, PENDING) if setting else (PENDING, WANTED)))
-            self.held = self._pending(rows) if is_holding and stored == setting else 0
+            self.held = len(self._pending(rows)) if is_holding and stored == setting else 0
 
     def review(self, now_s: float) -> None:
         """Allow the pending deletions to run, or hold them for the operator if they exceed the `max-delete` limit.
@@ -63,6 +70,11 @@ class Deletions:
         minute = int(now_s // 60)
         with self._database.change() as rows:
             pending = self._pending(rows)
+            successors = Successors()
+            if pending and self.limit.is_percent and self.limit.amount:
+                successors = find_successors(rows, self._id, pending, self._failing)
+            undecided = len(successors.coming)
+            counted = len(pending) - len(successors.stored) - undecided
             rows.execute(
                 "DELETE FROM recent_deletions WHERE subscription = ? AND abs(minute - ?) > ?",  # the clock may go back
                 (self._id, minute, WINDOW_MINUTES),
@@ -72,16 +84,19 @@ class Deletions:
                 " count FROM totals WHERE subscription = :id AND state = :state",
                 {"id": self._id, "state": HELD},
             ).fetchone()
-            if pending and (self.held or self.limit.is_exceeded(recent + pending, recent + pending + kept)):
-                self._hold(rows, pending)
+            self.awaits_successors = successors.are_queued
+            deleted = recent + counted
+            if counted and (self.held or self.limit.is_exceeded(deleted, deleted + undecided + kept)):
+                self._hold(rows, len(pending))
                 return
-            if pending:
+            if counted:
                 rows.execute(
                     "INSERT INTO recent_deletions VALUES (?, ?, ?)"
                     " ON CONFLICT (subscription, minute) DO UPDATE SET count = count + excluded.count",
-                    (self._id, minute, pending),
+                    (self._id, minute, counted),
                 )
             self._move(rows, PENDING, WANTED)
+            rows.executemany("UPDATE objects SET state = ? WHERE id = ?", ((PENDING, row) for row in successors.coming))
             self._hold(rows, 0)
 
     def confirm(self) -> int:
@@ -93,20 +108,21 @@ class Deletions:
             if not self.held:
                 query = f"UPDATE objects SET state = ?, reason = '' WHERE subscription = ? AND {IS_KEPT}"  # noqa: S608
                 return rows.execute(query, (WANTED, self._id)).rowcount
-            released = self._pending(rows)
+            released = len(self._pending(rows))
             self._move(rows, PENDING, WANTED)
             rows.execute("DELETE FROM recent_deletions WHERE subscription = ?", (self._id,))
             self._hold(rows, 0)
         return released
 
-    def _pending(self, rows: sqlite3.Connection) -> int:
-        """Count the local copies whose deletion is on hold.
+    def _pending(self, rows: sqlite3.Connection) -> dict[int, bytes]:
+        """Return the content hashes of the local copies whose deletion is on hold, by row id.
 
         The publisher has deleted these objects. The copies wait until the `max-delete` limit or an operator allows
         their deletion.
         """
-        query = "SELECT key FROM objects WHERE subscription = ? AND state = ? AND held_etag IS NOT NULL"
-        return sum(self._follows_deletion(key) for (key,) in rows.execute(query, (self._id, PENDING)))
+        query = "SELECT id, key, held_root FROM objects WHERE subscription = ? AND state = ? AND held_etag IS NOT NULL"
+        found = rows.execute(query, (self._id, PENDING))
+        return {row: root for row, key, root in found if self._follows_deletion(key)}
 
     def _move(self, rows: sqlite3.Connection, old: int, new: int) -> None:
         rows.execute(

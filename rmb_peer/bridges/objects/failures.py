@@ -61,6 +61,7 @@ class Failures:
     Attributes:
         stuck: the objects that could not be fetched or deleted, by database row id.
         standstills: the failing downloads by database row id, and the failing lanes by their sizes.
+        unfetched: the downloads whose latest failure was not the target's, by database row id.
         restarts: how many downloads in a row a newer version has cut short, by database row id.
         feed: why the bucket's changes cannot be read from its publisher.
         sidecar: why the last failed write of a sidecar (the file with an object's hash or hash tree) failed.
@@ -71,6 +72,7 @@ class Failures:
         self._counts = counts
         self.stuck: dict[int, Failure] = {}
         self.standstills = Standstills()
+        self.unfetched: dict[int, PendingObject] = {}
         self.restarts: Counter[int] = Counter()
         self.feed = STARTING
         self.sidecar = ""
@@ -79,13 +81,17 @@ class Failures:
         self._progress: Hashable = None
         self._moved_s = time.monotonic()
 
-    def failed(self, why: str, *objects: PendingObject) -> None:
-        """Record that these objects could not be fetched or deleted."""
+    def failed(self, why: str, *objects: PendingObject, at_target: bool = False) -> None:
+        """Record that these objects could not be fetched or deleted. `at_target` means that the S3 server failed."""
         why = short(why)
         is_new = len(self.stuck) < STUCK_MAX and all(one.reason != why for one in self.stuck.values())
         for one in objects:
             if one.id in self.stuck or len(self.stuck) < STUCK_MAX:
                 self.stuck[one.id] = Failure(one.key, why, time.monotonic())
+            if one.size and not at_target:
+                self.unfetched[one.id] = one
+            else:
+                self.unfetched.pop(one.id, None)
             if one.size:
                 self.standstills.failed(one.id, time.monotonic())
                 self.standstills.failed(_lane_of(one.size), time.monotonic())
@@ -178,6 +184,7 @@ class Failures:
         for row in rows:
             self.stuck.pop(row, None)
             self.standstills.end(row)
+            self.unfetched.pop(row, None)
             self.restarts.pop(row, None)
             self._retries.pop(row, None)
 

@@ -87,7 +87,10 @@ class Operations:
             return self._progress()
         if command not in ("check", "confirm"):
             raise BadRequest(f"unknown command {command!r}")
-        chosen = {one: subscriptions[one] or self._stopped(one) for one in select(subscriptions, request.get("bucket"))}
+        selected = select(subscriptions, request.get("bucket"))
+        if source := request.get("source"):
+            selected = _of_source(selected, request.get("bucket"), str(source))
+        chosen = {one: subscriptions[one] or self._stopped(one) for one in selected}
         if command == "confirm":
             return await _confirm(chosen)
         self._checking = [(one, one.comparison.listed) for one in chosen.values() if one is not None]
@@ -119,6 +122,16 @@ def select(subscriptions: Iterable[BucketSubscription], bucket: str | None) -> S
     return chosen
 
 
+def _of_source(selected: Sequence[BucketSubscription], bucket: str | None, source: str) -> list[BucketSubscription]:
+    """Narrow `selected` to a publisher's id or key. With its remote bucket, that names exactly one subscription."""
+    source = source.lower().removeprefix("0x").removeprefix("twin ")
+    named = [one for one in selected if one.source.removeprefix("twin ") == source]
+    chosen = named or [one for one in selected if str(one.twin) == source]
+    if not chosen:
+        raise BadRequest(f"no subscription of that bucket has the source {source}: see `rmb-peer bridge status`")
+    return [one for one in chosen if one.remote == bucket] or chosen
+
+
 @asynccontextmanager
 async def without_bridge(settings: BucketSettings, data: Path) -> AsyncIterator[Operations]:
     """Open a stopped bridge's database in the directory `data`, and yield an object that runs operator commands on it.
@@ -143,16 +156,23 @@ async def _confirm(chosen: dict[BucketSubscription, Subscription | None]) -> dic
     """Release what `max-delete` holds. Only if it holds nothing, release the copies that are kept after a restore."""
     holding = {wanted: one for wanted, one in chosen.items() if one is not None and one.deletions.held}
     total = 0
+    released = []
     for wanted, one in (holding or chosen).items():
         if one is not None and (count := await asyncio.to_thread(one.deletions.confirm)):
             event(_LOG, logging.WARNING, "deletions confirmed", bucket=wanted.local, count=count)
             total += count
+            released.append(_names(wanted) | {"confirmed": count})
             one.refresh()
-    return {"message": f"confirmed {total} deletions" if total else "no deletion is held", "confirmed": total}
+    message = f"confirmed {total} deletions" if total else "no deletion is held"
+    return {"message": message, "confirmed": total, "subscriptions": released}
+
+
+def _names(wanted: BucketSubscription) -> dict[str, Any]:
+    return {"source": wanted.source, "bucket": wanted.remote, "local_bucket": wanted.local}
 
 
 async def _check(wanted: BucketSubscription, one: Subscription | None, is_repair: bool) -> dict[str, Any]:
-    result: dict[str, Any] = {"source": wanted.source, "bucket": wanted.remote, "local_bucket": wanted.local}
+    result = _names(wanted)
     result |= dict.fromkeys(("objects", MISSING, REPLACED, "wanted", "left_out", "held_deletions"), 0)
     result |= {"differences": [], "error": ""}
     if one is None:

@@ -12,7 +12,7 @@ import zlib
 from array import array
 from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import compress
@@ -262,7 +262,9 @@ class Publisher:
             excluded += len(listed) - len(page)
             changed, unchanged = await asyncio.to_thread(bucket.compare, page)
             seen.extend(unchanged)
-            for key in self._problems.due({key: page[key] for key in changed}, time.monotonic()):
+            versions = {key: page[key] for key in changed}
+            await self._rebuilds.check_objects(versions)
+            for key in self._problems.due(versions, time.monotonic()):
                 await self._hash(key, page[key], self._large)
         # A new log knows earlier objects only by their sidecars. The server may have them without listing them.
         earlier = filter(publication.publishes, self._sidecars.take_unused(self.hashing))
@@ -274,6 +276,7 @@ class Publisher:
         if bucket.rebuilds:  # this listing may be of the former bucket
             return
         self._listed_at = through
+        self._rebuilds.warn_without_date()
         await asyncio.to_thread(bucket.forget_gone)
         self._excluded = excluded
         self._problems.expire(listings.began_s)
@@ -322,8 +325,13 @@ class Publisher:
         except StoreError as error:
             self._unreadable(key, None, error)
             return False
+        if key.endswith("/") and not version.size:  # SeaweedFS finds any folder, even one without a marker
+            with suppress(StoreError):
+                await self._store.confirm_absence(self.bucket.name, key)
+                return True
         changed, _ = self.bucket.compare({key: version})
         if changed:
+            await self._rebuilds.check_objects({key: version})
             await self._hash(key, version, self._large_checked)
         return False
 

@@ -162,6 +162,20 @@ class PublishedBucket:
         changed = [key for key, version in page.items() if known.get(key, (0, None))[1] != version]
         return changed, [known[key][0] for key in page if key in known]
 
+    def backdated(self, found: Mapping[str, Version]) -> dict[int, str]:
+        """Return the keys in `found` whose version is another and older one than in the log, by change number."""
+        with self._database.look() as rows:
+            known = rows.execute(
+                "SELECT number, key, etag, modified_ns FROM objects"
+                " WHERE bucket = ? AND root != ? AND key IN (SELECT value FROM json_each(?))",
+                (self._id, GONE, json.dumps(list(found))),
+            )
+            return {
+                number: key
+                for number, key, etag, modified_ns in known
+                if found[key].modified_ns < modified_ns and found[key].etag != etag
+            }
+
     def unseen(self, seen: Iterable[int], through: int) -> list[str]:
         """Return the keys of recorded objects that an S3 listing did not find. They may have been deleted.
 

@@ -35,6 +35,7 @@ from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.failures import STARTING, Failure, Failures, lane_sizes
 from rmb_peer.bridges.objects.lane import RETRY_S_FIRST, Lane
+from rmb_peer.bridges.objects.last_copies import LastCopies
 from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.multipart_fetch import LargeFetch, Superseded
 from rmb_peer.bridges.objects.ownership import FOREIGN, KeyInUse, Ownership
@@ -43,6 +44,7 @@ from rmb_peer.bridges.objects.sidecars import Sidecars
 from rmb_peer.bridges.objects.sources import Archived, Ask, NotFetched, NotThere, Sources
 from rmb_peer.bridges.objects.subscriber_db import OUTDATED, PendingObject, SubscribedBucket
 from rmb_peer.bridges.objects.transfer import BATCH_BYTES, TransferContext
+from rmb_peer.bridges.problems import confirm_command
 from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.s3.headers import has_headers
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
@@ -139,7 +141,8 @@ class BucketFollower:
             self.rate,
             ByteRateLimiter(within=pace),
         )
-        self.deletions = Deletions(database, notes.id, wanted)
+        self.deletions = Deletions(database, notes.id, wanted, self.failures.stuck)
+        self._last_copies = LastCopies(database, notes.id)
         self.feed = ChangeFeed(
             self.sources, notes, self._wake, deletions=self.deletions, needs_fresh=single_run is not None,
             metered=metered and single_run is None,
@@ -193,15 +196,13 @@ class BucketFollower:
         listing = self.feed.listing
         # A publisher that cannot list its bucket announces nothing more, so waiting would not help.
         is_known = self.has_caught_up or (listing is not None and bool(listing.trouble) and self.feed.has_all_so_far)
-        is_idle = is_known and not self._has_backlog() and not self._busy
+        is_idle = is_known and not self.deletions.awaits_successors and not self._has_backlog() and not self._busy
         return is_idle and self.sidecars.is_idle and self.audit.verified_s is not None
 
     @property
     def last_error(self) -> str:
         """The errors that keep the local bucket from being verifiably in sync with the source; empty if none."""
         listing = self.feed.listing
-        held = self.deletions.held
-        replaced = self.audit.latest.counts[REPLACED]
         if not self.notes.totals().wanted:
             self._lost_count = 0
         if self.failures.sidecar and not self.notes.without_sidecar(0, 1):
@@ -214,15 +215,23 @@ class BucketFollower:
         errors = [of_feed, self.audit.error, stuck, self.failures.sidecar, *mirrors]
         if self._lost_count:
             errors.append(f"{self._lost_count} objects were lost from the local bucket and are being fetched again")
-        if held:
-            remedy = "to keep the objects, copy them back to the source; to delete them, run `rmb-peer bridge confirm`"
-            errors.append(f"{held} deletions exceed max-delete = {self.deletions.limit}: {remedy}")
-        if replaced:
-            errors.append(f"{replaced} objects were replaced in the local bucket: run `rmb-peer bridge check --repair`")
         if self.failures.feed == STARTING:
             return self.audit.error if self.audit.is_bucket_missing else STARTING
         causes = set(errors) - {stuck, *mirrors} if of_feed else errors  # downloads stop without the publisher
-        return summary_of(short("; ".join(filter(None, errors))), [of_feed, *causes])
+        text = short("; ".join(filter(None, errors)))
+        offers = list(self._offers())  # a shortened command would select other subscriptions too
+        return summary_of("; ".join(filter(None, (text, *offers))), [of_feed, *causes, *offers])
+
+    def _offers(self) -> Iterator[str]:
+        """Yield the errors that an operator's command ends."""
+        policy = self.subscription
+        if held := self.deletions.held:
+            command = confirm_command(policy.source, policy.remote)
+            remedy = f"to keep the objects, copy them back to the source; to delete them, run `{command}`"
+            yield f"{held} deletions exceed max-delete = {self.deletions.limit}: {remedy}"
+        if replaced := self.audit.latest.counts[REPLACED]:
+            command = f"rmb-peer bridge check --repair --bucket {policy.local}"
+            yield f"{replaced} objects were replaced in the local bucket: run `{command}`"
 
     @property
     def stuck(self) -> list[Failure]:
@@ -393,7 +402,7 @@ class BucketFollower:
         try:
             yield
         except (NotFetched, StoreError, OSError) as error:
-            self.failures.failed(str(error), *objects)
+            self.failures.failed(str(error), *objects, at_target=isinstance(error, StoreError))
         except Superseded:
             self.failures.superseded(*objects)
             self._wake()
@@ -414,7 +423,20 @@ class BucketFollower:
             return set()
         self._review_standstills()
         awaited = self.failures.awaited(self.feed.responded_s)
-        return await asyncio.to_thread(self.notes.waiting_deletions, batch, *awaited)
+        unfetched = dict(self.failures.unfetched)
+        waiting = await asyncio.to_thread(self.notes.waiting_deletions, batch, *awaited)
+        passing = [one for one in batch if one.root == GONE and one.id not in waiting]
+        if passing and unfetched:
+            waiting |= await asyncio.to_thread(self._spare_last_copies, passing, unfetched)
+        return waiting
+
+    def _spare_last_copies(self, deletions: Sequence[PendingObject], unfetched: dict[int, PendingObject]) -> set[int]:
+        """Return the row ids of the `deletions` whose copies stay for the failing downloads `unfetched`."""
+        keys = self._last_copies.keys_for(unfetched[row] for row in self.notes.still_wanted(unfetched))
+        spared = [one for one in deletions if one.key in keys]
+        for one in spared:
+            self.notes.renew_wait(one)  # the source may replace the failing object with the next backup
+        return {one.id for one in spared}
 
     def _claim(self, one: PendingObject, claims: ExitStack) -> bool:
         """Mark the content hash of the object `one` as being downloaded by the caller, until `claims` is closed.
@@ -494,7 +516,7 @@ class BucketFollower:
             if outboard and self.subscription.wants_sidecars(one.size):
                 await self._store.put(self.subscription.local, outboard_key(key), outboard)
         except StoreError as error:
-            self.failures.failed(str(error), one)
+            self.failures.failed(str(error), one, at_target=True)
             self.failures.postpone(one, error)
             return None
         self.rate.add(time.monotonic(), len(content))

@@ -395,6 +395,10 @@ class SubscribedBucket:
             and 0 < first <= self._awaited.setdefault((one.id, one.number), max(one.number, self.number))
         }
 
+    def renew_wait(self, deletion: PendingObject) -> None:
+        """Make `deletion` wait also for the downloads that are known at its next turn."""
+        self._awaited.pop((deletion.id, deletion.number), None)
+
     def outstanding(self, after_key: str) -> list[PendingObject]:
         """Return up to 100 objects after `after_key` that are still to be fetched or deleted, in key order.
 
@@ -502,8 +506,14 @@ class SubscribedBucket:
             )
 
     def kept(self) -> int:
-        """Count the copies that are kept after a restore, although the source lacks them."""
-        query = f"SELECT count(*) FROM objects INDEXED BY kept WHERE subscription = ? AND {IS_KEPT}"  # noqa: S608
+        """Count the copies that are kept after a restore, although the source lacks them.
+
+        Folder markers do not count: they have no content, and S3 tools do not copy them back.
+        """
+        query = (
+            f"SELECT count(*) FROM objects INDEXED BY kept WHERE subscription = ? AND {IS_KEPT}"  # noqa: S608
+            " AND (held_size OR key NOT LIKE '%/')"
+        )
         with self._database.look() as rows:
             return int(rows.execute(query, (self.id,)).fetchone()[0])
 

@@ -274,6 +274,13 @@ class S3Store:
         """Return a bucket's creation date in Unix milliseconds, or 0 if the server does not name it."""
         return await self._call(partial(created_ms, bucket), bucket)
 
+    async def has_versions(self, bucket: str, key: str) -> bool:
+        """Return whether the bucket is or was versioned. If the server does not say, the object `key` decides."""
+        try:
+            return "Status" in await self._call(lambda s3: s3.get_bucket_versioning(Bucket=bucket), bucket)
+        except (AccessDenied, _Unsupported):
+            return "VersionId" in await self._call(lambda s3: s3.head_object(Bucket=bucket, Key=key), bucket, key)
+
     async def confirm_absence(self, bucket: str, key: str) -> None:
         """Raise `StoreError` unless a listing shows that the bucket exists and lacks the object `key`."""
         await self._call(partial(confirm_absence, bucket, key), bucket)

@@ -59,7 +59,7 @@ _COMMANDS = {
         ("", "--bucket reports --repair", "--json | jq '.[].differences'"),
     ),
     "confirm": (
-        "delete the S3 objects that are held or kept; with --stream, --subject or --source, the kept KV keys",
+        "delete the S3 objects that are held or kept; with --stream, --subject or only --source, the kept KV keys",
         ("", "--bucket reports"),
     ),
     "rewind": (
@@ -186,9 +186,9 @@ def _execute(arguments: argparse.Namespace, file: "BridgeFile") -> int:
 
         return show_status(settings, arguments.json, local_names=file.local_names(), name=file.own_name())
     setup_logging(arguments.debug, arguments.log_format)
+    if arguments.what in ("confirm", *control.FLAGS) and names_a_site(arguments.source):
+        arguments.source = str(asyncio.run(named.id_of(arguments.source)))
     if control.is_for_stream(arguments):
-        if names_a_site(arguments.source):
-            arguments.source = str(asyncio.run(named.id_of(arguments.source)))
         return control.send(settings.data, arguments)
     if site_names:
         asyncio.run(named.resolve())
@@ -197,7 +197,7 @@ def _execute(arguments: argparse.Namespace, file: "BridgeFile") -> int:
         from rmb_peer.commands.bridge.check import check, confirm
 
         if arguments.what == "confirm":
-            return confirm(settings, arguments.bucket, arguments.json)
+            return confirm(settings, arguments.bucket, arguments.json, arguments.source)
         return check(settings, file.identity, arguments.bucket, repair=arguments.repair, as_json=arguments.json)
     if arguments.what == "sync":
         from rmb_peer.commands.bridge.sync import sync

@@ -26,7 +26,7 @@ _Execute = Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]
 _FAULTS = ("missing", "replaced", "wanted", "held_deletions", "error")
 
 
-def confirm(settings: "BridgeSettings", bucket: str | None, as_json: bool) -> int:
+def confirm(settings: "BridgeSettings", bucket: str | None, as_json: bool, source: str | None = None) -> int:
     """Run `bridge confirm`: approve the S3 object deletions that the bridge has held back. Return the exit code.
 
     A bridge holds deletions back when their number exceeds the setting `max-delete`.
@@ -37,12 +37,16 @@ def confirm(settings: "BridgeSettings", bucket: str | None, as_json: bool) -> in
 
     async def send() -> dict[str, Any]:
         async with _executor(settings) as execute:
-            return await execute({"command": "confirm", "bucket": bucket})
+            return await execute({"command": "confirm", "bucket": bucket, "source": source})
 
     response = asyncio.run(send())
     if response["confirmed"] and running_status(settings) is None:
         response["message"] += ": `rmb-peer bridge sync`, or the next start of the bridge, executes them"
-    print(json.dumps(response) if as_json else response["message"])
+    released = [
+        f"  {one['confirmed']} in {one['local_bucket']}, the copy of {one['bucket']} from {one['source']}"
+        for one in response.get("subscriptions", ())
+    ]
+    print(json.dumps(response) if as_json else "\n".join((response["message"], *released)))
     return EXIT_OK
 
 

@@ -37,7 +37,11 @@ def add_flags(parser: argparse.ArgumentParser) -> None:
     add("--to", metavar="START", help="rewind: all, new, a sequence, or a time such as 2026-03-01T08:00:00Z")
     add("--sequence", type=int, metavar="N", help="skip: the message to skip (default: the one that blocks)")
     add = parser.add_argument_group("buckets").add_argument
-    add("--bucket", metavar="NAME", help="only the subscriptions with this remote or local bucket")
+    add(
+        "--bucket",
+        metavar="NAME",
+        help="only the subscriptions with this remote or local bucket; confirm also takes --source",
+    )
 
 
 def send(data: Path, arguments: argparse.Namespace) -> int:

@@ -86,6 +86,78 @@ def test_a_new_limit_holds_deletions_that_were_not_executed_yet(database):
     assert after(database, "") == ("", 3)
 
 
+class Copy:
+    """A subscription whose keys and contents are single characters. The content `-` is a deletion."""
+
+    def __init__(self, database, limit, keys):
+        settings = BucketSubscription("other", "copy", max_delete=DeleteLimit.parse(limit))
+        self.notes = SubscribedBucket(database, AUTHOR, settings)
+        self.failing = set()
+        self.deletions = Deletions(database, self.notes.id, settings, self.failing)
+        self.receive(keys, keys)
+        self.store()
+
+    def receive(self, keys="", contents=""):
+        """Return the deletions that are released and the number of held ones."""
+        for key, content in zip(keys, contents, strict=True):
+            number = self.notes.number + 1
+            root = GONE if content == "-" else content.encode() * 32
+            self.notes.note([change(number, key, root)], number, is_all=True)
+        self.deletions.review(0)
+        return "".join(one.key for one in wanted(self.notes) if one.root == GONE), self.deletions.held
+
+    def store(self):
+        self.notes.held([(one, "etag") for one in wanted(self.notes) if one.root != GONE])
+        return self.receive()
+
+
+@pytest.mark.parametrize(
+    ("limit", "contents", "at_first", "once_stored"),
+    [
+        pytest.param("10%", "abc", ("", 0), ("abc", 0), id="renamed"),
+        pytest.param("50%", "abz", ("c", 0), ("abc", 0), id="one replaced"),
+        pytest.param("50%", "ayz", ("", 3), ("", 3), id="most replaced"),
+        pytest.param("50%", "xyz", ("", 3), ("", 3), id="all replaced"),
+        ("0%", "abc", ("", 3), ("", 3)),
+        ("2", "abc", ("", 3), ("", 3)),
+    ],
+)
+def test_a_percentage_omits_content_that_is_stored_under_another_key(database, limit, contents, at_first, once_stored):
+    copy = Copy(database, limit, "abc")
+    assert copy.receive("xyzabc", f"{contents}---") == at_first
+    assert copy.store() == once_stored
+
+
+def test_a_rename_counts_if_the_new_keys_are_deleted_before_they_are_stored(database):
+    copy = Copy(database, "50%", "ab")
+    copy.receive("xyab", "ab--")
+    assert copy.receive("xy", "--") == ("", 2)
+
+
+def test_the_only_object_goes_each_time_that_its_successor_is_stored(database):
+    copy = Copy(database, "10%", "a")
+    assert copy.receive("ba", "b-") == ("", 0)
+    assert copy.store() == ("a", 0)
+    assert copy.receive("b", "-") == ("a", 1)
+    assert copy.receive("c", "c") == ("a", 0)
+    assert copy.store() == ("ab", 0)
+
+
+def test_a_deletion_is_offered_for_confirmation_while_its_successor_fails(database):
+    copy = Copy(database, "50%", "a")
+    copy.receive("ba", "b-")
+    copy.failing.add(wanted(copy.notes)[0].id)
+    assert copy.receive() == ("", 1)
+    assert copy.deletions.awaits_successors
+    assert copy.store() == ("a", 0)
+
+
+def test_a_kept_folder_marker_causes_no_warning(database):
+    notes = SubscribedBucket(database, AUTHOR, LIMITED)
+    notes.keep([("folder/", "etag"), ("folder/empty", "etag")])
+    assert notes.kept() == 1
+
+
 def subscription(text):
     entry = f'relay = "ws://localhost"\n[[bridge.subscribe.buckets]]\ntwin = 1\nbucket = "aaa"\n{text}'
     return toml_settings.read(tomllib.loads(entry)).buckets.subscribe[0]

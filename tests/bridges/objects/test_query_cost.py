@@ -86,6 +86,7 @@ def test_a_publisher_scans_no_table(tmp_path):
         bucket.note([HashedObject(str(number), VERSION, root(number)) for number in range(1, ROWS)])
         calls = [
             (bucket.compare, {"1": VERSION}),
+            (bucket.backdated, {"1": VERSION}),
             (bucket.living, ["1"]),
             (bucket.note_gone, ["2"]),
             (bucket.doubt, "3"),

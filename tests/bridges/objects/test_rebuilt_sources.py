@@ -3,12 +3,14 @@
 import asyncio
 import shutil
 import time
+from contextlib import closing
 from urllib.parse import urlsplit
 
 import pytest
 
 from rmb_peer.bridges.core.object_requests import ObjectsQuestion, ObjectsReply
 from rmb_peer.bridges.core.sidecars import meta_key
+from rmb_peer.bridges.objects.publisher_db import open_published
 from tests.bridges.objects import test_verifying
 from tests.bridges.objects.test_verifying import OBJECTS
 from tests.bridges.objects.test_what_is_deleted import empty, sync
@@ -158,7 +160,7 @@ async def test_a_deletion_before_the_loss_reaches_a_subscriber_that_was_offline(
 
 
 @pytest.mark.parametrize("dates", ["given", "denied", "denied later", "not implemented", "omitted"])
-async def test_emptying_a_bucket_is_passed_on(sites, dates):
+async def test_emptying_a_bucket_is_passed_on(sites, dates, caplog):
     a, b = sites
     denied = deny_dates(a.store) if dates == "denied" else []
     await sync(a, b)
@@ -175,6 +177,8 @@ async def test_emptying_a_bucket_is_passed_on(sites, dates):
         assert not follower.notes.kept()
         assert not publisher.counts["failed"]
     assert len(denied) == (2 if dates == "denied" else 0), "one denial for each start"
+    warnings = [text for text in caplog.messages if "creation date" in text]
+    assert len(warnings) == {"given": 0, "denied": 2}.get(dates, 1)
 
 
 async def test_a_date_that_moves_past_the_objects_is_no_rebuild(sites):
@@ -202,3 +206,48 @@ async def test_a_bucket_that_returns_whole_loses_nothing(sites):
         await empty(a.store)
         await becomes(b.store, "into", {})
         assert not follower.notes.kept()
+
+
+async def go_back(side):
+    """Leave only `a` in the bucket, in an older version than the publisher has recorded."""
+    with closing(open_published(side.folder)) as database, database.change() as rows:
+        rows.execute("UPDATE objects SET etag = 'later', modified_ns = modified_ns + 1000000000 WHERE key = 'a'")
+    for key in OBJECTS.keys() - {"a"}:
+        await side.store.delete("out", key)
+
+
+async def test_an_object_whose_date_goes_back_shows_a_restore(sites):
+    a, b = sites
+    await sync(a, b)
+    await go_back(a)
+    async with a.publishing("out"):
+        await expect_kept_until_returned_or_confirmed(a, b)
+
+
+async def test_a_multipart_upload_with_an_earlier_date_holds_no_deletion(sites):
+    a, b = sites
+    upload = await a.store.begin_upload("out", "a", ())
+    await a.store.complete("out", "a", upload, [await a.store.upload_part("out", "a", upload, 1, b"1")])
+    await sync(a, b)
+    await go_back(a)
+    assert await sync(a, b) == {"a": b"1"}
+
+
+@pytest.mark.parametrize("bucket", ["versioned", "denied"])
+async def test_a_deleted_version_holds_no_deletion(sites, bucket):
+    a, _ = sites
+    await a.store.make_bucket(bucket)
+    s3 = a.store._connection.client()
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    intercept(a.store, lambda sent: rejection(403, "AccessDenied") if "denied?versioning" in sent.url else None)
+    for key in "ab":
+        await a.store.put(bucket, key, b"1")
+    await next_second()
+    version = s3.put_object(Bucket=bucket, Key="a", Body=b"22")["VersionId"]
+    async with a.publishing(bucket, read_only=True) as publisher:
+        await until(lambda: publisher.bucket.totals() == (2, 3))
+    s3.delete_object(Bucket=bucket, Key="a", VersionId=version)
+    await a.store.delete(bucket, "b")
+    async with a.publishing(bucket, read_only=True) as publisher:
+        await until(lambda: publisher.bucket.totals() == (1, 1))
+        assert not publisher.bucket.forgotten

@@ -153,6 +153,8 @@ async def test_deletions_pass_an_object_without_a_link_but_wait_for_other_downlo
     a, b = pair
     a.is_direct = False
     await sync(a, b)
+    await a.store.put("out", "newest", b"4")
+    await sync(a, b)
     may_respond, ask = asyncio.Event(), b.ask
 
     async def slow(twin, command, *more):
@@ -174,7 +176,48 @@ async def test_deletions_pass_an_object_without_a_link_but_wait_for_other_downlo
         await until(lambda: follower.counts["failed"] > failed + 1)
         assert "b" in await contents(b.store, "into")
         may_respond.set()
-        await becomes(b.store, "into", {"backup": bytes(300_000), "dir/c": b"333", "empty": b""})
+        await becomes(b.store, "into", {"backup": bytes(300_000), "dir/c": b"333", "empty": b"", "newest": b"4"})
+
+
+@pytest.mark.usefixtures("impatient")
+@pytest.mark.parametrize("name", ["db/{}", "db/{}/dump"])
+async def test_the_newest_backup_stays_while_its_successors_lack_a_link(pair, name):
+    a, b = pair
+    a.is_direct = False
+    sunday, monday, tuesday, wednesday = map(name.format, range(4))
+    async with a.publishing("out"), b.following(a, "out", "into", relay_bytes=300_000) as follower:
+        for key, size in {sunday: 299_999, monday: 300_000, f"{tuesday}.sum": 64}.items():
+            await a.store.put("out", key, bytes(size))
+            await until(lambda key=key: follower.local.head(key))
+        for new, deleted in {tuesday: (monday, sunday), wednesday: (tuesday, "a")}.items():
+            await a.store.put("out", new, bytes(300_001))
+            for key in deleted:
+                await a.store.delete("out", key)
+            await until(lambda key=key: not follower.notes.etags_of([key]))
+            assert await follower.local.head(monday)
+        await until(lambda: "deletions wait" in follower.last_error)
+    assert {sunday, monday, tuesday, wednesday} & (await sync(a, b)).keys() == {wednesday}
+
+
+@pytest.mark.usefixtures("impatient")
+async def test_one_run_follows_a_rename_of_everything_despite_a_percentage(pair):
+    a, b = pair
+    await sync(a, b)
+    renamed = {f"new/{key}": content for key, content in OBJECTS.items()}
+    for key, content in renamed.items():
+        await a.store.put("out", key, content)
+    await empty(a.store)
+    assert await sync(a, b, max_delete=DeleteLimit.parse("10%")) == renamed
+
+
+async def test_the_marker_of_a_folder_with_objects_is_deleted(pair):
+    a, b = pair
+    await a.store.put("out", "dir/", b"")
+    assert "dir/" in await sync(a, b)
+    async with a.publishing("out") as publisher:
+        assert not await publisher._check_key("dir/")
+    await a.store.delete("out", "dir/")
+    assert await sync(a, b) == OBJECTS
 
 
 async def test_a_page_is_not_the_end_of_a_log_that_grew_while_it_was_read(pair, monkeypatch):

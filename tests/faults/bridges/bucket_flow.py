@@ -35,7 +35,8 @@ class BucketFlow(Flow):
         if into:
             settings |= {"local-bucket": into, "prefix": f"{name}/"}
         self.subscription = ("subscribe.buckets", settings)
-        self.remedies = {"bridge confirm": ("confirm",), "bridge check --repair": ("check", "--repair")}
+        confirm = ("confirm", "--bucket", name, "--source", str(origin.twin))
+        self.remedies = {"bridge confirm": confirm, "bridge check --repair": ("check", "--repair")}
         self._overwrites = overwrite
         self._changes = 0
 

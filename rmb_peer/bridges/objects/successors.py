@@ -1,0 +1,63 @@
+"""The deletions that a percentage in `max-delete` does not count, because another object takes the copy's place.
+
+Such a *successor* has the same content under another key, or follows the only object of a bucket.
+"""
+
+import sqlite3
+from collections.abc import Container, Mapping
+from typing import NamedTuple
+
+from rmb_peer.bridges.core.changes import GONE
+from rmb_peer.bridges.objects.subscriber_db import HELD, WANTED
+
+
+class Successors(NamedTuple):
+    """The successors of pending deletions.
+
+    Attributes:
+        stored, coming: the row ids of the deletions whose successor is stored, or is being fetched.
+        are_queued: whether any successor is still to be fetched, even if that fails.
+    """
+
+    stored: frozenset[int] = frozenset()
+    coming: frozenset[int] = frozenset()
+    are_queued: bool = False
+
+
+def find_successors(
+    rows: sqlite3.Connection, subscription: int, deleted: Mapping[int, bytes], failing: Container[int]
+) -> Successors:
+    """Look up the successors of the `deleted` copies, which are given as content hashes by row id.
+
+    If one of their downloads is in the rows `failing`, none counts as coming: they may need the room of these copies.
+    """
+    if len(deleted) == 1 and (root := _only_object_after(rows, subscription, min(deleted))):
+        deleted = dict.fromkeys(deleted, root)
+    roots = set(deleted.values())
+    stored = {root for root in roots if _is_stored(rows, subscription, root)}
+    missing = roots - stored
+    queued = rows.execute("SELECT id, root FROM objects WHERE subscription = ? AND state = ?", (subscription, WANTED))
+    downloads = {row: root for row, root in queued if root in missing and root != GONE}
+    coming = set() if any(row in failing for row in downloads) else set(downloads.values())
+    return Successors(
+        frozenset(row for row, root in deleted.items() if root in stored),
+        frozenset(row for row, root in deleted.items() if root in coming),
+        are_queued=bool(downloads),
+    )
+
+
+def _only_object_after(rows: sqlite3.Connection, subscription: int, row: int) -> bytes | None:
+    """Return the content hash of the source's only object with content, if that was announced after `row`."""
+    found = rows.execute(
+        "SELECT id, root FROM objects WHERE subscription = ? AND state IN (?, ?) AND size > 0 LIMIT 2",
+        (subscription, WANTED, HELD),
+    ).fetchall()
+    return bytes(found[0][1]) if len(found) == 1 and found[0][0] > row else None
+
+
+def _is_stored(rows: sqlite3.Connection, subscription: int, root: bytes) -> bool:
+    found = rows.execute(
+        "SELECT 1 FROM objects INDEXED BY objects_by_held_root WHERE held_root = ? AND subscription = ? AND state = ?",
+        (root, subscription, HELD),
+    )
+    return found.fetchone() is not None
