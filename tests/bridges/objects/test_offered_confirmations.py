@@ -42,7 +42,7 @@ def problems_of(follower):
 
 @pytest.mark.parametrize("cause", [hold, keep])
 def test_the_printed_command_releases_one_subscription_and_the_bare_one_lists_the_rest(tmp_path, capsys, cause):
-    text = f'relay = "ws://127.0.0.1:1"\n[bridge]\ndata = "{tmp_path}"\n'
+    text = f'relay = "ws://127.0.0.1:1"\ndata = "{tmp_path}"\n'
     for twin, remote, local in SUBSCRIPTIONS:
         text += f'[[bridge.subscribe.buckets]]\ntwin = {twin}\nbucket = "{remote}"\nlocal-bucket = "{local}"\n'
         text += f'prefix = "{twin}/{remote}/"\nmax-delete = 0\n'
