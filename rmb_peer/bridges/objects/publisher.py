@@ -260,12 +260,7 @@ class Publisher:
                     await self._sidecars.find()
             page = {key: version for key, version in listed.items() if publication.publishes(key)}
             excluded += len(listed) - len(page)
-            changed, unchanged = await asyncio.to_thread(bucket.compare, page)
-            seen.extend(unchanged)
-            versions = {key: page[key] for key in changed}
-            await self._rebuilds.check_objects(versions)
-            for key in self._problems.due(versions, time.monotonic()):
-                await self._hash(key, page[key], self._large)
+            seen.extend(await self._hash_changed(page))
         # A new log knows earlier objects only by their sidecars. The server may have them without listing them.
         earlier = filter(publication.publishes, self._sidecars.take_unused(self.hashing))
         self._missing.add(earlier)
@@ -283,6 +278,19 @@ class Publisher:
         listings.end({*self.hashing, *self._to_check, *self._checking, *self._missing.keys})
         self._recent.due.set()
         self._has_progress.set()
+
+    async def _hash_changed(self, page: dict[str, Version]) -> list[int]:
+        """Queue the changed objects of a listing's page for hashing. Return the change numbers of its known keys."""
+        were_hashing = page.keys() & self.hashing.keys()
+        keys, known = await asyncio.to_thread(self.bucket.compare, page)
+        changed = {key: page[key] for key in keys}
+        await self._rebuilds.check_objects(changed)
+        for key in self._problems.due(changed, time.monotonic()):
+            if key in were_hashing and key not in self.hashing:  # this version may have been announced meanwhile
+                self.look([key])
+            else:
+                await self._hash(key, page[key], self._large)
+        return known
 
     async def _forget_lost(self, keys: list[str], rebuilds: int) -> None:
         await asyncio.to_thread(self.bucket.note_lost, keys, rebuilds)
@@ -329,9 +337,9 @@ class Publisher:
             with suppress(StoreError):
                 await self._store.confirm_absence(self.bucket.name, key)
                 return True
+        await self._rebuilds.check_objects({key: version})
         changed, _ = self.bucket.compare({key: version})
         if changed:
-            await self._rebuilds.check_objects({key: version})
             await self._hash(key, version, self._large_checked)
         return False
 
