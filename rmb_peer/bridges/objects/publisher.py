@@ -12,7 +12,7 @@ import zlib
 from array import array
 from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import compress
@@ -260,10 +260,7 @@ class Publisher:
                     await self._sidecars.find()
             page = {key: version for key, version in listed.items() if publication.publishes(key)}
             excluded += len(listed) - len(page)
-            changed, unchanged = await asyncio.to_thread(bucket.compare, page)
-            seen.extend(unchanged)
-            for key in self._problems.due({key: page[key] for key in changed}, time.monotonic()):
-                await self._hash(key, page[key], self._large)
+            seen.extend(await self._hash_changed(page))
         # A new log knows earlier objects only by their sidecars. The server may have them without listing them.
         earlier = filter(publication.publishes, self._sidecars.take_unused(self.hashing))
         self._missing.add(earlier)
@@ -274,12 +271,26 @@ class Publisher:
         if bucket.rebuilds:  # this listing may be of the former bucket
             return
         self._listed_at = through
+        self._rebuilds.warn_without_date()
         await asyncio.to_thread(bucket.forget_gone)
         self._excluded = excluded
         self._problems.expire(listings.began_s)
         listings.end({*self.hashing, *self._to_check, *self._checking, *self._missing.keys})
         self._recent.due.set()
         self._has_progress.set()
+
+    async def _hash_changed(self, page: dict[str, Version]) -> list[int]:
+        """Queue the changed objects of a listing's page for hashing. Return the change numbers of its known keys."""
+        were_hashing = page.keys() & self.hashing.keys()
+        keys, known = await asyncio.to_thread(self.bucket.compare, page)
+        changed = {key: page[key] for key in keys}
+        await self._rebuilds.check_objects(changed)
+        for key in self._problems.due(changed, time.monotonic()):
+            if key in were_hashing and key not in self.hashing:  # this version may have been announced meanwhile
+                self.look([key])
+            else:
+                await self._hash(key, page[key], self._large)
+        return known
 
     async def _forget_lost(self, keys: list[str], rebuilds: int) -> None:
         await asyncio.to_thread(self.bucket.note_lost, keys, rebuilds)
@@ -322,6 +333,11 @@ class Publisher:
         except StoreError as error:
             self._unreadable(key, None, error)
             return False
+        if key.endswith("/") and not version.size:  # SeaweedFS finds any folder, even one without a marker
+            with suppress(StoreError):
+                await self._store.confirm_absence(self.bucket.name, key)
+                return True
+        await self._rebuilds.check_objects({key: version})
         changed, _ = self.bucket.compare({key: version})
         if changed:
             await self._hash(key, version, self._large_checked)
