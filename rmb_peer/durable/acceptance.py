@@ -10,11 +10,11 @@ from rmb_peer.durable.changes import Change
 from rmb_peer.durable.endings import Ending
 from rmb_peer.durable.local_messages import destination_of, journal_key, optional, reply_entry, request_entry, wants
 from rmb_peer.durable.quota import Allowance
+from rmb_peer.durable.wire import command_of
 from rmb_peer.protocol.errors import BadRequest, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Record
 from rmb_peer.queues.base import DeadLetter
-from rmb_peer.queues.codec.cancel_messages import replacement_json
-from rmb_peer.queues.keys import CANCELLATIONS
+from rmb_peer.queues.codec.cancel_messages import acceptance_json
 
 QUEUE_FULL = 429
 
@@ -53,8 +53,6 @@ class Acceptance(NamedTuple):
             elif record.expected:  # which has counted it
                 error = BadRequest.code, f"{record.group} lists this site twice; it gets one message"
                 change.tell(record.reply_to, reply_entry(record, error=error))
-        if record.message.replaces:
-            change.do("try", "LPUSH", CANCELLATIONS, replacement_json(change.uid))
 
     def _charge(self, change: Change, record: Record, route: str, size_bytes: int, stretch: float) -> bool:
         """Count a message against the quotas, or else reject it. Return whether it fits."""
@@ -76,6 +74,8 @@ class Acceptance(NamedTuple):
         queue = change.open_lane(self.allowance, route, record.ordering_key)
         change.do("add", str(self.new_id(change.uid, queue)), rest.SerializeToString(), now_s + 1 + record.keep_s)
         change.note("accepted", twin=destination_of(record), keep_s=record.keep_s, **journal_key(record.message))
+        if record.message.key:
+            change.do("mark_place", change.uid, _place_entry(record, route), int(record.message.replaces))
         if wants(record, "accepted"):
             change.tell(record.reply_to, reply_entry(record, now_s=now_s, stage="accepted"))
 
@@ -87,6 +87,16 @@ def refuse(change: Change, record: Record, raw: bytes, sites: Sites, problem: Rm
     letter = DeadLetter("request", raw, str(problem))
     change.bury(letter, Ending.UNDELIVERED, is_mistake=_awaits_acceptance(record), is_new=not record.retried)
     change.note("refused", ref=optional(record, "reference"), code=problem.code, why=str(problem))
+
+
+def _place_entry(record: Record, route: str) -> bytes:
+    """A retried replacement names no command, and so ends no dead letters: they may be of later messages."""
+    message = record.message
+    if not message.replaces:
+        return acceptance_json(message.uid)
+    site = int(route) if route.isdecimal() else route
+    command = None if record.retried else command_of(message)
+    return acceptance_json(message.uid, key=message.key.decode(), dst=[site], cmd=command)
 
 
 def _address_each(record: Record, sites: Sites) -> Iterator[int | str]:

@@ -3,71 +3,183 @@
 A site that may have a message is told before the message ends here, so a crash cannot skip that.
 """
 
-from collections.abc import Awaitable, Callable, Collection
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import dataclass
 
+from rmb_peer.durable import keys
+from rmb_peer.durable.accounts import LOOKUP_S_MAX
 from rmb_peer.durable.backlog import find_ids
+from rmb_peer.durable.endings import ending_named
 from rmb_peer.durable.engine import Durable
-from rmb_peer.durable.key_search import KeyedMessage, messages_with_key, repeats_of
+from rmb_peer.durable.key_search import (
+    Candidates,
+    KeyedMessage,
+    messages_with_key,
+    read_messages,
+    repeats_of,
+    search_queues,
+)
+from rmb_peer.durable.keyed_letters import KeyedLetter, KeyedLetters
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.durable.local_messages import key_of
 from rmb_peer.durable.queue import DurableQueue, placeholder
 from rmb_peer.durable.wire import command_of
-from rmb_peer.protocol.cancellation import CancelRequest, ReplacedRequest
+from rmb_peer.protocol.cancellation import CANCELLED_TEXT, REPLACED_TEXT, CancelRequest, ReplacedRequest
+from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
-from rmb_peer.queues.codec.cancel_messages import CancelResult
+from rmb_peer.queues.codec.cancel_messages import Cancellation, CancelResult
+from rmb_peer.registry.errors import UnknownName
+from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 
 Tell = Callable[[CancelRequest, int | str, int, str | None], Awaitable[None]]
 """Sends `rmb.cancel` to a site, for up to so many seconds. The last argument is the list that gets its result."""
 
 _REPEAT = "it only repeated the key of an earlier message, which may still run: cancel that one"
 _SHARED_KEY = "it was removed, but another message has its key and may still run: cancel that one too"
+_LETTER = "it had failed, and its dead letter is now deleted"
+
+KEYS_AT_ONCE = 16
+"""Keys that are cancelled concurrently. That pipelines their commands, and each may hold a record in memory."""
+
+
+@dataclass(slots=True)
+class _Job:
+    """One site of an entry with a key. `at` is the entry's place in its batch."""
+
+    at: int
+    entry: Cancellation
+    site: int | str
+    key: bytes
+    result: CancelResult
 
 
 class Canceller:
-    """Ends queued and delivered messages with error 499."""
+    """Ends queued and delivered messages with error 499, for one batch of `msgbus.system.cancel`."""
 
-    def __init__(self, durable: Durable, queue: DurableQueue, twin_of: Callable[[str], int | None], tell: Tell) -> None:
-        """`twin_of` returns the twin for which the messages to a name or decimal id are meant, if that is known."""
+    def __init__(
+        self,
+        durable: Durable,
+        queue: DurableQueue,
+        letters: KeyedLetters,
+        names: SiteNames,
+        twin_of: Callable[[str], int],
+        tell: Tell,
+        batch: Sequence[Cancellation],
+    ) -> None:
+        """`twin_of` is that of the `Sender`."""
         self._durable = durable
         self._queue = queue
+        self._letters = letters
+        self._names = names
         self._twin_of = twin_of
         self._tell = tell
+        self._batch = batch
+        self._accepted_at = {entry.accepted: at for at, entry in enumerate(batch) if entry.accepted}
+        self._slots = asyncio.Semaphore(KEYS_AT_ONCE)
 
-    async def by_uid(self, uid: str, confirm: str | None) -> list[CancelResult]:
+    async def by_uid(self, at: int, uid: str) -> list[CancelResult]:
         """Cancel a message with its repeats so far, and return one result for each site where it has no outcome."""
         records = await self._queued(uid)
         records |= {self._resolved(copy.id.site): copy.record for copy in await self._durable.sent_copies(uid)}
-        return [await self._with_repeats(site, record, confirm) for site, record in records.items()]
+        return [await self._with_repeats(at, site, record) for site, record in records.items()]
 
-    async def by_key(self, site: int | str, key: str, confirm: str | None) -> CancelResult:
-        """Cancel all messages for a site that have this key, and return the result of the first."""
-        site = self._resolved(str(site))
-        messages = await self._with_key(site, key.encode())
-        if not messages:
-            return CancelResult(None, site, "unknown")
-        for later in reversed(messages[1:]):
-            await self._cancel(site, later.record, None)
-        return await self._cancel(site, messages[0].record, confirm)
+    async def by_keys(self) -> dict[int, list[CancelResult]]:
+        """Process all entries with a key, and return their results by place. Each site's queues are read once."""
+        sites = list({site for entry in self._batch if entry.key for site in entry.sites})
+        if not sites:
+            return {}
+        misses = dict(zip(sites, await asyncio.gather(*map(self._look_up, sites)), strict=True))
+        jobs = [
+            _Job(at, entry, self._resolved(str(site)), entry.key.encode(), misses[site])
+            for at, entry in enumerate(self._batch)
+            if entry.key
+            for site in entry.sites
+        ]
+        by_site: defaultdict[int | str, dict[bytes, list[_Job]]] = defaultdict(dict)
+        for job in jobs:
+            by_site[job.site].setdefault(job.key, []).append(job)
+        await self._letters.refresh()
+        for site, by_key in by_site.items():
+            aliases = await self._aliases(site)
+            candidates = await search_queues(self._queue.call, aliases, by_key)
+            async with TaskGroup() as tasks:
+                for key, its_jobs in by_key.items():
+                    tasks.create_task(self._run_in_order(its_jobs, aliases, candidates[key]))
+        results = defaultdict(list)
+        for job in jobs:
+            results[job.at].append(job.result)
+        return results
 
-    async def remove_originals(self, uid: str) -> None:
-        """Keep the messages that the queued message `uid` replaces from running before it arrives.
+    async def finish(self) -> None:
+        """Let later cancellations reach the messages whose acceptance is in this batch."""
+        if self._accepted_at:
+            await self._queue.call("DEL", *(keys.NEWER_PREFIX + uid for uid in self._accepted_at))
+
+    async def _look_up(self, site: int | str) -> CancelResult:
+        """Resolve a name, since its messages may have gone to a group or id. Return the result if none is found."""
+        try:
+            if isinstance(self._resolved(str(site)), str):
+                await asyncio.wait_for(self._names.resolve(str(site)), LOOKUP_S_MAX)
+        except UnknownName as error:
+            return CancelResult(None, site, "unknown", str(error))
+        except (RmbError, TimeoutError):
+            return CancelResult(None, site, "unconfirmed", "its name cannot be looked up now: cancel by its twin id")
+        return CancelResult(None, self._resolved(str(site)), "unknown")
+
+    async def _run_in_order(self, jobs: Sequence[_Job], aliases: Collection[str], candidates: Candidates) -> None:
+        async with self._slots:
+            for job in jobs:
+                messages = await read_messages(self._queue.call, aliases, job.key, candidates)
+                letters = [
+                    one
+                    for one in self._letters.with_key(job.key)
+                    if self._resolved(one.site) == job.site and await self._precedes(one.uid, job.at)
+                ]
+                await (self._remove_originals if job.entry.accepted else self._cancel_all)(job, messages, letters)
+
+    async def _cancel_all(self, job: _Job, messages: Sequence[KeyedMessage], letters: Sequence[KeyedLetter]) -> None:
+        """Cancel what had the job's key when it was made. The result is that of the first message."""
+        for letter in letters:
+            if await self._letters.delete(letter, CANCELLED_TEXT) and job.result.outcome != "finished":
+                was_in_time = ending_named(letter.ending).value.work == "not run"
+                job.result = CancelResult(letter.uid, job.site, "removed" if was_in_time else "finished", _LETTER)
+        earlier = [one for one in messages if await self._precedes(one.uid, job.at)]
+        for one in reversed(earlier):
+            job.result = await self._cancel(job.site, one.record, job.entry.confirm if one is earlier[0] else None)
+
+    async def _remove_originals(
+        self, job: _Job, messages: Sequence[KeyedMessage], letters: Sequence[KeyedLetter]
+    ) -> None:
+        """Keep the messages that a new one replaces from running before it arrives, or after a retry.
 
         The receiver replaces a message by itself, so the order of this and the delivery does not matter.
         """
-        for site, record in (await self._queued(uid)).items():
-            messages = await self._with_key(site, record.message.key)
-            at = next((index for index, one in enumerate(messages) if one.uid == uid), 0)
-            for earlier in reversed(messages[:at]):
-                if messages[at].replaces(earlier):
-                    await self._cancel(site, earlier.record, None, is_replaced=True)
+        for letter in letters:
+            if letter.checks_key and letter.command == job.entry.command:
+                await self._letters.delete(letter, REPLACED_TEXT)
+        index = next((index for index, one in enumerate(messages) if one.uid == job.entry.accepted), 0)
+        for earlier in reversed(messages[:index]):
+            if messages[index].replaces(earlier):
+                await self._cancel(job.site, earlier.record, None, is_replaced=True)
 
-    async def _with_repeats(self, site: int | str, record: Record, confirm: str | None) -> CancelResult:
+    async def _precedes(self, uid: str, at: int) -> bool:
+        """Return whether a message was accepted before the entry at this place of the batch was pushed."""
+        if uid in self._accepted_at:
+            return self._accepted_at[uid] < at
+        return not await self._queue.call("EXISTS", keys.NEWER_PREFIX + uid)
+
+    async def _with_repeats(self, at: int, site: int | str, record: Record) -> CancelResult:
         uid = record.message.uid
-        messages = await self._with_key(site, key_of(record.message))
+        key = key_of(record.message)
+        found = await messages_with_key(self._queue.call, await self._aliases(site), key) if key else []
+        messages = [one for one in found if await self._precedes(one.uid, at)]
         repeats = repeats_of(uid, messages)
         for repeat in reversed(repeats):  # first, or one could take the freed key
             await self._cancel(site, repeat.record, None)
-        result = await self._cancel(site, record, confirm)
+        result = await self._cancel(site, record, self._batch[at].confirm)
         ended = {uid, *(repeat.uid for repeat in repeats)}
         other = next((one.uid for one in messages if one.uid not in ended), None)
         if other is not None and result.outcome in ("removed", "unconfirmed"):
@@ -103,11 +215,8 @@ class Canceller:
         record = record or placeholder(ids[0])
         return {self._resolved(one.site): record for one in ids if record.message.kind == Message.REQUEST}
 
-    async def _with_key(self, site: int | str, key: bytes) -> list[KeyedMessage]:
-        return await messages_with_key(self._queue.call, await self._aliases(site), key) if key else []
-
     def _resolved(self, site: str) -> int | str:
-        return self._twin_of(site) or site
+        return self._twin_of(site) or self._names.pinned_id(site) or site
 
     async def _aliases(self, site: int | str) -> Collection[str]:
         """Return the destinations under which a site's messages wait or are awaited."""

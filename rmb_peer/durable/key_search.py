@@ -1,6 +1,7 @@
 """Finds a sender's messages by their idempotency key, and tells repeats from originals.
 
-There is no index, which every waiting message would pay for. A search reads a site's queues in short steps.
+There is no index, which every waiting message would pay for.
+One search reads a site's queues in short steps, for many keys.
 """
 
 from collections.abc import AsyncIterator, Collection, Sequence
@@ -14,6 +15,9 @@ from rmb_peer.durable.local_messages import key_of
 from rmb_peer.durable.queue import lua_source, parse_record
 from rmb_peer.durable.wire import command_of, key_digest
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
+
+Candidates = dict[int, bytes]
+"""The ids of the queued messages that may have a key, by their order."""
 
 _PAGE = lua_source("key_search.lua")
 
@@ -53,30 +57,43 @@ def repeats_of(uid: str, messages: Sequence[KeyedMessage]) -> list[KeyedMessage]
 
 async def messages_with_key(call: Call, sites: Collection[str], key: bytes) -> list[KeyedMessage]:
     """Return the messages with this key that have no outcome, oldest first. `sites` are one site's names and id."""
-    queued: dict[int, KeyedMessage] = {}
-    for site in sites:  # first, so that a message which is delivered meanwhile is still found
+    candidates = await search_queues(call, sites, [key])
+    return await read_messages(call, sites, key, candidates[key])
+
+
+async def search_queues(call: Call, sites: Collection[str], wanted: Collection[bytes]) -> dict[bytes, Candidates]:
+    """Return the candidates for each wanted key."""
+    words = [word for key in wanted for word in (Message(key=key).SerializeToString()[1 : -len(key)], key)]
+    found: dict[bytes, Candidates] = {key: {} for key in wanted}
+    for site in sites:
         lanes = await call("SMEMBERS", keys.LANES_PREFIX + site)
         for queue in (site, *(lane.decode() for lane in lanes)):
-            queued |= {order: one async for order, one in _queued(call, queue, key)}
+            after = 0
+            while page := await call("EVAL", _PAGE, 1, keys.QUEUE_PREFIX + queue, keys.MESSAGE_PREFIX, after, *words):
+                after, *rows = page
+                for key, name, order in rows:
+                    found[key][int(order)] = name
+    return found
+
+
+async def read_messages(call: Call, sites: Collection[str], key: bytes, candidates: Candidates) -> list[KeyedMessage]:
+    """Complete `messages_with_key` after `search_queues`. A message that is delivered meanwhile is still found."""
+    queued = [one async for one in _queued(call, key, candidates)]
     delivered = [one for site in sites async for one in _delivered(call, site, key)]
     delivered.sort(key=lambda one: one.record.duplicate)
     uids = {one.uid for one in delivered}
-    return delivered + [queued[order] for order in sorted(queued) if queued[order].uid not in uids]
+    return delivered + [one for one in queued if one.uid not in uids]
 
 
-async def _queued(call: Call, queue: str, key: bytes) -> AsyncIterator[tuple[int, KeyedMessage]]:
-    field = Message(key=key).SerializeToString()[1:]  # without its tag, so that it matches `former_key` too
-    after = 0
-    while found := await call("EVAL", _PAGE, 1, keys.QUEUE_PREFIX + queue, keys.MESSAGE_PREFIX, after, field):
-        after, *candidates = found
-        for name, order in candidates:
-            uid = MessageId.parse(name).uid
-            record = parse_record(await call("GET", keys.MESSAGE_PREFIX + name.decode()), uid)
-            if record and key_of(record.message) == key:
-                record.message.ClearField("payload")
-                small = Record()
-                small.CopyFrom(record)  # protobuf keeps a cleared field's memory
-                yield int(order), KeyedMessage(uid, small)
+async def _queued(call: Call, key: bytes, candidates: Candidates) -> AsyncIterator[KeyedMessage]:
+    for _, name in sorted(candidates.items()):
+        uid = MessageId.parse(name).uid
+        record = parse_record(await call("GET", keys.MESSAGE_PREFIX + name.decode()), uid)
+        if record and key_of(record.message) == key:
+            record.message.ClearField("payload")
+            small = Record()
+            small.CopyFrom(record)  # protobuf keeps a cleared field's memory
+            yield KeyedMessage(uid, small)
 
 
 async def _delivered(call: Call, site: str, key: bytes) -> AsyncIterator[KeyedMessage]:

@@ -15,7 +15,7 @@ from rmb_peer.protocol.cancellation import ReplacedRequest
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Message
 from rmb_peer.queues.codec.cancel_messages import parse_cancellation
 from rmb_peer.queues.codec.messages import MalformedMessage, parse_request
-from rmb_peer.queues.keys import LATER, TRIES_PREFIX
+from rmb_peer.queues.keys import CANCELLATIONS, LATER, TRIES_PREFIX
 from rmb_peer.queues.leasing.janitor import Janitor
 from tests.support.stepped_sites import HUB, KEEP_S, LIST, SHOP, in_seconds, job_of, settle, stepped_sites
 
@@ -63,7 +63,7 @@ def test_the_bytes_of_a_replacement_and_what_an_older_receiver_makes_of_it():
     assert ReplacedRequest("u", "work").encode() == b'{"replaced":"u","cmd":"work"}'
     assert [wire.result_of(Ack(has_replacements=is_new), 404, message) for is_new in (False, True)] == [501, 404]
     record.destination = "2"
-    letters = [parse_request(request_entry(record, with_key=with_key)) for with_key in (True, False)]
+    letters = [parse_request(request_entry(record, may_replace=may)) for may in (True, False)]
     assert [(one.command, one.durability.replaces) for one in letters] == [("work", True), ("work", False)]
 
 
@@ -207,3 +207,32 @@ async def test_a_scheduled_message_that_expires_unreleased_frees_its_key(sites):
     await shop.send("new", "k")
     await settle(shop, hub)
     assert (await jobs(hub), await endings(shop)) == (["new"], ["untaken"])
+
+
+@pytest.mark.parametrize("by", ["key", "uid"])
+@pytest.mark.parametrize("batch", [1, 100])
+async def test_a_cancellation_that_waits_spares_a_message_that_is_sent_after_it(sites, by, batch):
+    shop, hub = sites
+    uid = await shop.send("old", "k")
+    await shop.redis.lpush(CANCELLATIONS, json.dumps({"uid": uid} if by == "uid" else {"key": "k", "dst": HUB}))
+    new = await shop.send("new", "k")
+    await shop.cancel(batch=batch)
+    await settle(shop, hub)
+    assert await jobs(hub) == ["new"]
+    assert [one["uid"] for one in await shop.cancel(key="k", dst=HUB)] == [new]
+
+
+async def test_no_retry_revives_what_was_cancelled_or_replaced_after_its_failure(sites):
+    shop, hub = sites
+    for key in ("cancelled", "moved", "untouched"):
+        await shop.send(key, key, dst="hub", replace=True)
+    await shop.fail_queue(102)
+    await shop.send("newer", "moved", replace=True)
+    assert [one["outcome"] for one in await shop.cancel(key="cancelled", dst=[3, HUB])] == ["unknown", "removed"]
+    await shop.dead("retry", "--all")
+    await settle(shop, hub)
+    assert await jobs(hub) == ["newer", "untouched"]
+
+
+async def test_a_name_that_cannot_be_resolved_is_not_taken_for_a_missing_message(sites):
+    assert [one["outcome"] for one in await sites[0].cancel(key="k", dst="porto")] == ["unconfirmed"]

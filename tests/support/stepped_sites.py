@@ -119,14 +119,14 @@ class Site:
         (uid,) = await self.take_input()
         return uid
 
-    async def cancel(self, **entry):
+    async def cancel(self, batch=100, **entry):
         """Process this cancellation, if any, after those that wait. Return its results."""
         results = []
 
         async def conclude(deliveries, *_):
             results.extend(json.loads(deliveries[0].value)["results"])
 
-        batch = await self.redis.rpop(keys.CANCELLATIONS, 100) or []
+        batch = await self.redis.rpop(keys.CANCELLATIONS, batch) or []
         batch += [json.dumps(entry | {"confirm": "results"}).encode()] if entry else []
         queues = SimpleNamespace(conclude=conclude, recall=lambda _: asyncio.sleep(0, [None]))
         address = StoreAddress.of(self.redis)

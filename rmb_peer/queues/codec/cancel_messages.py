@@ -49,7 +49,7 @@ class CancelResult:
 
 
 class Cancellation(NamedTuple):
-    """A parsed entry of `msgbus.system.cancel`. It has `uid`, `reply_address`, `key` or `replacement`.
+    """A parsed entry of `msgbus.system.cancel`. It has `uid`, `reply_address`, `key` or `accepted`.
 
     Attributes:
         uid: the request's id.
@@ -58,7 +58,7 @@ class Cancellation(NamedTuple):
         sites, command: where to cancel the request if the gateway no longer waits for its response.
         is_dry_run: only report the uid of the request at `reply_address`.
         key: the idempotency key of the durable messages for `sites`.
-        replacement: the uid of a durable message whose originals are to be removed.
+        accepted: the uid of a durable message that was accepted at this point. With `key`, it is a replacement.
     """
 
     uid: str | None
@@ -68,7 +68,7 @@ class Cancellation(NamedTuple):
     command: str | None = None
     is_dry_run: bool = False
     key: str | None = None
-    replacement: str | None = None
+    accepted: str | None = None
 
 
 def cancel_json(
@@ -86,9 +86,9 @@ def cancel_json(
     return orjson.dumps({name: value for name, value in (fields | {"key": key}).items() if value is not None})
 
 
-def replacement_json(uid: str) -> bytes:
-    """Serialise the entry that the gateway itself writes when it accepts a replacement."""
-    return orjson.dumps({"replacement": uid})
+def acceptance_json(uid: str, **replacement: object) -> bytes:
+    """Serialise the entry that the gateway writes for a new message. A replacement adds `key`, `dst` and `cmd`."""
+    return orjson.dumps({"accepted": uid, **replacement})
 
 
 def parse_cancellation(raw: bytes) -> Cancellation:
@@ -119,15 +119,17 @@ def parse_cancellation(raw: bytes) -> Cancellation:
 
 
 def _by_key(fields: dict[str, Any], confirm: str | None) -> Cancellation:
-    if "replacement" in fields:
-        return Cancellation(None, None, None, replacement=check_uid(fields["replacement"]))
+    accepted = check_uid(fields["accepted"]) if "accepted" in fields else None
+    if accepted and "key" not in fields:
+        return Cancellation(None, None, None, accepted=accepted)
     if fields.get("key") is None or not (sites := _sites(fields)):
         raise BadRequest("give the request's `uid`, or its `ref` and `ret`, or its `key` and `dst`")
     if not is_key(fields["key"]):
         raise BadRequest(f"`key` must be a string of 1 to {KEY_BYTES_MAX} bytes")
     if fields.get("dry_run"):
         raise BadRequest("`dry_run` needs `ref` and `ret` instead of `key`")
-    return Cancellation(None, None, confirm, sites, key=fields["key"])
+    command = json_fields.optional_text(fields, "cmd")
+    return Cancellation(None, None, confirm, sites, command, key=fields["key"], accepted=accepted)
 
 
 def confirmation_json(results: Sequence[CancelResult]) -> bytes:

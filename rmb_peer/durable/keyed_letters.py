@@ -1,0 +1,64 @@
+"""Finds a sender's dead letters by key, so that no retry revives a message that was cancelled or replaced since."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from rmb_peer.durable.queue import lua_source
+from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.dead.dead_totals import INDEX_KEYS, indexed_source
+from rmb_peer.queues.keys import DEAD
+from rmb_peer.queues.records.journal import Journal
+from rmb_peer.store.script import Script
+
+_START = b"0-0"
+
+
+class KeyedLetter(NamedTuple):
+    """`site` is the destination as its program wrote it. `checks_key` is empty if a retry bypasses the key."""
+
+    id: str
+    uid: str
+    site: str
+    command: str
+    ending: str
+    checks_key: str
+
+
+class KeyedLetters:
+    """An index in memory, which only a site that cancels or replaces by key ever builds."""
+
+    def __init__(self, store: RetryingStore, journal: Journal) -> None:
+        self._store = store
+        self._journal = journal
+        self._read = Script(lua_source("keyed_letters.lua"), (DEAD,))
+        self._purge = Script(indexed_source("dead_remove.lua"), INDEX_KEYS, ("", 0))
+        self._by_key: dict[bytes, list[KeyedLetter]] = {}
+        self._count = 0
+        self._last = _START
+
+    async def refresh(self) -> None:
+        """Read the new letters. Start again if most of the known ones are gone."""
+        if self._count > 2 * await self._store.call(("XLEN", DEAD)):
+            self._by_key.clear()
+            self._count = 0
+            self._last = _START
+        while True:
+            last, *rows = await self._store.run(self._read, (self._last,))
+            if last == self._last:
+                return
+            self._last = last
+            self._count += len(rows)
+            for key, *fields in rows:
+                letter = KeyedLetter._make(field.decode(errors="replace") for field in fields)
+                self._by_key.setdefault(key, []).append(letter)
+
+    def with_key(self, key: bytes) -> Sequence[KeyedLetter]:
+        """Return the letters with this key as of the last `refresh`. Some may be gone."""
+        return self._by_key.get(key, ())
+
+    async def delete(self, letter: KeyedLetter, reason: str) -> bool:
+        """Delete a letter, and return whether it still existed."""
+        _, _, _, *deleted = await self._store.run(self._purge, (letter.id,))
+        if deleted:
+            self._journal.note(letter.uid, "cancelled", twin=letter.site, text=reason)
+        return bool(deleted)
