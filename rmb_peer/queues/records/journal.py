@@ -17,6 +17,7 @@ from typing import Any
 
 from orjson import OPT_APPEND_NEWLINE, JSONEncodeError, dumps
 
+from rmb_peer.protocol.cancellation import REPLACED_TEXT
 from rmb_peer.queues.base import JournalFailed, JournalLimits, LocalQueues
 from rmb_peer.queues.records.journal_chunks import NAMED_MAX as NAMED_MAX
 from rmb_peer.queues.records.journal_chunks import pack_json
@@ -158,7 +159,7 @@ class Journal:
         """
         now_s = self._wall_clock()
         noted = self._noted
-        if "why" in fields and code != "postponed":
+        if "why" in fields and code != "postponed" and not str(fields["why"]).startswith(REPLACED_TEXT):
             self.last_error = now_s, fields["why"]
         if not noted and self._keeps:
             self._has_events.set()
