@@ -5,6 +5,7 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from itertools import chain
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
@@ -58,6 +59,13 @@ class Rules(NamedTuple):
     unknown: Callable[[Collection[str]], Awaitable[Collection[str]]]
 
 
+class _Originals(NamedTuple):
+    """Replaced messages of one sender: by uid, the lists of those still to remove; and the uids that were removed."""
+
+    lists: dict[str, str]
+    removed: set[bytes]
+
+
 class Receiver:
     """The handler of the batches that other gateways send.
 
@@ -107,6 +115,7 @@ class Receiver:
         self.pieces: Pieces | None = None
         self.outsiders: Outsiders | None = None
         self._turns: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
+        self._originals: dict[int, _Originals] = {}
         self._warned: set[int] = set()
         self._script = receiver_script("receiving.lua", limits)
         self._replaced_script = receiver_script("replaced.lua", limits)
@@ -154,12 +163,24 @@ class Receiver:
             pass
 
     async def remove_replaced(self, source: int, uid: str, command: str) -> bool:
-        """Remove a message whose replacement is on its way, unless a worker has had it; return whether it did."""
+        """Remove a message whose replacement is on its way, unless a worker has had it; return whether it did.
+
+        The requests that wait for one turn share a script, since a mailbox can hold thousands.
+        """
+        originals = self._originals.setdefault(source, _Originals({}, set()))
+        originals.lists[uid] = command_list(command)
+        if len(originals.lists) >= wire.BATCH_MESSAGES_MAX:
+            del self._originals[source]
         async with self._turns.setdefault(source, asyncio.Lock()):
-            arguments = source, uid, command_list(command), int(time.time())
-            is_removed, refunds = await self._store.run(self._replaced_script, arguments)
-        self._refund(source, refunds)
-        return bool(is_removed)
+            if self._originals.get(source) is originals:
+                del self._originals[source]
+            if originals.lists:
+                arguments = source, int(time.time()), *chain.from_iterable(originals.lists.items())
+                removed, refunds = await self._store.run(self._replaced_script, arguments)
+                originals.lists.clear()
+                originals.removed.update(removed)
+                self._refund(source, refunds)
+        return uid.encode() in originals.removed
 
     async def _take_piece(self, source: int, batch: Batch, sealed: bool, signers: Signers | None, ack: Ack) -> None:
         """Keep a piece. After the last one, add the message to `batch` and store it. An unchanged `ack` declines it."""

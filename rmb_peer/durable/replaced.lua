@@ -1,8 +1,14 @@
--- Removes one waiting message whose replacement is on its way; it follows `replacing.lua`.
--- Returns: 1 if it was removed, else 0; then `refunds`
-local twin, uid, list, now_s = unpack(ARGV)
-local original = { uid = uid, list = list }
-locate(twin, { original }, tonumber(now_s))
-if not original.entry then return { 0, refunds } end
-remove_original(twin, original)
-return { 1, refunds }
+-- Removes the waiting messages whose replacements are on their way; it follows `replacing.lua`.
+-- ARGV: the sender's twin, the time, then the uid and list of each message
+-- Returns: the uids of those that were removed, and `refunds`
+local twin, now_s = ARGV[1], tonumber(ARGV[2])
+local originals, removed = {}, {}
+for i = 3, #ARGV, 2 do originals[#originals + 1] = { uid = ARGV[i], list = ARGV[i + 1] } end
+locate(twin, originals, now_s)
+for _, original in ipairs(originals) do
+  if original.entry then
+    remove_original(twin, original)
+    removed[#removed + 1] = original.uid
+  end
+end
+return { removed, refunds }

@@ -1,5 +1,6 @@
 """Replacing and cancelling by key, and the keys of dead letters, on the real scripts."""
 
+import asyncio
 import hashlib
 import json
 import re
@@ -236,3 +237,13 @@ async def test_no_retry_revives_what_was_cancelled_or_replaced_after_its_failure
 
 async def test_a_name_that_cannot_be_resolved_is_not_taken_for_a_missing_message(sites):
     assert [one["outcome"] for one in await sites[0].cancel(key="k", dst="porto")] == ["unconfirmed"]
+
+
+async def test_originals_that_are_removed_together_get_their_own_results(sites, monkeypatch):
+    shop, hub = sites
+    uids = [await shop.send(key, key) for key in "abcde"]
+    await settle(shop, hub)
+    await hub.start_job()
+    monkeypatch.setattr(wire, "BATCH_MESSAGES_MAX", 2)
+    removals = [hub.durable.receiver.remove_replaced(SHOP, uid, "work") for uid in uids[3::-1]]
+    assert (await asyncio.gather(*removals), await jobs(hub)) == ([True, True, True, False], ["e"])
