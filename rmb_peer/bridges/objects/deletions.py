@@ -11,7 +11,7 @@ from collections.abc import Container
 from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.objects.database import Database
-from rmb_peer.bridges.objects.subscriber_db import HELD, IS_KEPT, PENDING, WANTED
+from rmb_peer.bridges.objects.subscriber_db import HELD, IS_KEPT, IS_NO_MARKER, PENDING, WANTED
 from rmb_peer.bridges.objects.successors import Successors, find_successors
 
 WINDOW_MINUTES = 60
@@ -86,7 +86,8 @@ class Deletions:
             ).fetchone()
             self.awaits_successors = successors.are_queued
             deleted = recent + counted
-            if counted and (self.held or self.limit.is_exceeded(deleted, deleted + undecided + kept)):
+            is_over = self.held or self.limit.is_exceeded(deleted, deleted + undecided + kept)
+            if counted and is_over and not (self.limit.amount and self._are_only_markers_pending(rows)):
                 self._hold(rows, len(pending))
                 return
             if counted:
@@ -123,6 +124,11 @@ class Deletions:
         query = "SELECT id, key, held_root FROM objects WHERE subscription = ? AND state = ? AND held_etag IS NOT NULL"
         found = rows.execute(query, (self._id, PENDING))
         return {row: root for row, key, root in found if self._follows_deletion(key)}
+
+    def _are_only_markers_pending(self, rows: sqlite3.Connection) -> bool:
+        """Tools that copy a bucket back omit its folder markers, which must not keep later deletions held."""
+        query = f"SELECT 1 FROM objects WHERE subscription = ? AND state = ? AND held_etag NOTNULL AND {IS_NO_MARKER}"  # noqa: S608
+        return rows.execute(query, (self._id, PENDING)).fetchone() is None
 
     def _move(self, rows: sqlite3.Connection, old: int, new: int) -> None:
         rows.execute(

@@ -47,6 +47,9 @@ _KEPT = "the source lacks it, and this may be its last copy"
 IS_KEPT = f"state = {LEFT} AND reason = '{_KEPT}'"
 """SQL condition for the copies that only `bridge confirm` deletes, because either side may have been restored."""
 
+IS_NO_MARKER = "(held_size OR key NOT LIKE '%/')"
+"""SQL condition for the copies that are more than an empty folder marker."""
+
 _AFTER_RESTORE = 2
 """Value of `compares` while a log is read from its start. With 1, release 0.7.0 would delete what the log lacks."""
 
@@ -512,7 +515,7 @@ class SubscribedBucket:
         """
         query = (
             f"SELECT count(*) FROM objects INDEXED BY kept WHERE subscription = ? AND {IS_KEPT}"  # noqa: S608
-            " AND (held_size OR key NOT LIKE '%/')"
+            f" AND {IS_NO_MARKER}"
         )
         with self._database.look() as rows:
             return int(rows.execute(query, (self.id,)).fetchone()[0])

@@ -190,3 +190,18 @@ def test_the_limit_of_the_site_is_for_subscriptions_that_set_none():
 def test_wrong_settings_are_rejected(text):
     with pytest.raises(BadSetting, match="expected"):
         subscription(text)
+
+
+def test_a_folder_marker_that_a_restore_omits_does_not_keep_the_hold(database):
+    copy = Copy(database, "50%", "abc/")
+    with database.change() as rows:
+        rows.execute("UPDATE objects SET held_size = 0 WHERE key = '/'")
+    assert copy.receive("abc/", "----") == ("", 4)
+    assert copy.receive("abc", "abc") == ("/", 0)
+
+
+def test_forty_percent_holds_a_replacement_of_all_objects_that_is_stored_first(database):
+    copy = Copy(database, "40%", "abc")
+    copy.receive("xyz", "xyz")
+    copy.store()
+    assert copy.receive("abc", "---") == ("", 3)
