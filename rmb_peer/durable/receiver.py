@@ -175,8 +175,8 @@ class Receiver:
             if self._originals.get(source) is originals:
                 del self._originals[source]
             if originals.lists:
-                arguments = source, int(time.time()), *chain.from_iterable(originals.lists.items())
-                removed, refunds = await self._store.run(self._replaced_script, arguments)
+                words = chain.from_iterable(originals.lists.items())
+                removed, refunds = await self._store.run(self._replaced_script, (source, int(time.time()), *words))
                 originals.lists.clear()
                 originals.removed.update(removed)
                 self._refund(source, refunds)

@@ -17,7 +17,7 @@ from typing import Any
 
 from orjson import OPT_APPEND_NEWLINE, JSONEncodeError, dumps
 
-from rmb_peer.protocol.cancellation import REPLACED_TEXT
+from rmb_peer.protocol.cancellation import CANCELLED
 from rmb_peer.queues.base import JournalFailed, JournalLimits, LocalQueues
 from rmb_peer.queues.records.journal_chunks import NAMED_MAX as NAMED_MAX
 from rmb_peer.queues.records.journal_chunks import pack_json
@@ -159,7 +159,7 @@ class Journal:
         """
         now_s = self._wall_clock()
         noted = self._noted
-        if "why" in fields and code != "postponed" and not str(fields["why"]).startswith(REPLACED_TEXT):
+        if "why" in fields and code != "postponed" and fields.get("code") != CANCELLED:
             self.last_error = now_s, fields["why"]
         if not noted and self._keeps:
             self._has_events.set()
