@@ -86,6 +86,7 @@ def refuse(change: Change, record: Record, raw: bytes, sites: Sites, problem: Rm
         change.tell(record.reply_to, reply_entry(record, error=(problem.code, str(problem)), is_rejected=True))
     letter = DeadLetter("request", raw, str(problem))
     change.bury(letter, Ending.UNDELIVERED, is_mistake=_awaits_acceptance(record), is_new=not record.retried)
+    _mark_letter(change, record)
     change.note("refused", ref=optional(record, "reference"), code=problem.code, why=str(problem))
 
 
@@ -97,6 +98,12 @@ def _place_entry(record: Record, route: str) -> bytes:
     site = int(route) if route.isdecimal() else route
     command = None if record.retried else command_of(message)
     return acceptance_json(message.uid, key=message.key.decode(), dst=[site], cmd=command)
+
+
+def _mark_letter(change: Change, record: Record) -> None:
+    """Keep earlier cancellations and replacements of its key from deleting a rejected message's dead letter."""
+    if record.message.key:
+        change.do("mark_place", change.uid, acceptance_json(change.uid), 0)
 
 
 def _address_each(record: Record, sites: Sites) -> Iterator[int | str]:
@@ -120,4 +127,5 @@ def _reject(change: Change, record: Record, code: int, text: str, *, may_bury: b
         is_mistake = code != QUEUE_FULL and _awaits_acceptance(record)
         letter = DeadLetter("request", request_entry(record), text)
         change.bury(letter, Ending.UNDELIVERED, is_mistake=is_mistake, is_new=not record.retried)
+        _mark_letter(change, record)
     change.note("not-sent", twin=record.destination, code=code, why=text)

@@ -2,10 +2,12 @@
 
 import asyncio
 import json
+from types import SimpleNamespace
 
 import pytest
 
 from rmb_peer.cli import main
+from rmb_peer.commands.cancel import _without_response
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.cancel_messages import CancelResult, confirmation_json
 from tests.support.ports import CLOSED
@@ -47,3 +49,8 @@ async def test_a_gateway_that_cannot_cancel_by_key_is_named(redis_url, redis):
 
     ended, _ = await asyncio.gather(run_here(main, *CANCEL, "--timeout", str(PATIENCE_S), "-r", redis_url), reject())
     assert (ended.code, "upgrade it to 0.9.0" in ended.err) == (1, True)
+
+
+def test_the_group_of_a_message_that_has_ended_is_no_site_to_tell():
+    taken = SimpleNamespace(code="taken", fields={"dst": ["@shops"], "cmd": "remind"})
+    assert _without_response(SimpleNamespace(events=[taken])) == ([], "remind")

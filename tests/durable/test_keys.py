@@ -16,7 +16,7 @@ from rmb_peer.protocol.cancellation import ReplacedRequest
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Message
 from rmb_peer.queues.codec.cancel_messages import parse_cancellation
 from rmb_peer.queues.codec.messages import MalformedMessage, parse_request
-from rmb_peer.queues.keys import CANCELLATIONS, LATER, TRIES_PREFIX
+from rmb_peer.queues.keys import CANCELLATIONS, DEAD, LATER, LOCAL_REQUESTS, TRIES_PREFIX
 from rmb_peer.queues.leasing.janitor import Janitor
 from tests.support.stepped_sites import HUB, KEEP_S, LIST, SHOP, in_seconds, job_of, settle, stepped_sites
 
@@ -247,3 +247,16 @@ async def test_originals_that_are_removed_together_get_their_own_results(sites, 
     monkeypatch.setattr(wire, "BATCH_MESSAGES_MAX", 2)
     removals = [hub.durable.receiver.remove_replaced(SHOP, uid, "work") for uid in uids[3::-1]]
     assert (await asyncio.gather(*removals), await jobs(hub)) == ([True, True, True, False], ["e"])
+
+
+@pytest.mark.parametrize("cause", ["quota", "time"])
+async def test_a_replacement_leaves_the_letter_of_a_later_one_that_was_rejected(sites, monkeypatch, cause):
+    shop, _ = sites
+    await shop.send("first", "k", replace=True)
+    monkeypatch.setattr("rmb_peer.durable.quota.Allowance.take", lambda *_, **__: "the queue is full")
+    options = {"replace": True, "not_before": in_seconds(2 * KEEP_S if cause == "time" else 60)}
+    request = {"cmd": "work", "dst": [HUB], "json": 2, "keep": KEEP_S, "key": "k", "one_way": options}
+    await shop.redis.lpush(LOCAL_REQUESTS, json.dumps(request))
+    await shop.take_input()
+    await shop.cancel()
+    assert await shop.redis.xlen(DEAD) == 1

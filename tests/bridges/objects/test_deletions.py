@@ -193,11 +193,13 @@ def test_wrong_settings_are_rejected(text):
 
 
 def test_a_folder_marker_that_a_restore_omits_does_not_keep_the_hold(database):
-    copy = Copy(database, "50%", "abc/")
+    copy = Copy(database, "50%", "abc")
+    copy.receive(["d/"], "d")
+    copy.store()
     with database.change() as rows:
-        rows.execute("UPDATE objects SET held_size = 0 WHERE key = '/'")
-    assert copy.receive("abc/", "----") == ("", 4)
-    assert copy.receive("abc", "abc") == ("/", 0)
+        rows.execute("UPDATE objects SET held_size = 0 WHERE key = 'd/'")
+    assert copy.receive([*"abc", "d/"], "----") == ("", 4)
+    assert copy.receive("abc", "abc") == ("d/", 0)
 
 
 def test_forty_percent_holds_a_replacement_of_all_objects_that_is_stored_first(database):
