@@ -330,7 +330,7 @@ async def the_registry_contradicts_a_pin(reader, code):
     await reader.world.command(*show, code=None)
 
 
-@before(r"keys new --out me\.mnemonic|^rmb-peer --mnemonic-file me\.key|^rmb-peer -m ")
+@before(r"keys new --out me\.mnemonic|^rmb-peer --mnemonic-file me\.key|^rmb-peer (-m|--mnemonic) ")
 async def there_is_no_site(reader, code):
     """These examples are for relays that need no invitation."""
     reader.remove("rmb-gateway", "gateway.toml")
@@ -341,7 +341,9 @@ async def a_relay_runs_on_this_machine(reader, code):
     await reader.start("open relay", "rmb-relay --data open", "listening")
 
 
-@before(r"^rmb-peer (--mnemonic-file me\.mnemonic|-m .*) --relay wss://relay\.example|^RHIO_RELAY|status --url")
+@before(
+    r"^rmb-peer (--mnemonic-file me\.mnemonic|(-m|--mnemonic) .*) --relay wss://relay\.example|^RHIO_RELAY|status --url"
+)
 async def a_relay_is_open_and_has_a_certificate(reader, code):
     line = "rmb-relay --tls-cert fullchain.pem --tls-key privkey.pem --domain {0} --listen {0} --data {0}"
     reader.values["relay"] = "127.0.0.1:8444"
@@ -350,7 +352,7 @@ async def a_relay_is_open_and_has_a_certificate(reader, code):
         await reader.start("relay2", line.format("127.0.0.1:8445") + " --registry https://127.0.0.1:8444", "listening")
 
 
-@before(r"^rmb-peer (--mnemonic-file me\.key$|-m )|^rmb-peer (join|restore) .*redis://localhost")
+@before(r"^rmb-peer (--mnemonic-file me\.key$|-m |--mnemonic )|^rmb-peer (join|restore) .*redis://localhost")
 async def redis_runs_on_this_machine(reader, code):
     await valkey(reader, "127.0.0.1")
 
