@@ -62,7 +62,7 @@ async def test_a_queued_request_is_removed_and_its_caller_gets_one_error(net: Ne
     for number in range(3):
         await a.push(b.twin, ref=str(number))
     first, second, third = await queued(b, 3)
-    assert await cancel(b, second) == (4, ["unknown"])
+    assert await cancel(b, "never-sent") == (4, ["unknown"])
     assert await cancel(a, second) == (0, ["removed"])
     assert await queued(b, 2) == [first, third]
     error = await a.pop()

@@ -96,8 +96,8 @@ async def test_a_replacement_needs_no_original_and_is_safe_to_repeat(app):
 
 async def test_after_the_run_it_is_too_late(app):
     first = await app.send("first")
+    result = await app.cancel()  # now, because a failed replacement leaves a dead letter, which a fake lacks
     assert await app.error("moved", 1, replace=True) == (GatewayError, 409)
-    result = await app.cancel()
     assert (result.uid, type(result.site), result.outcome) == (None, int, "unknown")
     assert (await app.cancel(first.uid)).outcome == "unknown"
     assert (app.ran, await app.waiting()) == (["first"], [])

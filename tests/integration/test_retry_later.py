@@ -52,7 +52,7 @@ async def test_a_retry_is_shown_survives_a_kill_and_ends_with_its_last_error(net
     assert (await give_back(b, "still none", 86400))["attempt"] == 2
     assert (await a.pop())["err"] == {"code": 503, "message": "still none"}
     ((_, letter),) = await a.redis.xrange(keys.DEAD)
-    assert letter[b"reason"].endswith(b"still none")
+    assert letter[b"reason"].endswith(b"still none; the work may be done, and a retry runs it again despite any key")
     assert not await b.redis.exists(keys.LATER, "msgbus.x", OWED_DEADLINES)
 
 
