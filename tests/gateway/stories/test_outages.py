@@ -81,7 +81,9 @@ async def test_redis_is_set_up_badly_crashes_and_loses_data(network):
     await call(hq, "hq", hq)
     await asyncio.sleep(10)
     await put_back(hq.redis, backup)
-    await paste(hq, await comes(hq, "data_rolled_back"), "rmb-peer dead acknowledge")
+    problem = await comes(hq, "data_rolled_back")
+    await asyncio.sleep(30)  # the status and the dequeuing each notice it, and each report needs the acknowledgement
+    await paste(hq, problem, "rmb-peer dead acknowledge")
     await healthy(hq)
 
     clock().servers_ahead_s = -3600
