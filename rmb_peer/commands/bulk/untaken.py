@@ -2,11 +2,9 @@
 
 from collections.abc import Iterator
 
-from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.queues import keys
 from rmb_peer.queues.leasing.leases import cancellation
-from rmb_peer.queues.lists.cancel_search import mark_of
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.store.full import DESPITE_FULL
 
@@ -15,11 +13,12 @@ _PAGE = 16
 
 _CANCEL = f"""{DESPITE_FULL}
 {script_source("free_key.lua")}
-local list, replies, owed = unpack(KEYS)
+local list, replies = unpack(KEYS)
 local entry, answer, source, uid = unpack(ARGV)
 if not redis.call('LPOS', list, entry) then return 0 end
 redis.call('LPUSH', replies, answer) -- first, so that an error removes nothing
-if free_key(source, uid, entry) then redis.call('HSET', owed, 'untaken', 1) end
+local owed = free_key(source, uid, entry)
+if owed then redis.call('HSET', owed, 'untaken', 1) end
 return redis.call('LREM', list, 1, entry)
 """
 
@@ -31,7 +30,7 @@ def cancel_untaken(store: StoreReader, uid: str) -> bool:
         if entry := _find(store, name, head):
             source, end = cancellation(entry, int(store.now_s()), "request")
             if end.reply_list:
-                names = name, end.reply_list, OWED_PREFIX + mark_of(source, uid)
+                names = name, end.reply_list
                 return bool(store.call("EVAL", _CANCEL, len(names), *names, entry, end.answer, source, uid))
     return False
 
