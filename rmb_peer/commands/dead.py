@@ -78,7 +78,7 @@ sender has to send it again. Durable messages are retried in their original orde
 lists and quotas; letters that get none stay.
 
 retry --all also resends what you have acknowledged, what the receiver has cancelled, and work that may be done. The
-command that `status` offers is narrower. list and show have each durable message's ending, and the state of its work:
+command that `status` offers is narrower. show and --json have a durable message's ending, and the state of its work:
 not run, failed, or may be done. A received message stays if another one has taken its idempotency key.
 
 When a site is removed or no longer shared, its unfinished requests become dead letters. retry leaves them, unless you
@@ -194,12 +194,12 @@ def _list(store: "StoreReader", arguments: argparse.Namespace) -> int:
         for letter in letters:
             print_json(_as_json(letter))
     else:
-        heads = ("id", "time", "kind", "bytes", "ending", "work", "reason")
+        heads = ("id", "time", "kind", "bytes", "reason")
         rows = map(_row, letters)
         first = list(islice(rows, TABLE_ROWS_MAX + 1))
         if len(first) > TABLE_ROWS_MAX:
             for row in chain([heads], first, rows):
-                print("{:17}  {:23}  {:10}  {:>8}  {:11}  {:11}  {}".format(*row))
+                print("{:17}  {:23}  {:10}  {:>8}  {}".format(*row))
         elif first:
             print_table(heads, first, numbers={3})
         else:
@@ -219,26 +219,31 @@ def _print_groups(store: "StoreReader", letters: "Iterator[Letter]", as_json: bo
         rows = [
             (
                 str(one.letters),
-                *(printable(text) or "-" for text in (one.site, one.command, one.reason, one.ending, one.work)),
+                *(printable(text) or "-" for text in (one.site, one.command, one.reason)),
+                *_on_terminal(one.ending or "-", one.work or "-"),
                 span_text(max(0.0, now_s - one.at_s)),
                 one.id,
             )
             for one in groups
         ]
-        print_table(("letters", "site", "command", "reason", "ending", "work", "age", "newest"), rows, numbers={0})
+        heads = "letters", "site", "command", "reason", *_on_terminal("ending", "work"), "age", "newest"
+        print_table(heads, rows, numbers={0})
         print(f"\n`{PROG} list --no-group` lists each letter, with its id.")
     else:
         print("no dead letters")
 
 
+def _on_terminal(*cells: str) -> tuple[str, ...]:
+    """Return these cells only for a terminal, because scripts read the columns of a pipe by position."""
+    return cells if sys.stdout.isatty() else ()
+
+
 def _row(letter: "Letter") -> tuple[str, ...]:
-    from rmb_peer.inspection.dead_groups import ending_texts
     from rmb_peer.inspection.store_reader import clock_text
 
     reason = printable(without_wire_prefix(letter.reason))
     short = reason if len(reason) <= REASON_CHARS else reason[: REASON_CHARS - 1] + "…"
-    ending, work = (text or "-" for text in ending_texts(letter))
-    return letter.id, clock_text(letter.at_s), printable(letter.kind), str(len(letter.raw)), ending, work, short
+    return letter.id, clock_text(letter.at_s), printable(letter.kind), str(len(letter.raw)), short
 
 
 def _show(store: "StoreReader", arguments: argparse.Namespace) -> int:

@@ -59,7 +59,7 @@ async def test_a_site_that_joins_later_is_known_by_its_name(tmp_path):
         )
         file.write_text(f"{settings}'porto'")
         ended = await run_peer("bridge", "sync", "--config", str(file))
-        assert (ended.code, "cannot resolve the site name porto" in ended.err) == (1, True)
+        assert (ended.code, "cannot resolve the site name porto" in ended.err) == (2, True)
         file.write_text(f"{settings}'lisbon'")
         async with background(await start_peer("bridge", "--config", str(file))), asyncio.timeout(PATIENCE_S):
             while f"twin {lisbon.twin}" not in str((await run_peer("bridge", "status", "--config", str(file))).out):

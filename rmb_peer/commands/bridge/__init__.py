@@ -198,7 +198,7 @@ def _execute(arguments: argparse.Namespace, file: "BridgeFile") -> int:
         name = settings.waiting[0].name
         advice = "see `rmb-peer peers`, or use [names]"
         complain(PROG, f"cannot resolve the site name {name} ({named.why_unresolved(name)}): {advice}")
-        return EXIT_FAILED
+        return EXIT_USAGE
     if arguments.what in ("check", "confirm"):
         from rmb_peer.commands.bridge.check import check, confirm
 
