@@ -78,7 +78,7 @@ sender has to send it again. Durable messages are retried in their original orde
 lists and quotas; letters that get none stay.
 
 retry --all also resends what you have acknowledged, what the receiver has cancelled, and work that may be done. The
-command that `status` offers is narrower. show and --json have a durable message's ending, and the state of its work:
+command that `status` offers is narrower. show and list --wide have a message's ending, and the state of its work:
 not run, failed, or may be done. A received message stays if another one has taken its idempotency key.
 
 When a site is removed or no longer shared, its unfinished requests become dead letters. retry leaves them, unless you
@@ -108,6 +108,7 @@ def build_parser() -> argparse.ArgumentParser:
             action.add_argument("ids", metavar="ID", nargs=1, help="the id shown by `list`")
         elif name == "list":
             action.add_argument("--count", action="store_true", help="print only their number")
+            action.add_argument("--wide", action="store_true", help="add the columns `ending` and `work`")
             action.add_argument(
                 "--group",
                 action=argparse.BooleanOptionalAction,
@@ -189,17 +190,17 @@ def _list(store: "StoreReader", arguments: argparse.Namespace) -> int:
     if arguments.count:
         print(sum(1 for _ in letters))
     elif arguments.group or (arguments.group is None and not arguments.json and sys.stdout.isatty()):
-        _print_groups(store, _chosen(store, arguments, missing, "reading"), arguments.json)
+        _print_groups(store, _chosen(store, arguments, missing, "reading"), arguments.json, arguments.wide)
     elif arguments.json:
         for letter in letters:
             print_json(_as_json(letter))
     else:
-        heads = ("id", "time", "kind", "bytes", "reason")
-        rows = map(_row, letters)
+        heads = ("id", "time", "kind", "bytes", "reason", *_if_wide(arguments.wide, "ending", "work"))
+        rows = (_row(letter, arguments.wide) for letter in letters)
         first = list(islice(rows, TABLE_ROWS_MAX + 1))
         if len(first) > TABLE_ROWS_MAX:
             for row in chain([heads], first, rows):
-                print("{:17}  {:23}  {:10}  {:>8}  {}".format(*row))
+                print("{:17}  {:23}  {:10}  {:>8}  {}".format(*row[:4], "  ".join(row[4:])))
         elif first:
             print_table(heads, first, numbers={3})
         else:
@@ -207,7 +208,7 @@ def _list(store: "StoreReader", arguments: argparse.Namespace) -> int:
     return EXIT_FAILED if missing else EXIT_OK
 
 
-def _print_groups(store: "StoreReader", letters: "Iterator[Letter]", as_json: bool) -> None:
+def _print_groups(store: "StoreReader", letters: "Iterator[Letter]", as_json: bool, is_wide: bool) -> None:
     from rmb_peer.inspection.dead_groups import letter_groups
 
     groups = letter_groups(letters, store.site_names())
@@ -220,30 +221,32 @@ def _print_groups(store: "StoreReader", letters: "Iterator[Letter]", as_json: bo
             (
                 str(one.letters),
                 *(printable(text) or "-" for text in (one.site, one.command, one.reason)),
-                *_on_terminal(one.ending or "-", one.work or "-"),
+                *_if_wide(is_wide, one.ending, one.work),
                 span_text(max(0.0, now_s - one.at_s)),
                 one.id,
             )
             for one in groups
         ]
-        heads = "letters", "site", "command", "reason", *_on_terminal("ending", "work"), "age", "newest"
+        heads = "letters", "site", "command", "reason", *_if_wide(is_wide, "ending", "work"), "age", "newest"
         print_table(heads, rows, numbers={0})
         print(f"\n`{PROG} list --no-group` lists each letter, with its id.")
     else:
         print("no dead letters")
 
 
-def _on_terminal(*cells: str) -> tuple[str, ...]:
-    """Return these cells only for a terminal, because scripts read the columns of a pipe by position."""
-    return cells if sys.stdout.isatty() else ()
+def _if_wide(is_wide: bool, *cells: str) -> list[str]:
+    """Return these cells only with `--wide`, because scripts read the other columns by position."""
+    return [cell or "-" for cell in cells] if is_wide else []
 
 
-def _row(letter: "Letter") -> tuple[str, ...]:
+def _row(letter: "Letter", is_wide: bool) -> tuple[str, ...]:
+    from rmb_peer.inspection.dead_groups import ending_texts
     from rmb_peer.inspection.store_reader import clock_text
 
     reason = printable(without_wire_prefix(letter.reason))
     short = reason if len(reason) <= REASON_CHARS else reason[: REASON_CHARS - 1] + "…"
-    return letter.id, clock_text(letter.at_s), printable(letter.kind), str(len(letter.raw)), short
+    ending = _if_wide(is_wide, *ending_texts(letter))
+    return letter.id, clock_text(letter.at_s), printable(letter.kind), str(len(letter.raw)), short, *ending
 
 
 def _show(store: "StoreReader", arguments: argparse.Namespace) -> int:

@@ -100,7 +100,8 @@ def test_the_offer_and_the_lists_follow_the_table_of_endings(site, capsys, rule)
     assert ("dead retry" in remedy) == (rule.offer is not None) == ("No retry" not in remedy)
     assert ("Warning" in remedy) == (rule.offer == "retry with a warning")
     assert "needs no further run" not in remedy
-    for words in (["show", entry], ["list"], ["list", "--group"], ["list", "--json", "--ending", rule.label]):
+    wide = ["list", "--wide"]
+    for words in (["show", entry], wide, [*wide, "--group"], ["list", "--json", "--ending", rule.label]):
         site.run("dead", *words)
         printed = capsys.readouterr().out
         assert rule.label in printed
