@@ -138,7 +138,7 @@ SHAPES = {
         "Steps from process to process",
         "300 bytes by TCP",
         (("µs", "hop_us"), (f"{REQUEST_HOPS} of them, ms", "request_ms")),
-        f"A request and its answer take {REQUEST_HOPS}, whatever is done at each: the machine's floor for a lone one.",
+        f"A request and its response take {REQUEST_HOPS} such steps, so no single call can be faster on this machine.",
     ),
     "envelopes": Shape(
         "The relay by itself",
@@ -394,7 +394,7 @@ def tables(result: Result) -> list[Table]:
 
 def _row(shape: Shape, entry: Entry) -> tuple[str, ...]:
     cells = (
-        UNFINISHED if shape.may_lack and figure not in entry.figures else number(entry.figures[figure])
+        UNFINISHED if shape.may_lack and figure not in entry.figures else _cell(figure, entry.figures[figure])
         for _, figure in shape.columns
     )
     return (entry.name, *cells)
@@ -403,6 +403,10 @@ def _row(shape: Shape, entry: Entry) -> tuple[str, ...]:
 def _ratio_rows(shape: Shape, entry: Entry) -> list[tuple[str, ...]]:
     ratios = [entry.figures.get(f"{figure}_ratio") for _, figure in shape.columns]
     return [("  x baseline", *(UNFINISHED if one is None else number(one) for one in ratios))] if any(ratios) else []
+
+
+def _cell(figure: str, value: float) -> str:
+    return f"{value:.0f}" if figure == "times" else number(value)
 
 
 def number(value: float) -> str:
@@ -420,8 +424,9 @@ def heading(result: Result, *, packages: bool = True) -> str:
     about = result.machine
     known = ("processor", "cores", "system", "python")
     versions = "".join(f", {name} {version}" for name, version in about.items() if packages and name not in known)
+    rounds = "One round" if result.rounds == 1 else f"Medians of {result.rounds} alternating rounds"
     return (
         f"{result.began}; {about['processor']}, {about['cores']} cores, {about['system']}, Python {about['python']}"
-        f"{versions}. Medians of {result.rounds} rounds that took turns, {result.seconds:g} s for each run of "
+        f"{versions}. {rounds}, {result.seconds:g} s for each run of "
         f"requests; {duration(result.took_s)} in all; load {result.load_before:.2f} before."
     )
