@@ -144,7 +144,9 @@ class Client(Caller):
             command: the command name.
             payload: bytes, a `Payload`, or a JSON-serialisable value.
             timeout_s: how long to wait for each part.
-            tag, traceparent, compress: see `Call`.
+            tag: see `Call`.
+            traceparent: see `Call`.
+            compress: see `Call`.
 
         Raises:
             CallError: while iterating: the call failed, possibly after some parts.
@@ -177,8 +179,9 @@ class Client(Caller):
         Args:
             uid: the request's id, from a `Receipt`, a `NoAnswer` or `rmb-peer where`.
             key: instead of `uid`: cancel the unfinished durable messages with this idempotency key for `sites`.
-            sites, command: the request's destinations and command. With `uid`, they are needed only if the gateway no
+            sites: the request's destinations. With `uid`, they are needed only if the gateway no
                 longer waits for a response, as after a timeout.
+            command: the request's command, which is needed in the same cases as `sites`.
             timeout_s: how long to wait for the sites to confirm. The cancellation stays in effect after that.
 
         Raises:

@@ -114,7 +114,11 @@ class Caller(ABC):
             command: the command name, such as "zos.system.version".
             payload: bytes, a `Payload`, or a JSON-serialisable value.
             timeout_s: the call's timeout, which is also the request's lifetime.
-            tag, compress, unordered, need_worker, traceparent: see `Call`.
+            tag: see `Call`.
+            compress: see `Call`.
+            unordered: see `Call`.
+            need_worker: see `Call`.
+            traceparent: see `Call`.
 
         Raises:
             CallError: the call failed; the subclass gives the cause.
@@ -183,7 +187,11 @@ class Caller(ABC):
         A timeout or cancellation ends only the wait: a message that the gateway has accepted is still delivered.
 
         Args:
-            twin, command, payload, tag, traceparent: as in `call`.
+            twin: as in `call`.
+            command: as in `call`.
+            payload: as in `call`.
+            tag: as in `call`.
+            traceparent: as in `call`.
             keep_s: how long the message may wait, at most 30 days. After that it becomes a dead letter.
             key: an idempotency key; the site gets one message per key, so that sending again is safe.
             ordering_key: the message keeps its order only with those that have the same one, and waits only for them.
