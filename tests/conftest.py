@@ -16,7 +16,7 @@ from rmb_peer.runtime.processes.server import collect_seldom
 from tests.support.databases import databases_of
 from tests.support.forks import Forks
 from tests.support.lean_processes import keep_bytecode, trust_nobody
-from tests.support.run_order import ORDINARY, TESTS, is_left_out, rank, read_a_share
+from tests.support.run_order import ORDINARY, TESTS, has_only_smoke, is_left_out, rank, read_a_share
 from tests.support.services import valkey
 
 keep_bytecode()
@@ -53,7 +53,7 @@ def pytest_collection(session: pytest.Session) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """The ordinary run does not import files that have only slow tests."""
+    """The ordinary run does not import files of which it takes no test."""
     return is_left_out(collection_path, config) or None
 
 
@@ -62,7 +62,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """The slowest files begin first; all else stays in its order."""
+    """Select this run's tests. The slowest files begin first; all else stays in its order."""
+    items[:] = [item for item in items if not has_only_smoke(item.path, config) or item.get_closest_marker("smoke")]
     part, parts = map(int, config.getoption("--part").split("/"))
     files = set(sorted({item.path for item in items})[part - 1 :: parts])
     items[:] = sorted((item for item in items if item.path in files), key=lambda item: rank(item.path))

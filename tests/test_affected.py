@@ -1,16 +1,22 @@
 """`.ci/run --since` leaves out only what a change cannot break."""
 
+import os
 import re
 import subprocess
+import sys
 
 import pytest
 
-from tests.support.affected import FEATURES, ROOT, affected, changed_since
+from tests.support.affected import COMMANDS_OF, FEATURES, ROOT, affected, changed_since
+from tests.support.run_order import QUICK
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("path", ["pyproject.toml", "rmb_peer/protocol/envelope.py", "tests/support/forks.py", "new"])
+@pytest.mark.parametrize(
+    "path",
+    ["pyproject.toml", "rmb_peer/protocol/envelope.py", "rmb_peer/commands/run.py", "tests/support/forks.py", "new"],
+)
 def test_shared_and_unknown_files_select_everything(path):
     assert affected(["README.md", path]) == ["tests"]
 
@@ -25,6 +31,18 @@ def test_shared_and_unknown_files_select_everything(path):
         ("clients/go/go.mod", "tests/clients"),
         ("clients/go/go.mod", "tests/workers/test_languages.py"),
         ("tests/clients/drivers/python/driver.py", "tests/clients"),
+        ("rmb_peer/commands/dead.py", "tests/inspection/test_dead_offers.py"),
+        (
+            "rmb_peer/commands/bulk/untaken.py",
+            "tests/manual/test_gateway_help.py::test_the_examples_work[rmb-peer dead]",
+        ),
+        ("rmb_peer/commands/restore.py", "tests/integration/test_backup.py"),
+        ("rmb_peer/sdk/flask_contexts.py", "tests/frameworks/test_job_contexts.py"),
+        ("rmb_peer/inspection/health.py", "tests/gateway/test_problems.py"),
+        ("rmb_peer/monitoring/status_page/page.js", "tests/relay/network/test_fleet_in_browser.py"),
+        ("rmb_peer/embedded/valkey.py", "tests/integration/test_full_redis.py"),
+        ("relay/federation/__init__.py", "tests/integration/test_partner_access.py"),
+        ("mkdocs.yml", "tests/manual/test_site.py"),
         ("docs/tutorial.md", "tests/integration/test_tutorial.py"),
         ("tests/test_deleted.py", "tests/test_architecture.py"),
     ],
@@ -37,8 +55,31 @@ def test_a_change_selects_its_tests_and_not_all(path, expected):
 
 
 def test_each_feature_exists():
-    paths = [str(path.relative_to(ROOT / "rmb_peer")) for path in ROOT.glob("rmb_peer/*/*.py")]
+    paths = [str(path.relative_to(ROOT / "rmb_peer")) for path in ROOT.glob("rmb_peer/**/*.py")]
     assert [start for start in FEATURES if not any(re.match(start, path) for path in paths)] == []
+    assert [name for name in COMMANDS_OF if f"commands/{name}/__init__.py" not in paths] == []
+    assert [place for place in QUICK if not (ROOT / "tests" / place).exists()] == []
+
+
+@pytest.mark.parametrize(
+    ("words", "takes_all"),
+    [([], False), (["tests/inspection"], True), (["-k", "test"], True), (["-m", "not long_simulation"], True)],
+)
+def test_only_the_plain_command_leaves_out_directories(words, takes_all):
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-n0",
+        "-q",
+        "--collect-only",
+        "-o",
+        "testpaths=tests/inspection tests/schemas",
+    ]
+    collected = subprocess.check_output(
+        [*command, *words], cwd=ROOT, env=os.environ | {"PYTEST_ADDOPTS": ""}, text=True
+    )
+    assert ("tests/inspection/" in collected) == takes_all
 
 
 def test_moved_and_new_files_count_before_their_commit(tmp_path):

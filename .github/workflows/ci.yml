@@ -53,7 +53,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: python -m pip install --prefer-binary -e '.[test]'
-      - run: python -m pytest -q
+      - run: python -m pytest -q tests
 
   aiohttp:
     name: HTTP tests with the newest aiohttp, beyond the version bound

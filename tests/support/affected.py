@@ -9,11 +9,15 @@ import sys
 from functools import cache
 from pathlib import Path
 
+from tests.manual.examples import PARTS, TUTORIAL, examples_of
+
 ROOT = Path(__file__).parents[2]
 
 EVERYTHING = "tests"
-ALWAYS = r"tests/(test_(?!helm|parsing_memory|forks)|runtime/test_former_names|manual/test_marks|schemas/)"
-"""The checks of the whole tree: imports, wording, links and released names."""
+ALWAYS = r"tests/(test_(?!helm|parsing_memory|forks)|runtime/test_former_names|manual/test_(marks|site)|schemas/)"
+"""The checks of the whole tree: imports, wording, links, the site and released names."""
+
+MONITORING = "inspection|monitoring|problems|status|metrics|stories|offers|browser|faults/shops"
 
 FEATURES = {
     # the start of a path below rmb_peer/: words in the names of its tests, pages and help texts
@@ -29,9 +33,27 @@ FEATURES = {
     "streaming/": "(?<!bridges/test_)stream|tests/http|tests/connections",
     "apps/|commands/app": "app|workers|tests/clients/",
     "testing/": "testing",
+    "sdk/": "sdk|frameworks|testing|tests/(commands|http|connections|streaming|workers)/|clients/test_(python|serve)",
+    "inspection/|(gateway/)?monitoring/": f"{MONITORING}|tests/commands/|dead|endings|views|waiting_work",
+    "embedded/": "embedded|tests/(commands|store)/|redis|backup|repair|power_cut|dev|stor(e|ies)|start|stop",
+    "registry/tfchain/": "chain|contracts/test_registr",
+    "commands/(?!run|join|shared|__init__)": "tests/commands/",
+}
+COMMANDS_OF = {
+    # a package below rmb_peer/commands/ that is not named after its commands
+    "bulk": "dead|cancel",
+    "demo": "dev",
+    "diagnostics": "doctor",
+    "serving": "serve",
+    "systemd": "service",
+    "tunnelling": "tunnels|proxy|forward|serve",
 }
 OTHER_FILES = {
     "examples/|clients/": "tests/clients/|example|worker|connect-your|faults/shops",
+    "mkdocs.yml|docs/site/": "test_site\\.py",
+    "relay/monitoring/": f"{MONITORING}|tests/relay/",
+    "relay/(federation|network/partners)/": "tests/relay/|federation|partner|relays|combinations|faults/|contracts",
+    "relay/registry/replicated/": "replicated|shared.registry|contracts/test_registr",
     "tests/clients/drivers/": "tests/clients/",
     "deploy/|Dockerfile|docker-compose": "helm|deployment|kubernetes|docker|service|faults/shops",
 }
@@ -57,29 +79,40 @@ def _with_all_users(path):
     return found
 
 
-def _examples(words):
-    from tests.manual.examples import PARTS, TUTORIAL
-
+def _examples(is_selected):
+    """Return the tests of the pages and help texts for whose name `is_selected` is true."""
     test = "tests/manual/test_{}.py::test_the_examples_work[{}]"
     tests = {source: test.format(part, source) for part, sources in PARTS.items() for source in sources}
     tests[TUTORIAL] = "tests/integration/test_tutorial.py"
     pairs = [*tests.items(), ("README.md", "tests/integration/test_readme_task.py")]
-    return {test for source, test in pairs if re.search(words, source)}
+    return {test for source, test in pairs if is_selected(source)}
+
+
+def _callers(path):
+    """Return the tests and examples that name the command to which a file belongs."""
+    module = re.match(r"rmb_peer/commands/(\w+)", path)
+    if module is None:
+        return set()
+    names = COMMANDS_OF.get(module[1], module[1].replace("_", "-"))
+    called = re.compile(rf"""(rmb.peer |(?<![\w\])]\[)")({names})( |"[,)\]]|$)""")
+    tests = {user for user, source in _sources().items() if called.search(source)}
+    return tests | _examples(lambda source: any(called.search(one.code) for one in examples_of(source)))
 
 
 def _named(words):
-    return {path for path in _sources() if re.search(words, path)} | _examples(words)
+    return {path for path in _sources() if re.search(words, path)} | _examples(re.compile(words).search)
 
 
 def _affected_by(path):
-    if path.endswith(".md") or path.startswith("docs/"):
+    if path.endswith((".md", ".png", ".svg")):
         readers = {user for user, source in _sources().items() if path in source and "/manual/" not in user}
-        return readers | _examples(f"^{re.escape(path)}$")
+        return readers | _examples(lambda source: source == path)
     if re.fullmatch(r"tests/(?!clients/drivers/).*\.py", path):
         return _with_all_users(path)
     for start, words in FEATURES.items():
         if re.match(f"rmb_peer/({start})", path):
-            return _named(words) | _users(path) | _named("tests/commands/test_(every|earlier|loaded|.*help)")
+            every_command = _named("tests/commands/test_(every|earlier|loaded|.*help)")
+            return _named(words) | _users(path) | _callers(path) | every_command
     for start, words in OTHER_FILES.items():
         if re.match(start, path):
             return _named(words)

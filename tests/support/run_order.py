@@ -17,6 +17,13 @@ TESTS = Path(__file__).parents[1]
 ORDINARY = "smoke or not (slow or long_simulation)"
 """The selection of the ordinary run, as in pyproject.toml."""
 
+QUICK = (
+    *("protocol", "schemas", "transport", "endpoint", "queues", "gateway", "durable", "streaming", "sdk"),
+    *("relay/connections", "relay/signin", "relay/delivery", "relay/mailboxes", "relay/routing"),
+    *("test_architecture.py", "test_readme.py", "test_version.py"),
+)
+"""What `pytest` runs if no path, name or mark is given. It takes only the `smoke` tests from other places."""
+
 _WHOLLY_SLOW = re.compile(r"^pytestmark = [^#\n]*pytest\.mark\.(slow|long_simulation)\b", re.MULTILINE)
 
 SLOW_FIRST = (
@@ -73,12 +80,24 @@ def rank(path: Path) -> int:
     return next(found, len(SLOW_FIRST))
 
 
+def has_only_smoke(path: Path, config: pytest.Config) -> bool:
+    """Whether this run takes only the `smoke` tests of a file."""
+    has_paths = config.args_source is pytest.Config.ArgsSource.ARGS
+    has_selection = has_paths or config.option.keyword or config.option.markexpr != ORDINARY
+    return not has_selection and not _is_quick(path)
+
+
+@cache
+def _is_quick(path: Path) -> bool:
+    return any(path.is_relative_to(TESTS / place) for place in QUICK)
+
+
 def is_left_out(path: Path, config: pytest.Config) -> bool:
     """Whether the ordinary run would deselect every test of a file. No worker needs to import such a file."""
     if config.option.markexpr != ORDINARY or not path.match("test_*.py"):
         return False
     source = path.read_text(encoding="utf-8")
-    return "smoke" not in source and _WHOLLY_SLOW.search(source) is not None
+    return "mark.smoke" not in source and (has_only_smoke(path, config) or _WHOLLY_SLOW.search(source) is not None)
 
 
 def read_a_share(files: list[Path]) -> None:
