@@ -1,6 +1,7 @@
 """The deletions that a percentage in `max-delete` does not count, because another object takes the copy's place.
 
-Such a *successor* has the same content under another key, or follows the only object of a bucket.
+Such a *successor* has the same content under another key, as after a rename. Other content is no successor: the only
+object after a deleted backup may be the log of a failed one.
 """
 
 import sqlite3
@@ -31,8 +32,6 @@ def find_successors(
 
     If one of their downloads is in the rows `failing`, none counts as coming: they may need the room of these copies.
     """
-    if len(deleted) == 1 and (root := _only_object_after(rows, subscription, min(deleted))):
-        deleted = dict.fromkeys(deleted, root)
     roots = set(deleted.values())
     stored = {root for root in roots if _is_stored(rows, subscription, root)}
     missing = roots - stored
@@ -44,15 +43,6 @@ def find_successors(
         frozenset(row for row, root in deleted.items() if root in coming),
         are_queued=bool(downloads),
     )
-
-
-def _only_object_after(rows: sqlite3.Connection, subscription: int, row: int) -> bytes | None:
-    """Return the content hash of the source's only object with content, if that was announced after `row`."""
-    found = rows.execute(
-        "SELECT id, root FROM objects WHERE subscription = ? AND state IN (?, ?) AND size > 0 LIMIT 2",
-        (subscription, WANTED, HELD),
-    ).fetchall()
-    return bytes(found[0][1]) if len(found) == 1 and found[0][0] > row else None
 
 
 def _is_stored(rows: sqlite3.Connection, subscription: int, root: bytes) -> bool:

@@ -134,18 +134,17 @@ def test_a_rename_counts_if_the_new_keys_are_deleted_before_they_are_stored(data
     assert copy.receive("xy", "--") == ("", 2)
 
 
-def test_the_only_object_goes_each_time_that_its_successor_is_stored(database):
-    copy = Copy(database, "10%", "a")
-    assert copy.receive("ba", "b-") == ("", 0)
-    assert copy.store() == ("a", 0)
-    assert copy.receive("b", "-") == ("a", 1)
-    assert copy.receive("c", "c") == ("a", 0)
-    assert copy.store() == ("ab", 0)
+@pytest.mark.parametrize(("limit", "expected"), [("50%", ("", 1)), ("1", ("a", 0))])
+def test_other_content_does_not_release_the_only_object(database, limit, expected):
+    copy = Copy(database, limit, "a")
+    copy.receive("a", "-")
+    copy.receive("b", "b")
+    assert copy.store() == expected
 
 
 def test_a_deletion_is_offered_for_confirmation_while_its_successor_fails(database):
     copy = Copy(database, "50%", "a")
-    copy.receive("ba", "b-")
+    copy.receive("ba", "a-")
     copy.failing.add(wanted(copy.notes)[0].id)
     assert copy.receive() == ("", 1)
     assert copy.deletions.awaits_successors
