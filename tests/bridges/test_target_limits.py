@@ -158,6 +158,20 @@ async def test_a_backlog_waits_for_the_only_consumer_of_its_subject(sites, monke
         await until(sites.problems, equals={})
 
 
+async def test_a_subscription_can_keep_only_the_latest_jobs_of_a_subject(sites, monkeypatch):
+    monkeypatch.setattr(subject_waits, "TRIAL_S", NEVER_S)
+    await sites.offer(["s.a"] * 9 + ["s.alarm"])
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", max_msgs_per_subject=3)
+    await add_consumer(sites.here.connection, "w")
+
+    async def stored():
+        return (await state_of(sites.here.connection))["last_seq"]
+
+    async with sites.following({"full-subject": "drop-oldest"}):
+        await until(stored, equals=10)
+        await until(sites.work, equals=[6, 7, 8, 9])
+
+
 @pytest.mark.parametrize("reason", ["no progress", "second consumer"])
 async def test_the_wait_for_a_subject_ends(nats, monkeypatch, reason):
     await make_stream(nats, "T", "plant.*", retention="interest", max_msgs_per_subject=2)

@@ -56,6 +56,7 @@ class CopyOptions:
         max_in_flight: the maximum number of messages published to the target but not yet acknowledged.
         batch_signatures: verify one signature per response, and store a digest with each message instead.
         short_headers: store only the headers that identify a copy.
+        waits_per_subject: wait at a target queue's limit per subject, instead of letting NATS drop the oldest job.
     """
 
     start: Start = ALL
@@ -64,6 +65,7 @@ class CopyOptions:
     max_in_flight: int = WINDOW
     batch_signatures: bool = False
     short_headers: bool = False
+    waits_per_subject: bool = True
 
 
 @dataclass(frozen=True)

@@ -168,6 +168,7 @@ def _options(entry: Fields) -> CopyOptions:
         entry.number("max-in-flight", WINDOW, least=1, most=WINDOW),
         entry.one_of("signatures", ("message", "batch"), "batch" if is_short else "message") == "batch",
         is_short,
+        entry.one_of("full-subject", ("wait", "drop-oldest"), "wait") == "wait",
     )
 
 

@@ -49,7 +49,7 @@ class QueueRoom:
         self._used = {"max_msgs": info["state"]["messages"], "max_bytes": info["state"]["bytes"]}
         self._on_subject: dict[str, int] = {}
 
-    async def add(self, subject: str, size_bytes: int) -> tuple[str, Overflow | None]:
+    async def add(self, subject: str, size_bytes: int, waits_per_subject: bool = True) -> tuple[str, Overflow | None]:
         """Count one more job. Return the name of a limit that it exceeds, and what becomes of it; or `("", None)`."""
         replaces = False
         filter_ = stored_subject(self._config, subject) or ">"  # else it may get any subject
@@ -61,7 +61,7 @@ class QueueRoom:
         self._used["max_bytes"] += stored_bytes(self._config, subject, size_bytes)
         exceeded = next((name for name, limit in self._limits.items() if self._used[name] > limit), "")
         overflow = overflow_at(exceeded, self._info) if exceeded else None
-        if (exceeded, overflow) == (_PER_SUBJECT, "waits") and not self._may_wait_for(filter_):
+        if (exceeded, overflow) == (_PER_SUBJECT, "waits") and not (waits_per_subject and self._may_wait_for(filter_)):
             overflow = "pushes out"
         if overflow != "waits":
             self._queue.standstill = None

@@ -110,6 +110,7 @@ class Placement(NamedTuple):
         check_stream: called with the name and creation time of each stream before it is written; it may raise.
         frees_chunks: an object's metadata purges the chunks of its previous version.
         earlier_keys: other keys with which the author may have signed that version.
+        waits_per_subject: wait at a queue's limit per subject.
     """
 
     filter_: str = ">"
@@ -119,6 +120,7 @@ class Placement(NamedTuple):
     check_stream: Callable[[str, int], None] = lambda name, created_ns: None
     frees_chunks: bool = True
     earlier_keys: Sequence[bytes] = ()
+    waits_per_subject: bool = True
 
 
 _UNCHANGED = Placement()
@@ -238,7 +240,7 @@ class Target(TargetReader):
         reservations = AsyncExitStack()
         try:
             failure = await self._prepare(batch, records, placement)
-            failure = await self._fit_into_queues(batch, reservations) or failure
+            failure = await self._fit_into_queues(batch, reservations, placement) or failure
             while done < len(batch.messages):
                 # The messages were checked against limits and subjects that may no longer hold.
                 if batch.changed_stream and sent < len(batch.messages):
@@ -291,7 +293,9 @@ class Target(TargetReader):
             del self._batches[str(batch.number)]
             await reservations.aclose()
 
-    async def _fit_into_queues(self, batch: _Batch, reservations: AsyncExitStack) -> NotStored | None:
+    async def _fit_into_queues(
+        self, batch: _Batch, reservations: AsyncExitStack, placement: Placement
+    ) -> NotStored | None:
         """End `batch` before the first message that a queue would reject, or that must wait, and return why."""
         configs = {stream.name: stream.config for stream in batch.streams.values()}
         rooms = {
@@ -303,7 +307,9 @@ class Target(TargetReader):
             name = message.stream
             size_bytes = len(message.block) + len(message.record.payload)
             limit, message.overflow = (
-                await rooms[name].add(message.subject, size_bytes) if name in rooms else ("", None)
+                await rooms[name].add(message.subject, size_bytes, placement.waits_per_subject)
+                if name in rooms
+                else ("", None)
             )
             self._is_stuck[name] = message.overflow == "waits" and rooms[name].note_wait()
             needed = stored_bytes(configs[name], message.subject, size_bytes) if limit else 0
