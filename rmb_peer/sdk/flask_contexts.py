@@ -8,12 +8,13 @@ import copy
 import inspect
 import sys
 from concurrent.futures import Future
-from contextvars import Context, copy_context
+from contextvars import Context, ContextVar, copy_context
 from functools import cache
 from typing import Any, Literal, get_args
 
 from rmb_peer.runtime.logs import get_logger
 from rmb_peer.sdk.flask_values import (
+    connections_in,
     is_plain,
     prepare,
     recover,
@@ -27,7 +28,9 @@ _MUTABLE = (dict, list, set)
 _AT_ONCE = "several jobs could use it at once"
 _BROKEN = "its database connection has broken"
 _POOLED = "a teardown function has failed with it, as one does that returns it to a pool"
+_TESTED = "their code tests whether `g` has it, as a function does that creates one for each context"
 _LOG = get_logger("service")
+_current_job: ContextVar["JobContext"] = ContextVar("flask_job")
 _borrowers: dict[int, "JobContext"] = {}  # by the id of an inherited object; a program may run several services
 
 
@@ -49,6 +52,17 @@ def _warn_of_sharing() -> None:
         "all jobs share one Flask context and `db.session`, because the program holds rows of it. "
         "Call `db.session.close()` before the service runs, and let each handler load the rows that it changes"
     )
+
+
+@cache
+def _job_globals(base: Any) -> type:
+    """Return the class of a job's `g`. `"name" in g` is false for a value that the job should create anew."""
+
+    def contains(own: Any, name: str) -> bool:
+        job = _current_job.get(None)
+        return base.__contains__(own, name) and not (job and job.hides(name, own.get(name)))
+
+    return type(base.__name__, (base,), {"__contains__": contains})
 
 
 class FlaskJobs:
@@ -104,6 +118,9 @@ class JobContext:
             self._offered = {name: flask.g.get(name) for name in list(flask.g)}
         home = copy_context()
         application = flask.current_app.app_context()
+        if self._offered:
+            application.g = _job_globals(type(application.g))()
+            home.run(_current_job.set, self)
         home.run(application.push)
         self._pushed = home, application
         for variable, value in home.items():
@@ -125,6 +142,14 @@ class JobContext:
             else:
                 self._objects[name] = value
                 setattr(own, name, value)
+
+    def hides(self, name: str, value: object) -> bool:
+        """Return whether a value is inherited and can go stale, like a cache. Database connections are kept usable."""
+        can_change = name in self._objects or isinstance(value, _MUTABLE)
+        if not can_change or self._offered.get(name) is not value or connections_in(value):
+            return False
+        self._jobs.warn_once(name, _TESTED)
+        return True
 
     def _borrow(self, value: object) -> str | None:
         """Reserve an object of the program for this job, or return why the job cannot use it."""

@@ -145,6 +145,30 @@ async def test_a_teardown_decides_on_the_work_of_a_wrapped_connection(app, redis
         assert db.execute("select * from steps").fetchall() == [("command",)] + [("job",)] * 2 * commits
 
 
+async def test_a_helper_that_tests_g_creates_a_value_for_each_job(app, redis_url, redis, caplog):
+    flushed, prices = [], iter(range(3))
+
+    def prepare():
+        if "prices" not in g:
+            g.prices = {"tea": next(prices)}
+        if "batch" not in g:
+            g.batch = SimpleNamespace(rows=[])
+        if "tenant" not in g:
+            g.tenant = "default"
+
+    app.teardown_appcontext(lambda _: flushed.extend(g.batch.rows))
+    service = Service(redis_url)
+    service.add("x", lambda _: prepare() or g.batch.rows.append((g.tenant, g.prices["tea"])))
+    with app.app_context():
+        g.tenant = "lisbon"
+        prepare()
+        async with serving(service):
+            await ask(redis)
+            await ask(redis)
+        assert flushed == [("lisbon", 1), ("lisbon", 2)]
+    assert caplog.text.count("do not inherit") == 2
+
+
 async def test_a_cursor_of_a_dead_connection_is_not_inherited(app, redis_url, redis):
     service = Service(redis_url)
     service.add("x", lambda _: sorted(g))
