@@ -66,7 +66,8 @@ class Settings:
         output: where committed messages are printed: `-` for standard output, empty for nowhere, or the path of a file.
         first: the message number at which the output starts; 0 resumes after the last printed message.
         until_eof: whether the member stops once all its input lines have been committed and printed.
-        wait_for_reader: whether a line in an output pipe counts as printed only once it has been read.
+        wait_for_reader: whether a line in an output pipe counts as printed only once it has been read. By default,
+            that holds for a named pipe, and not for standard output.
         guests: whether nodes of the older px implementation, which present no certificate, may connect.
         compression: `auto` compresses messages to other members on slow links; `off` neither sends nor accepts them.
         warnings: probable mistakes in the file that do not prevent startup.
@@ -98,7 +99,7 @@ class Settings:
     guests: bool = True
     warnings: tuple[str, ...] = field(default=(), compare=False)
     compression: str = "auto"
-    wait_for_reader: bool = True
+    wait_for_reader: bool | None = None
 
     def readers(self) -> frozenset[str]:
         """Return the names of the other members that this file marks as read-only (non-voting)."""
@@ -131,6 +132,9 @@ class _Section(ConfigTable):
         if type(value) is not kind:
             raise self.error(key, f"must be {example}, not {orjson.dumps(value).decode()}")
         return value
+
+    def optional_flag(self, key: str) -> bool | None:
+        return None if self._take(key, None) is None else bool(self.get(key, bool, "true or false"))
 
     def number(self, key: str, low: int, high: int, default: int | None = None) -> int:
         value: int = self.get(key, int, f"a number from {low} to {high}", default)
@@ -292,7 +296,7 @@ def read_settings(path: Path) -> Settings:
         keep_s=log.number("keep_s", 1, NUMBER_MAX, KEEP_S),
         reader=log.get("reader", bool, "true or false", False),
         changes_need_majority=log.get("changes_need_majority", bool, "true or false", False),
-        wait_for_reader=log.get("wait_for_reader", bool, "true or false", True),
+        wait_for_reader=log.optional_flag("wait_for_reader"),
         guests=log.get("guests", bool, "true or false", True),
         compression=log.choice("compression", COMPRESSIONS),
     )

@@ -16,7 +16,7 @@ from rmb_peer.px.commands import control
 from rmb_peer.px.node import Node, NodeError
 from rmb_peer.px.storage.history import History, Missing
 from tests.px.test_pipes import open_reader, printed, read, warned
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs the pipes of Linux")]
 
@@ -30,6 +30,7 @@ def start(members, monkeypatch):
     """Start the member with these input lines and this kind of output, and return the reading end."""
     monkeypatch.setattr("rmb_peer.px.node.DRAIN_S", 0)
     monkeypatch.setattr(pipe_ends, "STEP_S", 0.01)
+    monkeypatch.setattr(pipes, "READER_EXIT_S", 0)
     members.make("a")
 
     async def start(kind, lines, **settings):
@@ -58,7 +59,7 @@ def start(members, monkeypatch):
 @pytest.mark.parametrize("kind", ["pipe", "named pipe", "socket", "pipe of another user"])
 @pytest.mark.parametrize(("form", "lines"), [("lines", SHORT), ("json", LONG)])
 async def test_a_reader_gets_exactly_the_lines_up_to_the_saved_position(members, start, kind, form, lines) -> None:
-    reader = await start(kind, lines, format=form)
+    reader = await start(kind, lines, format=form, wait_for_reader=True)
     data = bytearray(await read(reader, 2500))
     interface = members["a"]._pipes
     stopping = asyncio.ensure_future(members.stop("a"))
@@ -74,8 +75,9 @@ async def test_a_reader_gets_exactly_the_lines_up_to_the_saved_position(members,
 
 
 @pytest.mark.parametrize("kind", ["pipe", "named pipe", "pipe of another user"])
-async def test_lines_that_a_stopped_reader_left_in_the_pipe_do_not_count(members, start, kind) -> None:
-    with await start(kind, SHORT[:10]) as reader:
+@pytest.mark.parametrize(("waits", "count"), [(True, 10), (None, 10), (None, len(SHORT))])
+async def test_lines_that_a_stopped_reader_left_in_the_pipe_do_not_count(members, start, kind, waits, count) -> None:
+    with await start(kind, SHORT[:count], wait_for_reader=waits) as reader:
         await read(reader, 2500)
     await members.stop("a")
     assert printed(members) == 2
@@ -90,7 +92,7 @@ async def test_the_position_is_right_behind_a_gap(members, start, monkeypatch, f
             yield [Missing(1, 5), *portion]
 
     monkeypatch.setattr(History, "follow", behind_gap)
-    await read(await start("pipe", SHORT[:10], format=form), 500)
+    await read(await start("pipe", SHORT[:10], format=form, wait_for_reader=True), 500)
     await members.stop("a")
     assert printed(members) == 6
 
@@ -104,12 +106,25 @@ async def test_a_stop_fails_if_the_reader_never_takes_the_rest_of_a_line(members
 
 
 @pytest.mark.parametrize("count", [10, len(SHORT)])
-async def test_unread_lines_stay_in_the_pipe_on_request(members, start, count) -> None:
-    reader = await start("pipe", SHORT[:count], wait_for_reader=False)
+async def test_unread_lines_stay_in_standard_output(members, start, count) -> None:
+    reader = await start("pipe", SHORT[:count])
     await until(lambda: bytes_in_pipe(reader.fileno()) >= 10_000)
     await members.stop("a")
     assert printed(members) >= 10
     assert reader.read().splitlines() == SHORT[: printed(members)]
+
+
+async def test_a_reader_that_exits_during_the_stop_loses_no_line(members, start, monkeypatch) -> None:
+    monkeypatch.setattr(pipes, "READER_EXIT_S", NEVER_S)
+    monkeypatch.setattr(pipes, "READ_BYTES", 1000)
+    with await start("pipe", SHORT[:10]) as reader:
+        await until(lambda: printed(members) == 10)
+        node = members["a"]
+        stopping = asyncio.ensure_future(members.stop("a"))
+        await until(lambda: node._pipes._draining)
+        await read(reader, 4000)
+    await stopping
+    assert printed(members) == 4
 
 
 async def test_a_parent_may_read_after_the_member_has_reached_the_end_of_its_input(members, start) -> None:

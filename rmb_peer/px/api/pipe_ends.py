@@ -134,6 +134,7 @@ class Output(_End):
 
     Attributes:
         waits_for_reader: bytes in a pipe count as delivered only when its reader has read them.
+        total_bytes: how much `write` has written since the start.
     """
 
     def __init__(self, way: str) -> None:
@@ -143,7 +144,8 @@ class Output(_End):
             OSError: the path cannot be opened.
         """
         super().__init__(way)
-        self.waits_for_reader = True
+        self.waits_for_reader = self.path is not None
+        self.total_bytes = 0
         self._data = b""
         self._written = 0
         self._is_pipe = self._is_linked_file = self._is_end_unchecked = False
@@ -217,6 +219,18 @@ class Output(_End):
         """Return whether writes fail. It is normal for a pipe to have no reader for a while."""
         return bool(self.problem) and not self._lacks_reader
 
+    def writes_ahead(self) -> bool:
+        """Return whether this is standard output, and a pipe whose unread bytes count as delivered."""
+        return self.path is None and self._is_pipe and not self.waits_for_reader
+
+    def read_bytes(self) -> int:
+        """Return how many of `total_bytes` have left the pipe."""
+        return self.total_bytes - self._unread()
+
+    def has_reader_left(self) -> bool:
+        """Return whether this is a pipe that no program has open for reading."""
+        return self._is_pipe and bool(self._poll(0, 0))
+
     def _advance(self, deadline_s: float) -> None:
         if self._is_end_unchecked and self._data:
             self._continue_last_line()
@@ -237,7 +251,9 @@ class Output(_End):
         limit = min(len(self._data), self._written + room_bytes(self._file))
         end = self._data.rfind(b"\n", self._written, limit) + 1 or limit
         with suppress(BlockingIOError):
-            self._written += os.write(self._file, memoryview(self._data)[self._written : end])
+            count = os.write(self._file, memoryview(self._data)[self._written : end])
+            self._written += count
+            self.total_bytes += count
 
     def _continue_last_line(self) -> None:
         """Complete a file's unfinished last line if it is the start of the next one to write, and otherwise end it."""
@@ -254,7 +270,7 @@ class Output(_End):
             event(_log, logging.WARNING, text, file=str(self.path or "standard output"))
 
     def _verify(self) -> None:
-        if self._is_pipe and self._poll(0, 0):
+        if self.has_reader_left():
             raise BrokenPipeError(errno.EPIPE, _NO_READER)
         if self._is_deleted():
             raise FileNotFoundError(errno.ENOENT, "the file was deleted")

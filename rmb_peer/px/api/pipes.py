@@ -7,6 +7,7 @@ import os
 import queue
 import sys
 import threading
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
@@ -21,6 +22,7 @@ from rmb_peer.px.api.clients import Clients, Lines
 from rmb_peer.px.api.formats import FORMS, LineSplitter
 from rmb_peer.px.api.pipe_buffer import PIPE_BYTES_MAX
 from rmb_peer.px.api.pipe_ends import Input, Output
+from rmb_peer.px.api.written_lines import Run, WrittenLines
 from rmb_peer.px.core.events import Deliver
 from rmb_peer.px.core.state import CLUSTER_ID_BYTES, Era
 from rmb_peer.px.settings import Settings
@@ -43,6 +45,9 @@ Writes are batched because a switch to the output thread costs as much as commit
 
 FINISH_LINE_S = 30.0
 """Maximum seconds that a stopping member waits for its output to take the rest of a begun line."""
+
+READER_EXIT_S = 2.0
+"""Seconds that a stopping member waits to see whether its reader exits without the lines in the pipe."""
 
 PORTION_BYTES = 4 << 20
 PRINTED = "printed"
@@ -77,8 +82,9 @@ class Pipes:
         self._history = history
         self._inputs = [(Input(way), Lines(clients)) for way in settings.inputs if way != "-" or sys.stdin]
         self._output = Output(settings.output) if settings.output and (settings.output != "-" or sys.stdout) else None
-        if self._output is not None:
+        if self._output is not None and settings.wait_for_reader is not None:
             self._output.waits_for_reader = settings.wait_for_reader
+        self._written = WrittenLines()
         self._printed, self._reported_cluster = read_note(settings.data)
         if settings.first:
             self._printed = settings.first - 1
@@ -280,6 +286,19 @@ class Pipes:
                         await asyncio.sleep(AGAIN_S)
             finally:
                 watching.cancel()
+                await self._rewind_if_reader_leaves(output)
+
+    async def _rewind_if_reader_leaves(self, output: Output) -> None:
+        """Let the next start print the lines that the reader leaves in the pipe, as when a whole pipeline stops."""
+        deadline_s = time.monotonic() + (0 if self._settings.until_eof else READER_EXIT_S)
+        while output.writes_ahead() and output.read_bytes() < output.total_bytes:
+            if output.has_reader_left():
+                if (unread := self._written.first_unread(output.read_bytes())) is not None:
+                    self._save_position(unread - 1)
+                return
+            if time.monotonic() >= deadline_s:
+                return
+            await asyncio.sleep(RETRY_WRITE_S)
 
     async def _follow(self, call: Call, output: Output) -> None:
         bookmark = None
@@ -319,6 +338,8 @@ class Pipes:
     async def _print_part(self, call: Call, output: Output, part: list[News], bookmark: Bookmark | None) -> None:
         data = FORMS[self._settings.format](part)
         last = part[-1]
+        if isinstance(part[0], Deliver) and output.writes_ahead():
+            self._written.add(Run(output.total_bytes, part[0].first, data), output.read_bytes())
         if output.write_at_once(data) or await self._write(call, output, data, part[0]):
             if isinstance(last, Era):
                 self._reported_cluster = bytes.fromhex(last.cluster)
