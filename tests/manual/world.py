@@ -7,6 +7,7 @@ keep running for the next page.
 import asyncio
 import os
 import re
+import shlex
 import shutil
 import sys
 import sysconfig
@@ -20,6 +21,7 @@ from rmb_peer.sdk import Client, Service, ServiceError
 from tests.manual.placeholders import RELAY
 from tests.support import certificates
 from tests.support.command_lines import MODULES
+from tests.support.forks import PROGRAMS
 from tests.support.processes import ROOT, run_here
 from tests.support.terminal import Terminal
 
@@ -32,6 +34,17 @@ SITES = {HOME: 1, "ghent": 2, "lisbon": 7, "faro": 8, "braga": 9, "porto": 12}
 TOOLS = ("base64", "bash", "cat", "curl", "date", "env", "head", "jq", "node", "openssl", "sh", "sort", "tail", "tr")
 TOOLS += ("uniq", "unshare")
 """The only programs of the machine on the PATH, so that a forgotten mark cannot install or restart anything."""
+
+_NEEDS_NO_SHELL = re.compile(r"""([\w@%+=:,./ -]|'[^']*'|"[^"$`\\]*")+""")
+
+
+def _forked(line):
+    """Return the words with which the fork server can run a line, or None."""
+    program, _, arguments = line.partition(" ")
+    module = MODULES.get(program, "").removesuffix(".cli")
+    if module in PROGRAMS and _NEEDS_NO_SHELL.fullmatch(line):
+        return sys.executable, "-m", module, *shlex.split(arguments)
+    return None
 
 
 class World:
@@ -90,9 +103,9 @@ class World:
         shutil.rmtree(self.root / "sites")
         shutil.copytree(self.root / "saved", self.root / "sites")
 
-    async def start(self, line, directory, words=None):
+    async def start(self, line, directory):
         log = self.root / f"logs/{next(self._logs)}"
-        return await Terminal.start(line, directory, self.variables, log, words)
+        return await Terminal.start(line, directory, self.variables, log, _forked(line))
 
     async def command(self, program, *words, code=0):
         """Run one of our commands in this process, which saves its start, and return its output."""
@@ -129,9 +142,7 @@ class World:
 
     async def _keep_running(self, name, line, directory, ready):
         if name not in self.running:
-            program, *flags = line.split()
-            forked = sys.executable, "-m", MODULES[program].removesuffix(".cli"), *flags  # the examples really start
-            self.running[name] = await self.start(line, directory, forked)
+            self.running[name] = await self.start(line, directory)
             await self.running[name].until(ready)
 
     def _service(self, name):
