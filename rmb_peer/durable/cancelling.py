@@ -184,6 +184,9 @@ class Canceller:
         other = next((one.uid for one in messages if one.uid not in ended), None)
         if other is not None and result.outcome in ("removed", "unconfirmed"):
             return CancelResult(uid, site, "unconfirmed", f"{result.detail or _SHARED_KEY} ({other})")
+        if repeats and result.outcome == "removed" and not result.detail:
+            detail = f"later messages with its key were cancelled too, whatever their content: {len(repeats)}"
+            return CancelResult(uid, site, "removed", detail)
         return result
 
     async def _cancel(
