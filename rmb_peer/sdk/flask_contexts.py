@@ -56,7 +56,7 @@ def _warn_of_sharing() -> None:
 
 @cache
 def _job_globals(base: Any) -> type:
-    """Return the class of a job's `g`. `"name" in g` is false for a value that the job should create anew."""
+    """Return the class of a job's `g`. `"name" in g` is false for a value that the job should create itself."""
 
     def contains(own: Any, name: str) -> bool:
         job = _current_job.get(None)

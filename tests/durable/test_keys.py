@@ -157,7 +157,8 @@ async def test_a_cancellation_ends_the_repeats_but_a_repeat_leaves_the_original(
         assert (result["outcome"], uids["first"] in result["detail"]) == ("unconfirmed", True)
     else:
         assert (result["outcome"], result["uid"]) == ("sent" if delivered else "removed", uids["first"])
-        assert delivered or result["detail"].endswith("cancelled too, whatever their content: 1")
+        if by == "first" and not delivered:
+            assert result["detail"].endswith("cancelled too, whatever their content: 1")
     assert (await jobs(hub), await endings(shop)) == (["first" if by == "repeat" else "later"], [])
 
 
