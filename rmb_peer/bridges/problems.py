@@ -83,6 +83,13 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
         elif cause:
             remedy = f"check the subscription {_name(entry)} of {entry['source']}"
             yield Problem("subscription_failing", Severity.ERROR, cause, remedy)
+        if count := entry.get("recently_missed"):
+            cause = f"{entry['source']} removed up to {count} messages on {_name(entry)} before they were copied"
+            remedy = (
+                "if you need them, have their producer resend them; raise the source stream's limits, such as "
+                "`max_age`, and publish a queue with `durable`; this warning ends a day after the last loss"
+            )
+            yield Problem("messages_missed", Severity.WARNING, cause, remedy)
         if count := entry.get("outdated"):
             cause = f"{count} objects have outgrown `largest`, so {entry['local_bucket']} keeps older versions"
             remedy = "raise `largest`, or delete those copies and restart the bridge"

@@ -63,6 +63,10 @@ def keys_unequal(bridge, patch):
     subscribed_with(bridge, patch, key_warnings=["2 keys were changed here"])
 
 
+def messages_missed(bridge, patch):
+    subscribed_with(bridge, patch, recently_missed=100)
+
+
 def jobs_waiting(bridge, patch):
     subscribed_with(bridge, patch, waiting=["the queue A has reached its max_msgs"])
 
@@ -193,6 +197,7 @@ SEVERITIES = {
     reload_rejected: "error",
     partner_call_denied: "warning",
     keys_unequal: "warning",
+    messages_missed: "warning",
     jobs_waiting: "warning",
     queue_stuck: "error",
     queue_overflowing: "warning",

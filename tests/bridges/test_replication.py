@@ -208,6 +208,18 @@ async def test_an_oversized_message_is_skipped_by_command_or_setting(pair):
 
 
 @pytest.mark.slow
+async def test_a_start_before_the_oldest_message_is_no_loss(pair):
+    a, b = pair
+    await write(a, range(1, 6))
+    await a.connection.api("STREAM.PURGE.S", {"keep": 1})
+    async with b.following(a, "s.>", start=Start(sequence=2)) as follower:
+        await holds(b, [5])
+        await rewind(follower, "S", ALL)
+        await b.until_stored("S", 2)
+        assert not follower.copies["S"].recently_missed
+
+
+@pytest.mark.slow
 async def test_start_and_rewind(pair):
     a, b = pair
     await write(a, range(1, 6))

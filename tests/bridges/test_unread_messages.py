@@ -45,6 +45,10 @@ async def test_other_subjects_that_expire_are_not_skipped_but_wanted_ones_are(si
     await sites.say("a1", "a2", "a3")
     async with sites.following("s.a") as follower:
         assert await skipped_after(sites, follower, "a2", "a3") == 1
+        copy = follower.copies["S"]
+        assert copy.recently_missed == 1
+        copy._missed_at_s -= 86_400
+        assert not copy.recently_missed
 
 
 @in_a_queue
@@ -81,6 +85,7 @@ async def test_jobs_that_a_durable_queue_has_lost_are_skipped(sites, cause, monk
             await until(lambda: cause == "purge" or not durable.waiting)
         async with sites.following("s.a") as follower:
             await until(lambda: follower.skipped()["total"], equals=2)
+            assert follower.copies["S"].recently_missed == 2
 
 
 @in_a_queue

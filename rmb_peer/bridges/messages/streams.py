@@ -325,6 +325,7 @@ class Streams:
             "last_error": running.last_error if follower is None else follower.last_error,
             "counts": {**follower.counts, **target.counts} if follower and target else {},
             "skipped": {"total": 0, "latest": []} if follower is None else follower.skipped(),
+            "recently_missed": sum(copy.recently_missed for copy in copies),
             "blocked": [] if follower is None else follower.blocked(),
             "repeats": [copy.progress.repeats for copy in copies if copy.progress.repeats],
             "key_warnings": [check.warning for check in key_checks if check.warning],

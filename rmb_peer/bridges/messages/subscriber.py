@@ -534,6 +534,7 @@ class Follower:
         if made.removed:
             self.counts[REMOVED] += made.removed
             copy.list_missed(made.start.sequence + 1, made.removed, "were removed")
+            copy.report_missed(made.removed)
 
     async def _feed_queue(self, stream: str, held: _Held) -> None:
         """Store a held response as the workers make room, so that it does not cross the link again for each job."""
