@@ -43,6 +43,10 @@ TESTED = {
         "rmb-peer bridge confirm --bucket": "bridges/objects/test_offered_confirmations.py",
     },
     "rmb_peer/endpoint/relay_follower.py": {"rmb-peer twin update --config": _MEMBERSHIP},
+    "rmb_peer/gateway/configuration/topic_problems.py": {
+        "rmb-peer dead purge --all": "gateway/stories/test_unsent_topics.py",
+        "rmb-peer dead retry --all": "gateway/stories/test_unsent_topics.py",
+    },
     "rmb_peer/gateway/monitoring/held_back.py": {
         "rmb-peer cancel --retries": _CANCELLATIONS,
         "rmb-peer cancel --site": _SERVICES,

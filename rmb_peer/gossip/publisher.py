@@ -20,6 +20,7 @@ from rmb_peer.gossip.rejections import Refusals
 from rmb_peer.gossip.request_names import resolved_publication
 from rmb_peer.gossip.store import Batches, TopicStore
 from rmb_peer.gossip.swarm import Swarm
+from rmb_peer.gossip.unsent_letters import UnsentLetters, with_command
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, LocalQueues
@@ -99,6 +100,7 @@ class Publisher:
         self._give = give
         self._wall_clock = wall_clock
         self._refusals = Refusals(queues, keys.PUBLICATIONS)
+        self.unsent_letters = UnsentLetters(store)
         self._numbers: dict[str, tuple[int, int]] = {}
         self._outboxes: dict[JoinedTopic, Outbox] = {}
         self._incarnation = self._stored_incarnation = 0
@@ -247,7 +249,7 @@ class Publisher:
     async def bury_withheld(self) -> list[str]:
         """Store the withheld publications as dead letters, and return their field names in the outbox's Redis hash."""
         withheld, self._withheld = self._withheld, []
-        return await self._bury(sorted(withheld, key=lambda each: each[1].order), _WITHHELD)
+        return await self._bury(sorted(withheld, key=lambda each: each[1].order), _WITHHELD, is_reported=False)
 
     async def bury_unfetched(self) -> list[str]:
         """Like `bury_withheld`, for the publications that other sites were waiting for and have not fetched."""
@@ -288,10 +290,21 @@ class Publisher:
         if excess := [(outbox.topic.name, publication) for publication in outbox.take_excess()]:
             await self._store.left(await self._bury(excess, _EXCESS))
 
-    async def _bury(self, publications: Sequence[tuple[str, Publication]], reason: str) -> list[str]:
-        """Store publications, each with its topic, as dead letters. Return their fields in the outbox's Redis hash."""
-        if requests := [NewPublication(None, name, each.data, each.schema, None) for name, each in publications]:
-            await self._refusals.bury(map(write_publication, requests), reason)
+    async def _bury(
+        self, publications: Sequence[tuple[str, Publication]], reason: str, *, is_reported: bool = True
+    ) -> list[str]:
+        """Store publications, each with its topic, as dead letters. Return their fields in the outbox's Redis hash.
+
+        With `is_reported`, the status offers to resend them. That would disclose those of a topic that had a ticket.
+        """
+        by_topic: defaultdict[str, list[bytes]] = defaultdict(list)
+        for name, each in publications:
+            request = write_publication(NewPublication(None, name, each.data, each.schema, None))
+            by_topic[name].append(with_command(name, request) if is_reported else request)
+        for name, requests in by_topic.items():
+            await self._refusals.bury(requests, f"topic {name!r}: {reason}")
+            if is_reported:
+                await self.unsent_letters.note(name)
         return [_entry(name, publication.number) for name, publication in publications]
 
     def _overtake(self, topic: JoinedTopic, held: Held) -> bool:

@@ -98,6 +98,7 @@ class TopicStore:
         source = script_source("list_room.lua") + reader + script_source("topic_deliver.lua")
         self._deliver = Script(source, (keys.TOPIC_WRITES,), (keys.LIST_ENTRIES_MAX,))
         self._deliver_anyway = Script(DESPITE_FULL + source, (keys.TOPIC_WRITES,))
+        self._letter = Script(script_source("topic_letter.lua"), (keys.DEAD,))
         self._reserve = Reserve(call_of(self._client))
         self._room = ListRoom(call_of(self._client), capacity)
         self._writes = 0
@@ -279,6 +280,11 @@ class TopicStore:
         except exceptions.OutOfMemoryError as error:
             entries_max = keys.LIST_ENTRIES_MAX if await self._reserve.allows(error) else 0
         return await self._client.run(self._deliver_anyway, (entries_max, *arguments), large)
+
+    async def newest_letter(self, prefix: bytes, last_id: str, searched_max: int) -> str:
+        """Run `topic_letter.lua`. Return the id of the dead letter that it has found, or an empty string."""
+        found: bytes = await self._store.run(self._letter, (prefix, last_id, searched_max))
+        return found.decode()
 
     async def check_reader(self, list_name: str, notice: bytes) -> tuple[int, int]:
         """Run `topic_check.lua`. Return how many entries it has dropped, and how many stay beyond the length limit."""

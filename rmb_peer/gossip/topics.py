@@ -303,6 +303,10 @@ class Topics:
         """Return the topics that this gateway takes part in."""
         return list(self._membership.topics.values())
 
+    def unsent_letters(self) -> dict[str, str]:
+        """Return the id of the newest dead letter of each topic whose messages no other site has confirmed."""
+        return self._publisher.unsent_letters.newest
+
     def problems(self) -> list[tuple[str, str]]:
         """Return a text and advice for each joined topic that cannot include the partner that its list names."""
         return [] if self._guest_links is None else self._guest_links.problems
@@ -490,6 +494,7 @@ class Topics:
             await self._subscriptions.written()  # otherwise local subscribers could lose these in a crash
             done += await self._publisher.bury_withheld()
             done += await self._publisher.bury_unfetched()
+            await self._publisher.unsent_letters.review()
             await self._gaps.look_after(self._subscriptions.written, has_relay=self._has_relay())
             await self._membership.remember_positions(positions)
             if done:

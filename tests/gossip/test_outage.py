@@ -196,11 +196,15 @@ async def test_unfetched_publications_beyond_the_quota_of_dead_letters_are_count
     async def conclude(_errors, letters, _entries):
         buried.extend(letters)
 
+    async def newest_letter(*_):
+        return "1-0"
+
     buried, counted = [], []
     trimmer = SimpleNamespace(bytes_in_force=40_000 / SHARE, not_stored=counted.append)
     may_bury = partial(DeadLetterQuota(DeadLetterLimits(), trimmer=trimmer).take, 7)
     queues = SimpleNamespace(conclude=conclude)
-    publisher = Publisher(7, None, None, shop.large, queues, None, None, time.time, may_bury=may_bury)
+    store = SimpleNamespace(newest_letter=newest_letter)
+    publisher = Publisher(7, None, None, shop.large, queues, store, None, time.time, may_bury=may_bury)
     publisher._outboxes[shop.topic] = shop.outbox
     shop.outbox.take_unfetched, take_unfetched = list, shop.outbox.take_unfetched
     shop.say(20_000, 20_000)
@@ -209,6 +213,7 @@ async def test_unfetched_publications_beyond_the_quota_of_dead_letters_are_count
     shop.outbox.take_unfetched = take_unfetched
     assert len(await publisher.bury_unfetched()) == 2
     assert (len(buried), counted) == (1, ["twin-quota"])
+    assert publisher.unsent_letters.newest == {shop.topic.name: "1-0"}
 
 
 async def test_a_payload_that_was_passed_over_does_not_outlast_the_later_ones(shop):

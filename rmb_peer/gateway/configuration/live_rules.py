@@ -17,7 +17,7 @@ from rmb_peer.gateway.access_control.access import EVERYTHING, Access, site_labe
 from rmb_peer.gateway.access_control.exposure import OWN_SITES_ADVICE, UNSTATED, exposure
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.configuration.name_refresher import NameRefresher
-from rmb_peer.gateway.configuration.topic_problems import TopicProblems
+from rmb_peer.gateway.configuration.topic_problems import TopicProblems, unsent_messages
 from rmb_peer.gateway.configuration.tunnels import Tunnels
 from rmb_peer.gossip.closed_topics import ClosedTopics
 from rmb_peer.gossip.topics import Topics
@@ -174,6 +174,7 @@ class LiveRules:
             yield from (Problem("session_unsafe", Severity.WARNING, *texts) for texts in gate.session_problems())
         if self.topics is not None:
             yield from (Problem("topic_without_partner", Severity.ERROR, *texts) for texts in self.topics.problems())
+            yield from unsent_messages(self.topics.unsent_letters())
         if self.topics is not None and self._enforced_at is not None:
             own_twin = self._enforced_at[1]
             yield from self._topic_problems.find(self.topics.joined(), self.closed_topics, self.access, own_twin)

@@ -1,12 +1,14 @@
-"""Finds the topics whose messages a site loses because of its own settings or programs."""
+"""Finds the topics whose messages a site loses because of its own settings, programs or outages."""
 
 import logging
+import shlex
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from rmb_peer.gateway.access_control.access import Access, matches
 from rmb_peer.gossip.closed_topics import ClosedTopics, Members
 from rmb_peer.gossip.membership import JoinedTopic
+from rmb_peer.gossip.unsent_letters import letter_command
 from rmb_peer.protocol.live_sets import TwinSet
 from rmb_peer.protocol.names import TOPIC_COMMAND, TOPIC_DATA_COMMAND
 from rmb_peer.runtime.logs import event, get_logger
@@ -50,6 +52,19 @@ class TopicProblems:
                 event(_LOG, logging.WARNING, "a topic does not work", reason=problem.cause, advice=problem.remedy)
         self._logged = set(lasting)
         return lasting + losses
+
+
+def unsent_messages(newest_letters: Mapping[str, str]) -> Iterator[Problem]:
+    """Yield a warning for each topic in the result of `Topics.unsent_letters`."""
+    for name, letter_id in sorted(newest_letters.items()):
+        selection = shlex.join(("--command", letter_command(name), "--until", letter_id))
+        cause = f"Messages of the topic {name!r} became dead letters, because no other site has confirmed them"
+        remedy = (
+            f"when its subscribers are reachable, resend them with `rmb-peer dead retry --all {selection}`. "
+            "They then follow newer messages, and this site's subscribers get them twice. "
+            f"To give them up, run `rmb-peer dead purge --all {selection}`"
+        )
+        yield Problem("topic_messages_dropped", Severity.WARNING, cause, remedy)
 
 
 def warning_for_author(topic: JoinedTopic, closed: ClosedTopics, access: Access, me: int) -> str | None:
