@@ -1,0 +1,64 @@
+"""The cancellation of a durable message is repeated until its receiver has decided, or its `keep` has passed."""
+
+import asyncio
+import json
+import time
+
+import pytest
+
+from rmb_peer.gateway.builtin_commands import cancel_command
+from rmb_peer.queues import keys
+from tests.gateway.stories.steps import WEEK_S, pop, restart, sites
+from tests.support.stepped.stories import clock, eventually, story
+
+pytestmark = pytest.mark.slow
+
+
+async def deliver(hq, shop, keep_s=WEEK_S):
+    await hq.send("shop", "price", keep=keep_s, one_way=True, receipt="delivered", not_before=int(time.time()) + 9000)
+    while (receipt := await pop(hq))["receipt"] != "delivered":
+        pass
+    assert await shop.redis.zcard(keys.LATER) == 1
+    return receipt["uid"]
+
+
+async def cancel(hq, uid):
+    await hq.redis.lpush(keys.CANCELLATIONS, json.dumps({"uid": uid, "confirm": "results"}))
+    assert (await result(hq))["outcome"] == "sent"
+
+
+async def result(hq):
+    return (await pop(hq, "results"))["results"][0]
+
+
+@story
+async def test_no_relay_is_reachable_for_an_hour(network):
+    hq, shop = await sites(network, "hq", "shop")
+    uid = await deliver(hq, shop)
+    await network.primary.stop()
+    await cancel(hq, uid)
+    await asyncio.sleep(5)
+    clock().leap(1790)
+    assert "expired before" in (await result(hq))["detail"]
+    clock().leap(1800)
+    await network.primary.start()
+    await eventually(lambda: shop.redis.zcard(keys.LATER), equals=0)
+
+
+@story
+async def test_the_receiver_is_busy_and_the_sender_restarts(network):
+    hq, shop = await sites(network, "hq", "shop")
+    cancel_command.WAITING_MAX = 0  # a story has its own process
+    await cancel(hq, await deliver(hq, shop))
+    assert "429" in (await result(hq))["detail"]
+    await restart(hq)
+    cancel_command.WAITING_MAX = 1
+    await eventually(lambda: shop.redis.zcard(keys.LATER), equals=0)
+
+    cancel_command.WAITING_MAX = 0
+    await cancel(hq, await deliver(hq, shop, keep_s=10_000))
+    assert "429" in (await result(hq))["detail"]
+    assert await hq.redis.llen(keys.PAUSED_CANCELLATIONS) == 1
+    clock().leap(10_000)
+    await asyncio.sleep(30)
+    await eventually(lambda: hq.redis.exists(keys.PAUSED_CANCELLATIONS, keys.DEADLINES), equals=0)
