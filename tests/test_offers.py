@@ -58,11 +58,7 @@ TESTED = {
         "rmb-peer twin accept": _MEMBERSHIP,
         "rmb-peer twin accept --new-address": _MEMBERSHIP,
     },
-    "rmb_peer/inspection/waiting_work.py": {
-        "rmb-peer cancel": _CANCELLATIONS,
-        "rmb-peer cancel --responses": _CANCELLATIONS,
-        "rmb-peer cancel --site": _CANCELLATIONS,
-    },
+    "rmb_peer/inspection/waiting_work.py": {"rmb-peer cancel": _CANCELLATIONS},
     "rmb_peer/px/admin.py": {"px members CONFIG.json add": _PX, "px members CONFIG.json remove": _PX},
     "rmb_peer/px/api/removal.py": {"px members CONFIG.json add": _PX},
     "rmb_peer/px/problems.py": {"px members CONFIG.json found --without": _PX, "px recover": _PX},

@@ -9,7 +9,6 @@ from rmb_peer.inspection.store_reader import DurableQueue, Queue
 from rmb_peer.protocol.cancellation import check_uid
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
-from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.queues import keys
 from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.problems import Problem, Severity, is_healthy
@@ -70,13 +69,10 @@ def _problems(queue: Queue, serving: Collection[str], has_relay: bool) -> Iterat
 def _durable_problems(queue: DurableQueue, has_relay: bool) -> Iterator[Problem]:
     text = f"Durable messages for {queue_label(queue.site, queue.twin)}: {_waiting_text(queue)} ({queue.reason})"
     action = "remove that cause" if queue.has_error else "check the link's capacity"
-    site = queue.site if names_a_site(queue.site) else queue.twin or "SITE"
-    commands = []
-    if queue.entries > queue.responses:
-        commands.append(f"`rmb-peer cancel --site {site}`")
-    if queue.responses:
-        commands.append(f"`rmb-peer cancel --responses --site {site}`")
-    advice = f"{action} before their `keep` ends, or give them all up with {' and '.join(commands)}"
+    advice = (
+        f"{action} before their `keep` ends. A one-way message that expires becomes a dead letter, which you can "
+        "resend. If the site is mistyped or gone for good, see `rmb-peer cancel --help`"
+    )
     if _is_near_deadline(queue, is_moving=has_relay and not queue.has_error):
         yield Problem("durable_stuck", Severity.ERROR, text, advice, queue.site)
     elif queue.has_error and (queue.twin is None or (queue.oldest_s or 0) >= AWAY_S):

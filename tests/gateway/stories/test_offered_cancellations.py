@@ -5,8 +5,9 @@ import json
 
 import pytest
 
+from rmb_peer.commands import cancel
 from rmb_peer.queues import keys
-from tests.gateway.stories.steps import WEEK_S, call, comes, healthy, paste, pop, restart, serve, sites
+from tests.gateway.stories.steps import WEEK_S, call, comes, healthy, paste, pop, restart, run, serve, sites
 from tests.integration.test_retry_later import give_back
 from tests.support.stepped.stories import eventually, story
 
@@ -26,8 +27,9 @@ async def test_requests_and_responses_wait_for_a_closed_site(network):
     await hq.send("depot", "order", keep=WEEK_S, one_way=True, json="unrelated")
     problem = await comes(hq, "durable_stuck", everywhere=False)
     assert "2 waiting" in problem.cause
-    await paste(hq, problem, "rmb-peer cancel --site")
-    await paste(hq, problem, "rmb-peer cancel --responses")
+    assert "--site" not in problem.remedy  # it would also delete messages that are far from their deadlines
+    await run(hq, cancel, "--site", "shop")
+    await run(hq, cancel, "--site", "shop", "--responses")
     await paste(hq, await comes(hq, "durable_failed"), "rmb-peer dead acknowledge")
     await healthy(hq)
     await depot.start()
