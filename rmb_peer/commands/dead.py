@@ -50,6 +50,8 @@ COMPLAINTS_MAX = 10
 ACKNOWLEDGED = ("failed", "dropped", "rollback", "count-limit", "bytes-limit", "durable-limit", "copies-limit")
 """The choices of `acknowledge --only`."""
 
+_ENDINGS = [ending.value.label for ending in Ending if ending.value.letter_at]
+
 _EPILOG = f"""\
 examples:
   rmb-peer dead list
@@ -60,7 +62,7 @@ examples:
   rmb-peer dead retry 1760000000000-0
   rmb-peer dead retry --all --kind response
   rmb-peer dead retry --all --site lisbon --command orders.new
-  rmb-peer dead retry --all --unacknowledged --ending undelivered
+  rmb-peer dead retry --all --unacknowledged --ending undelivered,untaken
   rmb-peer dead purge --older-than 604800
   rmb-peer dead purge --all --command ping --dry-run
   rmb-peer dead purge --all
@@ -154,14 +156,23 @@ def _add_filters(action: argparse.ArgumentParser) -> None:
     action.add_argument(
         "--kind", choices=("request", "response", "received", "record", "unfinished"), help="only this kind"
     )
-    endings = [ending.value.label for ending in Ending if ending.value.letter_at]
     action.add_argument(
-        "--ending", metavar="ENDING", choices=endings, help=f"only durable messages that ended as: {', '.join(endings)}"
+        "--ending",
+        metavar="ENDING",
+        type=_endings,
+        help=f"only durable messages with these endings, with commas: {', '.join(_ENDINGS)}",
     )
     action.add_argument(
         "--unacknowledged", action="store_true", help="only the failed durable messages that `status` counts"
     )
     action.add_argument("--until", metavar="ID", type=_letter_id, help="no letter that was stored after this one")
+
+
+def _endings(text: str) -> list[str]:
+    labels = text.split(",")
+    if not set(labels).issubset(_ENDINGS):
+        raise argparse.ArgumentTypeError(f"choose from {', '.join(_ENDINGS)}")
+    return labels
 
 
 def _letter_id(text: str) -> str:

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
+from rmb_peer.durable.endings import Ending, Offer
 from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.site_names import names_a_site
@@ -85,24 +86,24 @@ def letter_groups(letters: Iterable[Letter], names: Mapping[int, str]) -> list[L
 
 
 def selection_text(letter: Letter, names: Mapping[int, str], until: str = "") -> str:
-    """Return the arguments of `dead retry` for the unacknowledged letters with this one's site, command and ending.
+    """Return the arguments of `dead retry` for this letter, and those of its site that are at least as safe to retry.
 
-    They are quoted for a shell, and select no letter after the id `until`, or else after this one. If one of the three
-    is unknown, or could end the backticks around a command, return only the letter's id.
+    They span commands and endings, because only one retry keeps the messages' order. They select no letter after the id
+    `until`, or else after this one. Without an offer, or a site that is safe to print, return only the letter's id.
     """
-    fields = fields_of(letter)
-    command = fields.get("cmd")
-    ending, _ = ending_texts(letter)
-    match sites_of(letter, fields):
-        case [site] if (names_a_site(site) or _TWIN.fullmatch(site)) and _is_plain(command) and ending:
+    offer = letter.ending.value.offer if letter.ending else None
+    match sites_of(letter, fields_of(letter)):
+        case [site] if offer and (names_a_site(site) or _TWIN.fullmatch(site)):
             name = _named(site, names)
-            alike = "--site", name if names_a_site(name) else site, "--command", str(command), "--ending", ending
-            return shlex.join(("--all", *alike, "--unacknowledged", "--until", until or letter.id))
+            return offer_selection(offer, until or letter.id, name if names_a_site(name) else site)
     return letter.id
 
 
-def _is_plain(command: object) -> bool:
-    return isinstance(command, str) and re.fullmatch(r"\w[\w ./:@+-]{0,199}", command) is not None
+def offer_selection(offer: Offer, until: str, site: str = "") -> str:
+    """Return the quoted arguments of `dead retry` for the unacknowledged letters with this offer or a plain one."""
+    endings = ",".join(one.value.label for one in Ending if one.value.offer in ("retry", offer))
+    sites = ("--site", site) if site else ()
+    return shlex.join(("--all", *sites, "--ending", endings, "--unacknowledged", "--until", until))
 
 
 def _named(site: str, names: Mapping[int, str]) -> str:

@@ -1,14 +1,14 @@
 """The problem `durable_failed`, and the commands that it offers. No I/O.
 
 A command selects only letters that the problem has counted, so it is safe to run later, or twice. Only the newest
-letters are examined. Of those with the same advice, the newest decides the site, command and ending of the offer.
+letters are examined. Of those with the same advice, the newest decides the site of the offer.
 """
 
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from rmb_peer.durable.endings import Ending
-from rmb_peer.inspection.dead_groups import fields_of, selection_text
+from rmb_peer.inspection.dead_groups import fields_of, offer_selection, selection_text
 from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.inspection.durable_messages import failure_text
 from rmb_peer.runtime.problems import Problem, Severity
@@ -16,7 +16,7 @@ from rmb_peer.runtime.problems import Problem, Severity
 _RETRY = "Then resend {count} with `rmb-peer dead retry {selection}`"
 _RETRY_WITH_WARNING = (
     "Warning: for {count} of them, the work may be done. Only if the receiver has not done it, or can safely do it "
-    "twice, run `rmb-peer dead retry {selection}`"
+    "twice, run `rmb-peer dead retry {selection}` before any other retry: it resends them in order with the rest"
 )
 _NO_RETRY = "No retry is offered for {count} (letter {id}): "
 
@@ -34,6 +34,8 @@ _ENDED = "it needs no further run"
 def failure_facts(count: int, newest: Sequence[Letter], names: Mapping[int, str], restored_s: int) -> dict[str, Any]:
     """Return the field `failed_durable` of a status.
 
+    Scripts pass its `selection` to `dead retry`, so that is always there, and selects no work that may be done.
+
     Args:
         count: the number of unacknowledged letters of durable messages.
         newest: at least one of them, the newest first.
@@ -47,13 +49,14 @@ def failure_facts(count: int, newest: Sequence[Letter], names: Mapping[int, str]
         "count": count,
         "latest": failure_text(fields_of(newest[0]), newest[0].reason, names),
         "latest_id": newest[0].id,
+        "selection": offer_selection("retry", newest[0].id),
         "advice": [],
         "without_advice": count,
     }
     for advice, letters in by_advice.items():
         if not letters:
             continue
-        selections = [selection_text(letter, names, letters[0].id) for letter in letters]
+        selections = [selection_text(letter, names, newest[0].id) for letter in letters]
         covered = len(letters) if advice.startswith(_NO_RETRY) else selections.count(selections[0])
         is_exact = len(newest) == count or selections[0] == letters[0].id
         amount = str(covered) if is_exact else f"{covered} or more"

@@ -76,7 +76,7 @@ def test_the_offered_retry_resends_only_the_counted_letters(site):
     assert site.resent() == ["abandoned", "mistake", "later"]
 
 
-def test_each_site_command_and_ending_gets_its_own_offer(site):
+def test_each_site_gets_one_offer_that_keeps_the_order_across_commands_and_endings(site):
     site.fail("cancelled", "declined")
     site.fail("timed out", "interrupted")
     site.fail("other ending", "untaken")
@@ -84,13 +84,27 @@ def test_each_site_command_and_ending_gets_its_own_offer(site):
     site.fail("other command", command="pay")
     site.fail("newest")
     assert "Advice on the others" in site.remedy()
-    for payload in ("newest", "other command", "other site", "other ending"):
+    for payloads in (["other ending", "other command", "newest"], ["other site"]):
         plain, warned = site.remedy().split("Warning")
+        assert f"resend {len(payloads)} with" in plain
         site.paste(plain, "rmb-peer dead retry")
-        assert site.resent() == [payload]
+        assert site.resent() == payloads
     site.paste(warned, "rmb-peer dead retry")
     assert site.resent() == ["timed out"]
     assert "dead retry" not in site.remedy()
+
+
+def test_the_offer_with_a_warning_keeps_the_order_of_all_offered_letters(site):
+    for number, ending in enumerate(["untaken", "unconfirmed", "declined", "undelivered"]):
+        site.fail(number, ending)
+    site.paste(site.remedy().split("Warning")[1], "rmb-peer dead retry")
+    assert site.resent() == [0, 1, 3]
+
+
+@pytest.mark.parametrize("text", ["", "failed,", "failed,lost"])
+def test_each_ending_must_be_known(site, text):
+    with pytest.raises(SystemExit, match="2"):
+        site.run("dead", "purge", "--all", "--ending", text)
 
 
 @pytest.mark.parametrize("rule", [one.value for one in Ending if one.value.letter_at], ids=lambda rule: rule.label)
@@ -106,6 +120,9 @@ def test_the_offer_and_the_lists_follow_the_table_of_endings(site, capsys, rule)
         printed = capsys.readouterr().out
         assert rule.label in printed
         assert rule.work in printed
+    selection = StoreReader(site.redis).status()["failed_durable"]["selection"]
+    assert site.run("dead", "retry", *selection.split()) == 0
+    assert bool(site.resent()) == (rule.offer == "retry")
 
 
 @pytest.mark.parametrize(

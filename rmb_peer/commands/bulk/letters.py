@@ -23,4 +23,4 @@ def passes_filters(letter: Letter, arguments: argparse.Namespace, acknowledged: 
     if arguments.until and letter.follows(arguments.until):
         return False
     ending, _ = ending_texts(letter)
-    return arguments.kind in (None, letter.kind) and arguments.ending in (None, ending)
+    return arguments.kind in (None, letter.kind) and (not arguments.ending or ending in arguments.ending)

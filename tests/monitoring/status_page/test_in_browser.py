@@ -102,8 +102,8 @@ async def test_every_width(tab: Tab, width: int) -> None:
 @pytest.mark.parametrize(("width", "has_clipboard_api"), [(1280, True), (390, False)])
 async def test_the_first_screen_has_the_remedy(tab: Tab, width: int, has_clipboard_api: bool) -> None:
     """The waking problem is first and red, its command can be copied also over plain HTTP, and no id or time wraps."""
-    command = "rmb-peer dead retry --all --site lisbon --command stock.order"
-    command += " --ending interrupted --unacknowledged --until 1799999400000-0"
+    command = "rmb-peer dead retry --all --site lisbon --ending undelivered,untaken,failed,interrupted,unconfirmed"
+    command += " --unacknowledged --until 1799999400000-0"
     async with sample_page(sample_view()) as address:
         await tab.resize(width, 720)
         await tab.open(f"http://{address}/")
