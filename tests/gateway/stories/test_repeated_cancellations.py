@@ -1,8 +1,9 @@
-"""The cancellation of a durable message is repeated until its receiver has decided, or its `keep` has passed."""
+"""The cancellation of a durable message is repeated until its receiver has decided, or the message has expired."""
 
 import asyncio
 import json
 import time
+from datetime import UTC, datetime
 
 import pytest
 
@@ -15,7 +16,8 @@ pytestmark = pytest.mark.slow
 
 
 async def deliver(hq, shop, keep_s=WEEK_S):
-    await hq.send("shop", "price", keep=keep_s, one_way=True, receipt="delivered", not_before=int(time.time()) + 9000)
+    due = datetime.fromtimestamp(time.time() + 9000, UTC).isoformat()
+    await hq.send("shop", "price", keep=keep_s, one_way={"not_before": due}, receipt="delivered")
     while (receipt := await pop(hq))["receipt"] != "delivered":
         pass
     assert await shop.redis.zcard(keys.LATER) == 1
@@ -39,7 +41,7 @@ async def test_no_relay_is_reachable_for_an_hour(network):
     await cancel(hq, uid)
     await asyncio.sleep(5)
     clock().leap(1790)
-    assert "expired before" in (await result(hq))["detail"]
+    assert (await result(hq))["outcome"] == "unconfirmed"
     clock().leap(1800)
     await network.primary.start()
     await eventually(lambda: shop.redis.zcard(keys.LATER), equals=0)
@@ -59,6 +61,6 @@ async def test_the_receiver_is_busy_and_the_sender_restarts(network):
     await cancel(hq, await deliver(hq, shop, keep_s=10_000))
     assert "429" in (await result(hq))["detail"]
     assert await hq.redis.llen(keys.PAUSED_CANCELLATIONS) == 1
-    clock().leap(10_000)
+    clock().leap(20_000)
     await asyncio.sleep(30)
     await eventually(lambda: hq.redis.exists(keys.PAUSED_CANCELLATIONS, keys.DEADLINES), equals=0)
