@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 async def deliver(hq, shop, keep_s=WEEK_S):
     due = datetime.fromtimestamp(time.time() + 9000, UTC).isoformat()
     await hq.send("shop", "price", keep=keep_s, one_way={"not_before": due}, receipt="delivered")
-    while (receipt := await pop(hq))["receipt"] != "delivered":
+    while (receipt := await pop(hq)).get("receipt") != "delivered":
         pass
     assert await shop.redis.zcard(keys.LATER) == 1
     return receipt["uid"]
@@ -54,6 +54,7 @@ async def test_the_receiver_is_busy_and_the_sender_restarts(network):
     await cancel(hq, await deliver(hq, shop))
     assert "429" in (await result(hq))["detail"]
     await restart(hq)
+    clock().leap(45)
     cancel_command.WAITING_MAX = 1
     await eventually(lambda: shop.redis.zcard(keys.LATER), equals=0)
 
@@ -62,5 +63,5 @@ async def test_the_receiver_is_busy_and_the_sender_restarts(network):
     assert "429" in (await result(hq))["detail"]
     assert await hq.redis.llen(keys.PAUSED_CANCELLATIONS) == 1
     clock().leap(20_000)
-    await asyncio.sleep(30)
+    await asyncio.sleep(5)
     await eventually(lambda: hq.redis.exists(keys.PAUSED_CANCELLATIONS, keys.DEADLINES), equals=0)
