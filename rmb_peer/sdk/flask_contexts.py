@@ -119,7 +119,7 @@ class JobContext:
         home = copy_context()
         application = flask.current_app.app_context()
         if self._offered:
-            application.g = _job_globals(type(application.g))()
+            application.g = _job_globals(application.app.app_ctx_globals_class)()
             home.run(_current_job.set, self)
         home.run(application.push)
         self._pushed = home, application

@@ -501,6 +501,12 @@ async def a_message_has_the_key(reader, code):
     await reader.run(f"rmb-peer send lisbon echo 7 --key {code.split()[-1]} {options}")
 
 
+@before(r"dead .*--site lisbon", source="rmb-peer dead")
+async def the_gateway_knows_lisbon(reader, code):
+    await reader.bring_up("lisbon")
+    await reader.run("rmb-peer call lisbon echo 1")
+
+
 @before(r"dead (list|show|retry|acknowledge --only)(?!.*mail)")
 async def there_is_a_dead_letter(reader, code):
     await reader.bring_up()

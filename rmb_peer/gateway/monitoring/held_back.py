@@ -65,6 +65,6 @@ def destination_problems(
         remedy = (
             "start that site, let its workers respond, retry or purge the letters in "
             f"`rmb-peer dead list --site {argument}`, or see --durable-bytes-max. "
-            f"To drop unsent messages, run `rmb-peer cancel --site {argument}`"
+            f"To delete all unsent messages without dead letters, run `rmb-peer cancel --site {argument}`"
         )
         yield Problem("destination_held_back", Severity.WARNING, cause, remedy, site)
