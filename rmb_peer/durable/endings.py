@@ -99,9 +99,9 @@ def ending_after_delivery(record: "Record", report: "Message", *, is_received: b
     """
     if report.no_response and is_response_optional(record.message):
         return Ending.UNANSWERED
-    if record.duplicate:
-        return _ending_of_repeat(report, is_retry=record.retried)
-    return reported_ending(report) if is_received else Ending.UNCONFIRMED
+    if is_received:
+        return reported_ending(report)
+    return _ending_of_repeat(report, is_retry=record.retried) if record.duplicate else Ending.UNCONFIRMED
 
 
 def reported_ending(report: "Message") -> Ending:
