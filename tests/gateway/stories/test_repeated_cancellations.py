@@ -9,7 +9,7 @@ import pytest
 
 from rmb_peer.gateway.builtin_commands import cancel_command
 from rmb_peer.queues import keys
-from tests.gateway.stories.steps import WEEK_S, pop, restart, sites
+from tests.gateway.stories.steps import WEEK_S, manage, pop, restart, sites
 from tests.support.stepped.stories import clock, eventually, story
 
 pytestmark = pytest.mark.slow
@@ -65,3 +65,15 @@ async def test_the_receiver_is_busy_and_the_sender_restarts(network):
     clock().leap(20_000)
     await asyncio.sleep(5)
     await eventually(lambda: hq.redis.exists(keys.PAUSED_CANCELLATIONS, keys.DEADLINES), equals=0)
+
+
+@story
+async def test_the_receiver_is_removed_from_the_network(network):
+    hq, shop = await sites(network, "hq", "shop")
+    cancel_command.WAITING_MAX = 0
+    await cancel(hq, await deliver(hq, shop))
+    assert "429" in (await result(hq))["detail"]
+    await shop.stop()
+    await manage(network, "remove", "shop")
+    await asyncio.sleep(80)
+    assert not await hq.redis.exists(keys.PAUSED_CANCELLATIONS)
