@@ -25,7 +25,10 @@ _RESTORED = "it is from before a restore, and may have run since the backup. Che
 _WHY_NOT = {
     Ending.DECLINED: "the receiver has cancelled it. Ask its operator before you retry it by its id",
     Ending.GIVEN_UP: "the receiver has cancelled it after a handler had it. Ask its operator whether the work is done",
-    Ending.KEY_TAKEN: "an earlier message has its key, and may have run. If you need this one too, use a new key",
+    Ending.KEY_TAKEN: (
+        "an earlier message has its key, and may have run. After an outage, retry it once by its id, because that "
+        "outcome may have arrived since. Use a new key only if the receiver has not done this work"
+    ),
     Ending.SECOND_COPY: "only its sender should retry it. Purge this copy once the message has run or is given up",
 }
 _ENDED = "it needs no further run"

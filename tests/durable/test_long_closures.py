@@ -62,6 +62,24 @@ async def test_a_retry_gets_the_outcome_that_arrived_late(sites, pass_days, lose
     assert (await jobs(hub), await endings(shop)) == ([], ["failed"] if code else [])
 
 
+@pytest.mark.parametrize("code", [None, 7])
+async def test_a_retry_that_overtook_the_outcome_gets_it_at_the_next_attempt(sites, pass_days, code):
+    shop, hub = sites
+    await shop.send("job", "k")
+    await shop.transfer(hub)
+    await hub.respond(await hub.start_job(), code)
+    pass_days(9)
+    await shop.local.outcomes.sweep(time.time() + 3 * KEEP_S)
+    await shop.dead("retry", "--all")
+    await shop.take_input()
+    await shop.transfer(hub)
+    await shop.local.outcomes.sweep(time.time())
+    await settle(shop, hub)
+    assert await endings(shop) == ["key-taken"]
+    await retry(shop, hub)
+    assert (await jobs(hub), await endings(shop)) == ([], ["failed"] if code else [])
+
+
 async def test_a_message_that_waited_at_a_closed_site_runs_once(sites, pass_days):
     shop, hub = sites
     await shop.send("job", "k")
