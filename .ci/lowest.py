@@ -6,8 +6,9 @@ from pathlib import Path
 from packaging.requirements import Requirement
 
 project = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text())["project"]
+TOOLS = ("test", "docs")
 extras = [
-    text for name, texts in project["optional-dependencies"].items() if not name.startswith("test") for text in texts
+    text for name, texts in project["optional-dependencies"].items() if not name.startswith(TOOLS) for text in texts
 ]
 for text in [*project["dependencies"], *extras]:
     requirement = Requirement(text)
