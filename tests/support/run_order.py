@@ -18,9 +18,9 @@ ORDINARY = "smoke or not (slow or long_simulation)"
 """The selection of the ordinary run, as in pyproject.toml."""
 
 QUICK = (
-    *("protocol", "schemas", "transport", "endpoint", "queues", "gateway", "durable", "streaming", "sdk"),
-    *("relay/connections", "relay/signin", "relay/delivery", "relay/mailboxes", "relay/routing"),
-    *("test_architecture.py", "test_readme.py", "test_version.py"),
+    *("protocol", "schemas", "transport", "endpoint", "queues", "gateway", "durable"),
+    *("relay/connections", "relay/delivery", "relay/mailboxes", "relay/routing"),
+    *("test_readme.py", "test_version.py"),
 )
 """What `pytest` runs if no path, name or mark is given. It takes only the `smoke` tests from other places."""
 
