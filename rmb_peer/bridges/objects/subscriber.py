@@ -707,12 +707,12 @@ class BucketFollower:
         await asyncio.to_thread(self._ownership.intend, [one])
         with self.sources.direct_only(one.root) if one.size > self.subscription.relay_bytes else nullcontext():
             etag = await fetch.run()
-        with fetch.outboard.open("rb") as file:
+        with ExitStack() as cleanup, fetch.outboard.open("rb") as file:
+            cleanup.callback(fetch.outboard.unlink)  # also at a stop: the next attempt finds the object stored
             key = outboard_key(self.subscription.prefix + one.key)
             # A tree that exceeds one PUT is left out. The copy is complete without it.
             if fetch.outboard.stat().st_size <= PUT_BYTES_MAX:
                 await self._store.put(self.subscription.local, key, file)
-        fetch.outboard.unlink()
         await fetch.clear_away()
         await self._mark_stored([(one, etag)], "fetched")
 
