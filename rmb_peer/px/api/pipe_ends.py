@@ -239,7 +239,7 @@ class Output(_End):
             if self._poll(select.POLLOUT, left_s):
                 self._write_what_fits()
         pause_s = 0.0005
-        while self.waits_for_reader and self._unread() and time.monotonic() < deadline_s and not self._poll(0, 0):
+        while self.waits_for_reader and self._unread() and time.monotonic() < deadline_s and not self.has_reader_left():
             time.sleep(pause_s := min(2 * pause_s, STEP_S / 4))  # there is no poll event for an empty pipe
         if self._is_deleted():
             self._written = 0
@@ -291,7 +291,7 @@ class Output(_End):
         unread = self._unread()
         position = self._written - unread
         is_within_line = position > 0 and not self._data.endswith(b"\n", 0, position)
-        return is_within_line and self._file >= 0 and bool(self._poll(0, 0)) and self._unread() == unread
+        return is_within_line and self._file >= 0 and self.has_reader_left() and self._unread() == unread
 
     def _abandon(self) -> None:
         self._written = self._data.rfind(b"\n", 0, max(0, self._written - self._unread())) + 1
