@@ -157,7 +157,7 @@ class LargeFetch:
         if self._upload:
             await self._store.abort(*self._target, self._upload)
             for path in self._folder.glob(f"{self._wanted.id}-*"):
-                path.unlink()
+                path.unlink(missing_ok=True)
             await asyncio.to_thread(self._notes.uploads, self._wanted, None)
             self._upload = ""
 
@@ -301,6 +301,15 @@ class LargeFetch:
         with self._writing:  # unlike pwrite, this writes all or fails, and never to a file that was closed
             file.seek(place)
             file.write(data)
+
+
+def remove_leftovers(folder: Path, is_queued: Callable[[int], bool]) -> None:
+    """Delete the temporary files that a kill has left, except those whose object's row id `is_queued`."""
+    with suppress(OSError):  # a download reports what is wrong with the folder
+        for path in folder.glob("*-*"):
+            row = path.name.partition("-")[0]
+            if row.isdecimal() and not is_queued(int(row)):
+                path.unlink(missing_ok=True)
 
 
 async def _run_concurrently(work: Callable[[], Coroutine[Any, Any, None]], count: int) -> None:

@@ -37,7 +37,7 @@ from rmb_peer.bridges.objects.failures import STARTING, Failure, Failures, lane_
 from rmb_peer.bridges.objects.lane import RETRY_S_FIRST, Lane
 from rmb_peer.bridges.objects.last_copies import LastCopies
 from rmb_peer.bridges.objects.local import LocalObjects
-from rmb_peer.bridges.objects.multipart_fetch import LargeFetch, Superseded
+from rmb_peer.bridges.objects.multipart_fetch import LargeFetch, Superseded, remove_leftovers
 from rmb_peer.bridges.objects.ownership import FOREIGN, KeyInUse, Ownership
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
 from rmb_peer.bridges.objects.sidecars import Sidecars
@@ -295,6 +295,7 @@ class BucketFollower:
             tasks.create_task(self._changes())
             tasks.create_task(self.audit.run())
             await self._adopt_outstanding()
+            await asyncio.to_thread(remove_leftovers, self._folder, self.notes.is_queued)
             tasks.create_task(self.sidecars.run(self.notes, self.subscription.prefix, lambda: bool(self._busy)))
             for lane in self._lanes:
                 tasks.create_task(lane.run())

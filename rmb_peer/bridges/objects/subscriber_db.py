@@ -442,6 +442,11 @@ class SubscribedBucket:
             is_logged, *others = (rows.execute(query, (self.id, name)).fetchone() for name in (key, *folders))
             return not is_logged and (any(others) or (bool(folders) and self.is_comparing))
 
+    def is_queued(self, row: int) -> bool:
+        """Return whether the object with this row id is still to be fetched or deleted, by any subscription."""
+        with self._database.look() as rows:
+            return bool(rows.execute("SELECT 1 FROM objects WHERE id = ? AND state = ?", (row, WANTED)).fetchone())
+
     def is_newest(self, one: PendingObject) -> bool:
         """Return whether the pending object `one` has the content hash that its author last announced for its key."""
         with self._database.look() as rows:

@@ -79,6 +79,8 @@ async def test_a_killed_subscriber_goes_on_where_it_was(pair, monkeypatch):
                 await until(lambda: follower.large and follower.large[1].done_bytes >= part * LARGE)  # noqa: B023
                 assert await contents(reader.store, into) == {}
         monkeypatch.setattr(reader.store, "complete", complete)
+        multipart_fetch.remove_leftovers(reader.folder / "fetching", lambda row: row == 1)
+        assert any((reader.folder / "fetching").iterdir())  # an unfinished download keeps its hash tree
         async with reader.following(author, out, into) as follower:
             await until(lambda: follower.notes.totals().held == 1)
         assert await contents(reader.store, into) == {"large": content}
@@ -88,11 +90,12 @@ async def test_a_killed_subscriber_goes_on_where_it_was(pair, monkeypatch):
         assert list((reader.folder / "fetching").iterdir()) == []
 
 
-async def test_a_kill_between_the_last_part_and_its_note(pair, monkeypatch):
+@pytest.mark.parametrize("size_bytes", [2 << 20, 6 << 20], ids=["one part", "two parts"])
+async def test_a_kill_between_the_last_part_and_its_note(pair, monkeypatch, size_bytes):
     """The object is there and nobody knows: it is recognised by its hash, and not fetched again."""
     monkeypatch.setattr(parts, "PART_BYTES", 5 << 20)
     author, reader, out, into = pair
-    await author.store.put(out, "k", random.Random(8).randbytes(6 << 20))
+    await author.store.put(out, "k", random.Random(8).randbytes(size_bytes))
     run, is_stored = LargeFetch.run, asyncio.Event()
 
     async def run_and_die(self):
@@ -108,6 +111,7 @@ async def test_a_kill_between_the_last_part_and_its_note(pair, monkeypatch):
         sent = author.sent_bytes
         async with reader.following(author, out, into) as follower:
             await until(lambda: follower.notes.totals().held == 1)
+            await until(lambda: not any((reader.folder / "fetching").iterdir()))
         assert author.sent_bytes == sent
         assert await same(author.store, out, into)
 
