@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer import __version__
 from rmb_peer.bridges.configuration.preflight import check_settings
 from rmb_peer.bridges.configuration.settings import BridgeSettings
+from rmb_peer.bridges.configuration.waiting_entries import check_new_names
 from rmb_peer.bridges.control import reaches_all_users, serve_commands
 from rmb_peer.bridges.core.object_requests import BUCKET_COMMANDS
 from rmb_peer.bridges.failover.standby import Standby, Term, check_standby
@@ -155,9 +156,10 @@ class Bridge:
         Other settings need a restart.
 
         Raises:
-            BadSetting: a subscription names this bridge's own key.
+            BadSetting: a subscription names this bridge's own key, or an unresolved name replaces a working entry.
         """
         check_settings(settings, self.author)
+        check_new_names(self.settings, settings)
         if settings.without_entries() != self.settings.without_entries():
             event(_LOG, logging.WARNING, "only entries, rules and logins are reloaded: restart for the other changes")
         with self._admission.reloading():

@@ -68,6 +68,31 @@ async def test_the_status_shows_the_wait_until_the_name_is_resolved(write):
     assert running._bridge.settings.subscribe[0].twin == 5
 
 
+@pytest.mark.parametrize("entry", ENTRIES.splitlines(), ids=["reader", "subject", "bucket"])
+async def test_a_reload_with_a_misspelt_name_is_rejected_until_it_resolves(write, entry):
+    file = write(entry.replace("'faro'", "5"))
+    running = bridge_of(file)
+    before = running._bridge.settings
+    write(entry)
+    running.reload()
+    assert running._bridge.settings is before
+    assert "cannot resolve the site name faro" in running._bridge.reload_failure
+    write(entry, "names = {faro = 6}")
+    assert await file.named.resolve()
+    running.reload()
+    assert running._bridge.reload_failure == ""
+
+
+def test_a_reload_may_add_a_waiting_entry_and_the_next_may_remove_a_working_one(write):
+    working = "subscribe.buckets = [{bucket = 'reports', twin = 7}]\n"
+    running = bridge_of(write(working))
+    for entries in (working + SUBSCRIPTION, SUBSCRIPTION):
+        write(entries)
+        running.reload()
+        assert running._bridge.reload_failure == ""
+        assert [one.name for one in running._bridge.settings.waiting] == ["faro"]
+
+
 def test_a_standby_whose_only_entry_waits_still_has_nats_for_its_lease(write):
     assert bridge_of(write(f"standby = true\n{SUBSCRIPTION}"))._bridge.settings.needs_nats
 

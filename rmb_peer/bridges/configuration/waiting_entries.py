@@ -3,9 +3,10 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
+from rmb_peer.bridges.configuration.fields import BadSetting
 from rmb_peer.bridges.configuration.settings import BridgeSettings, WaitingEntry
 from rmb_peer.bridges.configuration.subscription import Publication
-from rmb_peer.protocol.live_sets import TwinSet
+from rmb_peer.protocol.live_sets import TwinSet, listed
 
 
 def without_placeholders(settings: BridgeSettings, names: Mapping[int, str]) -> BridgeSettings:
@@ -23,6 +24,29 @@ def without_placeholders(settings: BridgeSettings, names: Mapping[int, str]) -> 
         buckets=buckets,
         waiting=tuple(_waiting(settings, names)),
     )
+
+
+def check_new_names(running: BridgeSettings, changed: BridgeSettings) -> None:
+    """Raise `BadSetting` if a reload would replace something that works with an entry that waits, as a typo does."""
+    added = [one for one in changed.waiting if one not in running.waiting]
+    stopped = set(_working(running)).difference(_working(changed))
+    if added and stopped:
+        raise BadSetting(
+            f"cannot resolve the site name {added[0].name}, and the change would stop {min(stopped)}: "
+            "compare the name with `rmb-peer peers`; if it is right, reload the removal first and then add the name"
+        )
+
+
+def _working(settings: BridgeSettings) -> Iterator[str]:
+    """Describe each subscription, and each reader of a durable publication."""
+    for publication in settings.publish:
+        if publication.durable and publication.readers is not None:
+            for reader in listed(publication.readers):
+                yield f"the durable publication {publication.subject} in {publication.stream} for reader {reader}"
+    for subscription in settings.subscribe:
+        yield f"the subscription {subscription.subject} of {subscription.source}"
+    for bucket in settings.buckets.subscribe if settings.buckets else ():
+        yield f"the subscription {bucket.remote} of {bucket.source} into {bucket.local}/{bucket.prefix}"
 
 
 def _waiting(settings: BridgeSettings, names: Mapping[int, str]) -> Iterator[WaitingEntry]:
