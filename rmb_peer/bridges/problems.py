@@ -84,7 +84,10 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             remedy = f"check the subscription {_name(entry)} of {entry['source']}"
             yield Problem("subscription_failing", Severity.ERROR, cause, remedy)
         if count := entry.get("recently_missed"):
-            cause = f"{entry['source']} removed up to {count} messages on {_name(entry)} before they were copied"
+            cause = (
+                f"{entry['source']} removed up to {count} messages from its stream before they were read; "
+                f"they may have been on {_name(entry)}, or on other subjects"
+            )
             remedy = (
                 "if you need them, have their producer resend them; raise the source stream's limits, such as "
                 "`max_age`, and publish a queue with `durable`; this warning ends a day after the last loss"
