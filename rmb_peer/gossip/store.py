@@ -5,6 +5,7 @@ Publish and subscribe requests are read with the reliable-queue pattern: an entr
 deleted in the transaction that stores its result. So it survives a crash.
 """
 
+import sys
 import time
 from collections.abc import Container, Iterable, Mapping, Sequence
 from functools import partial
@@ -89,15 +90,17 @@ class TopicStore:
     publish and subscribe requests.
     """
 
-    def __init__(self, address: StoreAddress, *, capacity: Capacity | None = None) -> None:
+    def __init__(self, address: StoreAddress, *, capacity: Capacity | None = None, entries_max: int = 0) -> None:
+        """Create the store. `entries_max` limits each subscriber's list, even one with a reader; 0 for no limit."""
+        self._entries_max = entries_max or sys.maxsize
         self._client = StoreClient(address)
         self._store = RetryingStore(self._client)
         reader = script_source("topic_reader.lua")
         check = DESPITE_FULL + reader + script_source("topic_check.lua")
         self._check = Script(check, (keys.TOPIC_WRITES,), (keys.LIST_ENTRIES_MAX,))
         source = script_source("list_room.lua") + reader + script_source("topic_deliver.lua")
-        self._deliver = Script(source, (keys.TOPIC_WRITES,), (keys.LIST_ENTRIES_MAX,))
-        self._deliver_anyway = Script(DESPITE_FULL + source, (keys.TOPIC_WRITES,))
+        self._deliver = Script(source, (keys.TOPIC_WRITES,), (keys.LIST_ENTRIES_MAX, self._entries_max))
+        self._deliver_anyway = Script(DESPITE_FULL + source, (keys.TOPIC_WRITES,), (keys.LIST_ENTRIES_MAX,))
         self._letter = Script(script_source("topic_letter.lua"), (keys.DEAD,))
         self._reserve = Reserve(call_of(self._client))
         self._room = ListRoom(call_of(self._client), capacity)
@@ -278,7 +281,7 @@ class TopicStore:
         try:
             return await self._client.run(self._deliver, arguments, large)
         except exceptions.OutOfMemoryError as error:
-            entries_max = keys.LIST_ENTRIES_MAX if await self._reserve.allows(error) else 0
+            entries_max = self._entries_max if await self._reserve.allows(error) else 0
         return await self._client.run(self._deliver_anyway, (entries_max, *arguments), large)
 
     async def newest_letter(self, prefix: bytes, last_id: str, searched_max: int) -> str:

@@ -148,6 +148,22 @@ async def test_only_a_list_that_is_read_takes_a_backlog(redis, small_store):
         assert await small_store.push([push(number, author=author) for number in range(1, 9)]) == [PUSHED] * 8
 
 
+@pytest.mark.parametrize("entries_max", [2, 3, 5])
+@pytest.mark.usefixtures("small_store")
+async def test_the_operator_can_limit_a_list_that_is_read(redis, entries_max):
+    store = TopicStore(StoreAddress.of(redis), entries_max=entries_max)
+    try:
+        await store.push([push(1)])
+        await redis.rpop("mine")
+        last = entries_max + 2
+        assert await store.push([push(number) for number in range(2, last + 1)]) == [PUSHED] * entries_max + [FULL]
+        await redis.rpop("mine")
+        await store.push([push(last + 1)])
+        assert (await missed(redis))[-1] == (last + 1, [last, last])
+    finally:
+        await store.close()
+
+
 async def test_a_reader_of_a_quiet_topic_may_be_restarting_when_a_backlog_comes(redis, small_store):
     await small_store.push([push(1)])
     await redis.rpop("mine")

@@ -138,6 +138,7 @@ class GatewayConfig:
     order_groups: tuple[str, ...] = ()
     topic_members: tuple[str, ...] = ()
     topic_ticket_file: Path | None = None
+    topic_list_max: int = field(default=0, kw_only=True)
     direct_listen: str | None = None
     iroh_relay: tuple[str, ...] = ()
     http: str | None = None

@@ -381,6 +381,7 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
             "topic_members", _MEMBER_LISTS, "restrict a topic, such as news=7,8; repeatable", metavar="TOPIC=TWINS"
         ),
         Setting("topic_ticket_file", _PATH, "tickets of closed topics: `rmb-peer topic ticket`"),
+        Setting("topic_list_max", _NUMBER, "most entries in a subscriber's list, even if read (default 0: no limit)"),
         Setting(
             "direct_listen",
             _UDP_ADDRESS,

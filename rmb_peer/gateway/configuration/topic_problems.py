@@ -109,7 +109,7 @@ def _dropped_messages(topic: JoinedTopic, now_s: float) -> Iterator[Problem]:
     for name, subscriber in topic.subscribers.items():
         if subscriber.dropped and now_s - subscriber.dropped_at_s < DROPPED_S:
             cause = f"The list {name!r} has lost {subscriber.dropped} of the messages of the topic {topic.name!r}"
-            remedy = "keep its reader running, make it faster, or give Redis more memory and disk space"
+            remedy = "keep its reader running, make it faster, add memory and disk space, or raise any `topic-list-max`"
             yield Problem("topic_messages_dropped", Severity.WARNING, cause, remedy)
 
 

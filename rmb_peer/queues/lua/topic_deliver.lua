@@ -1,7 +1,7 @@
 -- Pushes topic messages to subscribers' lists, dropping duplicates and reporting gaps in the `missed` field.
 -- A message that does not fit into a full list counts as missed from then on. gossip/DESIGN.md explains runs.
 -- KEYS: the write counter; other key names come with the messages, so Redis Cluster is not supported
--- ARGV: length limit of a list without a reader (0: all lists are full), Unix milliseconds, then for each message:
+-- ARGV: length limit of a list without a reader, that of any list (0: all are full), Unix milliseconds, then for each message:
 --   list, key of its delivery positions, publisher and topic, epoch, number,
 --   "m" a message, "o" an old message, only for lists that had others of this publisher, "n" no message, only a gap report
 --   value: JSON up to the value of its last key, `missed`
@@ -9,9 +9,9 @@
 -- Returns: for each 0 pushed, 1 duplicate, 2 the list is full, 3 not a list, or its program has gone, 4 too old,
 --   5 no room (`list_room.lua` and `topic_reader.lua` precede this file); then the write counter
 -- Two fields per publisher: "epoch number", and under "runs " the same, then run, time, and " run:number" of earlier runs.
-local entries_max, now = tonumber(ARGV[1]), tonumber(ARGV[2])
+local unread_max, entries_max, now = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
 local RETENTION_MS, EARLIER_BYTES_MAX = 600000, 1024
-local BACKLOG_FRACTION = 1 / LEFT_MULTIPLE -- beyond the length limit, a list leaves as much room as it takes
+local BACKLOG_FRACTION = 1 / LEFT_MULTIPLE -- beyond `unread_max`, a list leaves as much room as it takes
 local readers = {}
 
 -- Whether a time is so far ahead of our clock that one of the two clocks is wrong.
@@ -57,8 +57,8 @@ local function deliver(list, given, author, epoch, number, kind, value, run, run
   local length = redis.pcall("LLEN", list)
   if type(length) == "table" then return 3 end
   readers[given] = readers[given] or { length = length, credit = reader_credit(given, length) }
-  local is_full = entries_max == 0 or (length >= entries_max and readers[given].credit == 0)
-  local fraction = length >= entries_max and BACKLOG_FRACTION or 1
+  local is_full = length >= entries_max or (length >= unread_max and readers[given].credit == 0)
+  local fraction = length >= unread_max and BACKLOG_FRACTION or 1
   -- A gap report waits until the list has really shrunk, because the free memory wavers.
   if is_full or not take_room(list, length, value, kind == "n" and fraction / 2 or fraction) then
     if not last then redis.call("HSET", given, author, string.format("%.0f %.0f", epoch, first - 1)) end
@@ -75,7 +75,7 @@ local function deliver(list, given, author, epoch, number, kind, value, run, run
 end
 
 local outcomes = {}
-for i = 3, #ARGV, 11 do outcomes[#outcomes + 1] = deliver(unpack(ARGV, i, i + 10)) end
+for i = 4, #ARGV, 11 do outcomes[#outcomes + 1] = deliver(unpack(ARGV, i, i + 10)) end
 for given, reader in pairs(readers) do note_reader(given, reader.length, reader.credit) end
 outcomes[#outcomes + 1] = redis.call("INCR", KEYS[1])
 return outcomes
