@@ -16,7 +16,11 @@ from rmb_peer.runtime.problems import Problem, Severity
 _RETRY = "Then resend {count} with `rmb-peer dead retry {selection}`"
 _RETRY_WITH_WARNING = (
     "Warning: for {count} of them, the work may be done. Only if the receiver has not done it, or can safely do it "
-    "twice, run `rmb-peer dead retry {selection}` before any other retry: it resends them in order with the rest"
+    "twice, run `rmb-peer dead retry {selection}` before any other retry: it includes the rest"
+)
+_AWAIT_OUTCOME = (
+    "Later messages can overtake an `unconfirmed` one. If the order matters, wait until its site is online, and read "
+    "this advice again"
 )
 _NO_RETRY = "No retry is offered for {count} (letter {id}): "
 
@@ -26,8 +30,7 @@ _WHY_NOT = {
     Ending.DECLINED: "the receiver has cancelled it. Ask its operator before you retry it by its id",
     Ending.GIVEN_UP: "the receiver has cancelled it after a handler had it. Ask its operator whether the work is done",
     Ending.KEY_TAKEN: (
-        "an earlier message has its key, and may have run. After an outage, retry it once by its id, because that "
-        "outcome may have arrived since. Use a new key only if the receiver has not done this work"
+        "an earlier message has its key, and may have run. Use a new key only if the receiver has not done this work"
     ),
     Ending.SECOND_COPY: "only its sender should retry it. Purge this copy once the message has run or is given up",
 }
@@ -67,6 +70,8 @@ def failure_facts(count: int, newest: Sequence[Letter], names: Mapping[int, str]
         facts["without_advice"] -= covered
         if advice == _RETRY:
             facts["selection"] = selections[0]
+    if any(_may_be_kept_out(letter) for letter in by_advice[_RETRY_WITH_WARNING]):
+        facts["advice"].append(_AWAIT_OUTCOME)
     return facts
 
 
@@ -79,6 +84,11 @@ def failure_problem(facts: Mapping[str, Any]) -> Problem:
     sentences.append(f"To give up all that are left, run `{acknowledge}`")
     cause = f"Failed durable messages: {facts['count']}. The latest: {facts['latest']}"
     return Problem("durable_failed", Severity.WARNING, cause, ". ".join(sentences))
+
+
+def _may_be_kept_out(letter: Letter) -> bool:
+    """Return whether a letter's own earlier attempt may have the key that its retry checks."""
+    return letter.ending is Ending.UNCONFIRMED and "key" in fields_of(letter)
 
 
 def _advice(letter: Letter, restored_s: int) -> str:

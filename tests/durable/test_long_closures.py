@@ -5,6 +5,7 @@ import time
 import pytest
 
 from rmb_peer.durable import keys
+from rmb_peer.queues.keys import DEAD_INDEX
 from tests.durable.test_keys import endings, jobs
 from tests.durable.test_keys import sites as sites
 from tests.support.stepped_sites import HUB, KEEP_S, settle
@@ -44,40 +45,77 @@ async def test_an_outcome_waits_for_its_sender(sites, pass_days, key):
     assert await jobs(hub) == ["bad"]
 
 
-@pytest.mark.parametrize("loses_ack", [False, True])
-@pytest.mark.parametrize("code", [None, 7])
-async def test_a_retry_gets_the_outcome_that_arrived_late(sites, pass_days, loses_ack, code):
-    shop, hub = sites
-    await shop.send("job", "k")
+async def miss_outcome(shop, hub, pass_days, code, *, loses_ack=False, **options):
+    await shop.send("job", "k", **options)
     await shop.transfer(hub, loses_ack=loses_ack)
     await hub.respond(await hub.start_job(), code)
+    await shop.send("next", "k2")
     pass_days(9)
     await shop.fail_queue(102)
     await shop.local.outcomes.sweep(time.time())
-    for _ in range(2):
-        pass_days(5)
-        await settle(shop, hub)
-    assert await endings(shop) == ["unconfirmed"]
-    await retry(shop, hub)
-    assert (await jobs(hub), await endings(shop)) == ([], ["failed"] if code else [])
+    assert sorted(await endings(shop)) == ["unconfirmed", "undelivered"]
+    await shop.trimmer.trim()
 
 
-@pytest.mark.parametrize("code", [None, 7])
-async def test_a_retry_that_overtook_the_outcome_gets_it_at_the_next_attempt(sites, pass_days, code):
+async def paste(shop, hub):
+    *_, (words, _) = await shop.offers("retry")
+    await shop.dead(*words)
+    await settle(shop, hub)
+
+
+@pytest.mark.parametrize("options", [{}, {"loses_ack": True}, {"loses_ack": True, "replace": True}], ids=str)
+@pytest.mark.parametrize(("code", "corrected"), [(None, []), (7, ["failed"]), (504, ["interrupted"])])
+async def test_after_a_late_outcome_one_retry_keeps_the_order(sites, pass_days, options, code, corrected):
     shop, hub = sites
-    await shop.send("job", "k")
-    await shop.transfer(hub)
-    await hub.respond(await hub.start_job(), code)
-    pass_days(9)
-    await shop.local.outcomes.sweep(time.time() + 3 * KEEP_S)
+    await miss_outcome(shop, hub, pass_days, code, **options)
+    await hub.transfer(shop, loses_ack=True)
+    assert await shop.redis.zcard(DEAD_INDEX) == 1
+    await settle(shop, hub)
+    assert await endings(shop) == ["undelivered", *corrected]
+    await paste(shop, hub)
+    assert (await jobs(hub), await endings(shop)) == (["job", "next"] if code else ["next"], [])
+
+
+@pytest.mark.parametrize("action", ["acknowledge", "purge --all"])
+async def test_a_late_outcome_does_not_revive_what_was_given_up(sites, pass_days, action):
+    shop, hub = sites
+    await miss_outcome(shop, hub, pass_days, 7)
+    await shop.dead(*action.split())
+    before = await shop.letters()
+    assert await hub.transfer(shop)
+    assert (await shop.letters(), await shop.offers("retry")) == (before, [])
+
+
+@pytest.mark.parametrize("loses_ack", [False, True])
+@pytest.mark.parametrize("overtakes", [False, True])
+@pytest.mark.parametrize("code", [None, 7])
+async def test_a_retry_during_the_outage_gets_the_outcome(sites, pass_days, loses_ack, overtakes, code):
+    shop, hub = sites
+    await miss_outcome(shop, hub, pass_days, code, loses_ack=loses_ack)
     await shop.dead("retry", "--all")
-    await shop.take_input()
+    if overtakes:
+        await shop.transfer(hub)
+        await shop.local.outcomes.sweep(time.time())
+        assert await endings(shop) == ["unconfirmed"]
+    await settle(shop, hub)
+    assert (await jobs(hub), await endings(shop)) == (["next"], ["failed"] if code else [])
+    if code:
+        await paste(shop, hub)
+        assert (await jobs(hub), await endings(shop)) == (["next", "job"], [])
+
+
+async def test_only_one_letter_of_a_key_gets_a_late_failure(sites, pass_days):
+    shop, hub = sites
+    await miss_outcome(shop, hub, pass_days, 7)
+    await shop.send("job", "k")
+    await shop.fail_queue(102)
+    await shop.dead("retry", "--all", "--ending", "undelivered")
     await shop.transfer(hub)
     await shop.local.outcomes.sweep(time.time())
     await settle(shop, hub)
-    assert await endings(shop) == ["key-taken"]
-    await retry(shop, hub)
-    assert (await jobs(hub), await endings(shop)) == ([], ["failed"] if code else [])
+    assert await endings(shop) == ["unconfirmed", "failed"]
+    await paste(shop, hub)
+    assert await jobs(hub) == ["next", "job"]
 
 
 async def test_a_message_that_waited_at_a_closed_site_runs_once(sites, pass_days):
@@ -89,8 +127,7 @@ async def test_a_message_that_waited_at_a_closed_site_runs_once(sites, pass_days
     await shop.local.outcomes.sweep(time.time() + 3 * KEEP_S)
     pass_days(23)
     await settle(shop, hub)
-    await retry(shop, hub)
-    assert sorted(await endings(shop)) == ["interrupted", "key-taken"]
+    assert sorted(await endings(shop)) == ["interrupted", "undelivered"]
     await retry(shop, hub)
     assert await jobs(hub) == ["job"]
 
@@ -106,6 +143,6 @@ async def test_a_retry_stays_a_dead_letter_if_the_outcome_is_lost(sites, pass_da
         pass_days(2)
         await settle(shop, hub)
     await retry(shop, hub)
-    assert await endings(shop) == ["key-taken"]
+    assert await endings(shop) == ["unconfirmed"]
     await shop.local.outcomes.sweep(time.time() + 31 * DAY_S)
     assert not await shop.redis.exists(keys.SPARES)

@@ -101,6 +101,13 @@ def test_the_offer_with_a_warning_keeps_the_order_of_all_offered_letters(site):
     assert site.resent() == [0, 1, 3]
 
 
+def test_the_offer_says_when_a_key_can_change_the_order(site):
+    site.fail(1, "unconfirmed")
+    assert "overtake" not in site.remedy()
+    site.fail(2, "unconfirmed", raw=json.dumps({"dst": [7], "cmd": "order", "key": "k"}))
+    assert "overtake" in site.remedy()
+
+
 @pytest.mark.parametrize("text", ["", "failed,", "failed,lost"])
 def test_each_ending_must_be_known(site, text):
     with pytest.raises(SystemExit, match="2"):

@@ -1,0 +1,124 @@
+"""The changes for a *late* report, which arrives after its keyed message has become an `unconfirmed` letter. No I/O.
+
+The report replaces that letter with the one that it would have left in time, if any. If the letter was retried, and the
+key has kept that retry out, it replaces the retry's letter. Without either, one later retry *inherits* the report: it
+ends as the message would have. So at most one letter ever bypasses the key.
+"""
+
+import time
+from collections.abc import Mapping
+
+import orjson
+
+from rmb_peer.durable import keys
+from rmb_peer.durable.changes import Change
+from rmb_peer.durable.endings import Ending, ending_after_delivery, reported_ending, with_warning
+from rmb_peer.durable.key_search import key_name
+from rmb_peer.durable.local_messages import failure_report, outcome_life_s
+from rmb_peer.durable.wire import key_digest
+from rmb_peer.protocol.pb.durable_pb2 import Message, Record
+from rmb_peer.queues.base import DeadLetter
+
+UNKNOWN = "unknown"
+"""The `reference` of a key's outcome that the sender has made up, because no report came."""
+
+UNCLAIMED = "late"
+"""The `reference` of a key's outcome that a retry may inherit."""
+
+_TEXT_CHARS_MAX = 1000
+
+
+def original_name(twin: int, uid: str) -> str:
+    """Return the name of the spare value with a message's key, and the id of its letter as the `reference`."""
+    return f"key of {twin} {uid}"
+
+
+def retry_name(twin: int, key: bytes) -> str:
+    """Return the name of the same value for the latest retry that a key has kept out."""
+    return original_name(twin, key_digest(key).hex())
+
+
+def expect_late_report(change: Change, twin: int, record: Record, ending: Ending) -> None:
+    """Remember the letter that `change` has just added, if it is `unconfirmed` and has a key."""
+    message = record.message
+    if ending is not Ending.UNCONFIRMED or not message.key:
+        return
+    name = retry_name(twin, message.key) if record.duplicate else original_name(twin, message.uid)
+    request = Message(uid=message.uid, key=message.key, one_way=True, wants_finished=message.wants_finished)
+    change.do("hold_with_letter", Record(message=request, keep_s=record.keep_s).SerializeToString())
+    change.do("keep_held", name, _until_s(record))
+
+
+def correct_letter(twin: int, expected: Record, letter: Mapping[bytes, bytes], report: Message) -> Change:
+    """Return the change that gives a letter the ending of `report`. `expected` is the letter's spare value."""
+    guard = "take_letter", expected.reference, letter.get(b"order", b""), original_name(twin, report.uid)
+    change = Change(expected.message.uid, *guard)
+    ending = reported_ending(report)
+    if ending.value.letter_at:
+        reason = with_warning(failure_reason(twin, report), ending)
+        change.bury(DeadLetter("request", _entry_after(letter[b"raw"], ending), reason), ending)
+    if report.HasField("error_code"):
+        note_error(change, twin, report)
+    else:
+        change.note("finished", source=str(twin))
+    _store_outcome(change, twin, expected, report, None)
+    return change
+
+
+def is_conclusive(expected: Record, report: Message) -> bool:
+    """Return whether a report says more about the work than an `unconfirmed` letter."""
+    return ending_after_delivery(expected, report, is_received=True) is not Ending.UNANSWERED
+
+
+def keep_for_retry(twin: int, expected: Record, report: Message) -> Change:
+    """Return the change that lets a retry inherit `report`, unless that has corrected a letter."""
+    change = Change(report.uid, "call", "EXISTS", keys.SPARE_PREFIX + original_name(twin, report.uid))
+    _store_outcome(change, twin, expected, report, UNCLAIMED)
+    return change
+
+
+def inherit(change: Change, twin: int, retry: Record, outcome: Record) -> Message:
+    """Return the report of an unclaimed outcome. After `change`, no other retry inherits it."""
+    _store_outcome(change, twin, retry, outcome.message, None)
+    return outcome.message
+
+
+def failure_reason(twin: int, report: Message) -> str:
+    """Return how the reason of a delivered message's dead letter begins."""
+    return f"failed at twin {twin} with error {report.error_code}: {report.error_text[:_TEXT_CHARS_MAX]}"
+
+
+def note_error(change: Change, twin: int, report: Message, *, is_cancelled: bool = False) -> None:
+    """Add the journal event for a report with an error."""
+    step = "cancelled" if is_cancelled or report.replaced else "answered-error"
+    change.note(step, source=str(twin), code=report.error_code, text=report.error_text)
+
+
+def _store_outcome(change: Change, twin: int, record: Record, report: Message, mark: str | None) -> None:
+    key = record.message.key
+    for name in (original_name(twin, report.uid), retry_name(twin, key), key_name(twin, key)):
+        change.do("drop_spare", name)
+    if reported_ending(report).value.key != "taken":
+        return
+    outcome = Message(kind=report.kind)
+    if report.HasField("error_code"):
+        text = report.error_text[:_TEXT_CHARS_MAX]
+        outcome = failure_report(record.message, report.error_code, text, no_response=report.no_response)
+    outcome.uid = report.uid
+    change.do("hold", Record(message=outcome, reference=mark).SerializeToString())
+    change.do("keep_held", key_name(twin, key), _until_s(record))
+
+
+def _entry_after(entry: bytes, ending: Ending) -> bytes:
+    """Return a letter's content as it is after a delivery: it replaces nothing, and may bypass its key."""
+    fields = orjson.loads(entry)
+    if isinstance(options := fields["one_way"], dict):
+        options.pop("replace", None)
+        fields["one_way"] = options or True
+    if ending.value.bypasses_key:
+        fields["former_key"] = fields.pop("key")
+    return orjson.dumps(fields)
+
+
+def _until_s(record: Record) -> int:
+    return int(time.time()) + outcome_life_s(record.keep_s)
