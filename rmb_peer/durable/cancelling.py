@@ -81,7 +81,7 @@ class Canceller:
         self._slots = asyncio.Semaphore(KEYS_AT_ONCE)
 
     async def by_uid(self, at: int, uid: str) -> list[CancelResult]:
-        """Cancel a message with its repeats so far, and return one result for each site where it has no outcome."""
+        """Cancel a message with its equal repeats so far. Return one result for each site where it has no outcome."""
         records = await self._queued(uid)
         records |= {self._resolved(copy.id.site): copy.record for copy in await self._durable.sent_copies(uid)}
         return [await self._with_repeats(at, site, record) for site, record in records.items()]
@@ -176,7 +176,7 @@ class Canceller:
         key = key_of(record.message)
         found = await messages_with_key(self._queue.call, await self._aliases(site), key) if key else []
         messages = [one for one in found if await self._precedes(one.uid, at)]
-        repeats = repeats_of(uid, messages)
+        repeats = await repeats_of(self._queue.call, uid, messages)
         for repeat in reversed(repeats):  # first, or one could take the freed key
             await self._cancel(site, repeat.record, None)
         result = await self._cancel(site, record, self._batch[at].confirm)
@@ -185,7 +185,7 @@ class Canceller:
         if other is not None and result.outcome in ("removed", "unconfirmed"):
             return CancelResult(uid, site, "unconfirmed", f"{result.detail or _SHARED_KEY} ({other})")
         if repeats and result.outcome == "removed" and not result.detail:
-            detail = f"later messages with its key were cancelled too, whatever their content: {len(repeats)}"
+            detail = f"later messages with its key and content were cancelled too: {len(repeats)}"
             return CancelResult(uid, site, "removed", detail)
         return result
 

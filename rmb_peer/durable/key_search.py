@@ -13,7 +13,7 @@ from rmb_peer.durable.backlog import Call
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.local_messages import key_of
 from rmb_peer.durable.queue import lua_source, parse_record
-from rmb_peer.durable.wire import command_of, key_digest
+from rmb_peer.durable.wire import command_of, content_digest, key_digest
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 
 Candidates = dict[int, bytes]
@@ -23,10 +23,11 @@ _PAGE = lua_source("key_search.lua")
 
 
 class KeyedMessage(NamedTuple):
-    """A message without an outcome. Its record has no payload."""
+    """A message without an outcome. Its record has no payload; `stored_at` has the Redis keys that may have that."""
 
     uid: str
     record: Record
+    stored_at: tuple[str, ...]
 
     def repeats(self, first: "KeyedMessage") -> bool:
         """Return whether the receiver takes this message for a duplicate of the earlier one."""
@@ -44,15 +45,29 @@ def key_name(site: int | str, key: bytes) -> str:
     return f"key {site} {key_digest(key).hex()}"
 
 
-def repeats_of(uid: str, messages: Sequence[KeyedMessage]) -> list[KeyedMessage]:
-    """Return those of one key's messages that repeat the message `uid`; none if that is a repeat itself."""
+async def repeats_of(call: Call, uid: str, messages: Sequence[KeyedMessage]) -> list[KeyedMessage]:
+    """Return those of one key's messages that are known to equal the message `uid`; none if that is a repeat."""
     while messages:
         first = messages[0]
         repeats = list(takewhile(lambda one: one.repeats(first), messages[1:]))  # noqa: B023 - used at once
         if first.uid == uid:
-            return repeats
+            content = await _content(call, first) if repeats else None
+            return [one for one in repeats if await _has_content(call, one, content)]
         messages = messages[1 + len(repeats) :]
     return []
+
+
+async def _has_content(call: Call, repeat: KeyedMessage, content: bytes | None) -> bool:
+    if repeat.record.duplicate or repeat.record.version:  # the receiver or `repeats` has compared them
+        return not repeat.record.payload_differs
+    return content is not None and await _content(call, repeat) == content
+
+
+async def _content(call: Call, one: KeyedMessage) -> bytes | None:
+    """Return a hash of a message's command, time and payload; `None` if that is no longer stored."""
+    values = await call("MGET", *one.stored_at)
+    record = parse_record(next(filter(None, values), None), one.uid)
+    return content_digest(record.message, command_of(record.message)) if record else None
 
 
 async def messages_with_key(call: Call, sites: Collection[str], key: bytes) -> list[KeyedMessage]:
@@ -87,13 +102,15 @@ async def read_messages(call: Call, sites: Collection[str], key: bytes, candidat
 
 async def _queued(call: Call, key: bytes, candidates: Candidates) -> AsyncIterator[KeyedMessage]:
     for _, name in sorted(candidates.items()):
-        uid = MessageId.parse(name).uid
-        record = parse_record(await call("GET", keys.MESSAGE_PREFIX + name.decode()), uid)
+        queued = MessageId.parse(name)
+        stored_at = keys.MESSAGE_PREFIX + name.decode()
+        copy_at = f"{keys.SPARE_PREFIX}{queued.site} {queued.uid}"  # if it is delivered meanwhile
+        record = parse_record(await call("GET", stored_at), queued.uid)
         if record and key_of(record.message) == key:
             record.message.ClearField("payload")
             small = Record()
             small.CopyFrom(record)  # protobuf keeps a cleared field's memory
-            yield KeyedMessage(uid, small)
+            yield KeyedMessage(queued.uid, small, (stored_at, copy_at))
 
 
 async def _delivered(call: Call, site: str, key: bytes) -> AsyncIterator[KeyedMessage]:
@@ -101,4 +118,4 @@ async def _delivered(call: Call, site: str, key: bytes) -> AsyncIterator[KeyedMe
         name = member.decode().removeprefix("first ")
         uid = name.partition(" ")[2]
         if record := parse_record(await call("GET", keys.AWAITED_PREFIX + name), uid):
-            yield KeyedMessage(uid, record)
+            yield KeyedMessage(uid, record, (keys.SPARE_PREFIX + name,))

@@ -147,7 +147,7 @@ async def test_a_message_can_be_moved_while_the_quota_is_used_up(sites, monkeypa
 @pytest.mark.parametrize("by", ["key", "first", "repeat"])
 async def test_a_cancellation_ends_the_repeats_but_a_repeat_leaves_the_original(sites, delivered, by):
     shop, hub = sites
-    uids = {name: await shop.send(name, "k") for name in ("first", "repeat")}
+    uids = {name: await shop.send(name if by == "key" else "first", "k") for name in ("first", "repeat")}
     if delivered:
         await shop.transfer(hub, count=delivered)
     (result,) = await (shop.cancel(key="k", dst="hub") if by == "key" else shop.cancel(uid=uids[by]))
@@ -158,8 +158,39 @@ async def test_a_cancellation_ends_the_repeats_but_a_repeat_leaves_the_original(
     else:
         assert (result["outcome"], result["uid"]) == ("sent" if delivered else "removed", uids["first"])
         if by == "first" and not delivered:
-            assert result["detail"].endswith("cancelled too, whatever their content: 1")
+            assert result["detail"].endswith("cancelled too: 1")
     assert (await jobs(hub), await endings(shop)) == (["first" if by == "repeat" else "later"], [])
+
+
+@pytest.mark.parametrize("is_delivered", [False, True])
+@pytest.mark.parametrize(
+    "change", [{"job": "right"}, {"cmd": "other"}, {"not_before": "2020-01-01T00:00:00Z"}], ids=str
+)
+async def test_the_cancellation_of_a_uid_leaves_a_correction_with_its_key(sites, is_delivered, change):
+    shop, hub = sites
+    first = await shop.send("wrong", "k")
+    if is_delivered:
+        await shop.transfer(hub)
+    correction = await shop.send(**{"job": "wrong", "key": "k"} | change)
+    await shop.send("wrong", "k")
+    (result,) = await shop.cancel(uid=first)
+    assert is_delivered or correction in result["detail"]
+    await settle(shop, hub)
+    assert await errors(shop) == [("wrong", 499)] * 2
+    assert await hub.redis.zrange(keys.OWED_DEADLINES, 0, -1) == [f"{SHOP} {correction}".encode()]
+
+
+async def test_a_correction_that_the_cancelled_message_has_kept_out_can_be_retried(sites):
+    shop, hub = sites
+    first = await shop.send("wrong", "k")
+    await shop.send("right", "k")
+    await shop.transfer(hub)
+    await shop.cancel(uid=first)
+    await settle(shop, hub)
+    assert await endings(shop) == ["key-taken"]
+    await shop.dead("retry", "--all")
+    await settle(shop, hub)
+    assert await jobs(hub) == ["right"]
 
 
 async def test_a_key_is_cancelled_at_one_site_and_also_after_a_retry(sites):
