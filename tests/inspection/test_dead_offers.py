@@ -206,3 +206,11 @@ def test_a_retry_reports_the_letter_whose_key_is_taken_and_moves_the_others(site
     assert f"{taken} was not retried: another message with its idempotency key" in printed.err
     store = StoreReader(site.redis)
     assert "idempotency key" in store.retry(store.letter(taken))
+
+
+def test_paused_cancellations_are_shown_but_are_no_problem(site):
+    reader = StoreReader(site.redis)
+    site.redis.rpush(keys.PAUSED_CANCELLATIONS, "{}", "{}")
+    assert reader.status()["depths"][keys.PAUSED_CANCELLATIONS] == 2
+    assert [one.entries for one in reader.queues() if one.name == keys.PAUSED_CANCELLATIONS] == [2]
+    assert not site.problems()

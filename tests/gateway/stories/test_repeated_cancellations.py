@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from rmb_peer.gateway.builtin_commands import cancel_command
+from rmb_peer.gateway.features import cancellations
 from rmb_peer.queues import keys
 from tests.gateway.stories.steps import WEEK_S, manage, pop, restart, sites
 from tests.support.stepped.stories import clock, eventually, story
@@ -15,12 +16,12 @@ from tests.support.stepped.stories import clock, eventually, story
 pytestmark = pytest.mark.slow
 
 
-async def deliver(hq, shop, keep_s=WEEK_S):
+async def deliver(hq, shop, keep_s=WEEK_S, count=1):
     due = datetime.fromtimestamp(time.time() + 9000, UTC).isoformat()
     await hq.send("shop", "price", keep=keep_s, one_way={"not_before": due}, receipt="delivered")
     while (receipt := await pop(hq)).get("receipt") != "delivered":
         pass
-    assert await shop.redis.zcard(keys.LATER) == 1
+    assert await shop.redis.zcard(keys.LATER) == count
     return receipt["uid"]
 
 
@@ -65,6 +66,22 @@ async def test_the_receiver_is_busy_and_the_sender_restarts(network):
     clock().leap(20_000)
     await asyncio.sleep(5)
     await eventually(lambda: hq.redis.exists(keys.PAUSED_CANCELLATIONS, keys.DEADLINES), equals=0)
+
+
+@story
+async def test_a_cancellation_beyond_the_quota_becomes_a_dead_letter(network):
+    hq, shop = await sites(network, "hq", "shop")
+    cancel_command.WAITING_MAX = 0
+    cancellations.PAUSED_MAX = 1
+    cancellations.PAUSE_S = WEEK_S
+    for count in (1, 2):
+        await cancel(hq, await deliver(hq, shop, count=count))
+        assert "429" in (await result(hq))["detail"]
+    assert await hq.redis.llen(keys.PAUSED_CANCELLATIONS) == 1
+    ((_, letter),) = await hq.redis.xrange(keys.DEAD)
+    cancel_command.WAITING_MAX = 1
+    await hq.redis.lpush(keys.LOCAL_REQUESTS, letter[b"raw"])
+    await eventually(lambda: shop.redis.zcard(keys.LATER), equals=1)
 
 
 @story
