@@ -143,7 +143,8 @@ def _verdict(
     events: Sequence[Event], in_outbox: bool, pending: PendingState, letters: Sequence[Letter]
 ) -> tuple[Verdict, str]:
     endings = [event for event in _without_late_copies(events) if event.code in _ENDINGS]
-    failures = [event for event in endings if event.code not in _GOOD]
+    finished = {_site_of(event) for event in endings if event.code == "finished"}  # also after a timeout here
+    failures = [event for event in endings if event.code not in _GOOD and _site_of(event) not in finished]
     asked = any(event.code in ("taken", "resumed") and "dst" in event.fields for event in events)
     if pending.deadline_s is not None:
         return "under way", f"waiting for {_twins(list(pending.silent))}"
@@ -170,13 +171,17 @@ def _verdict(
     return "under way", CODES.get(events[-1].code, events[-1].code)
 
 
+def _site_of(event: Event) -> str:
+    return str(event.fields.get("twin") or event.fields.get("source") or "")
+
+
 def _cancellation_caveat(events: Sequence[Event]) -> str:
     """Return a warning if a site may have a cancelled message, and has not confirmed its removal; otherwise ""."""
     outcomes = {
-        (str(site), event.fields.get("outcome") == "removed" or event.fields.get("text") == REPLACED_TEXT)
+        (site, event.fields.get("outcome") == "removed" or event.fields.get("text") == REPLACED_TEXT)
         for event in events
         if event.code in ("cancelled", "cancel-result")
-        and (site := event.fields.get("twin") or event.fields.get("source"))
+        and (site := _site_of(event))
     }
     is_removed = all((site, True) in outcomes for site, _ in outcomes)
     return "" if is_removed else "; it may have run, or may still run: check before you send it again"

@@ -76,6 +76,21 @@ async def test_after_a_late_outcome_one_retry_keeps_the_order(sites, pass_days, 
     assert (await jobs(hub), await endings(shop)) == (["job", "next"] if code else ["next"], [])
 
 
+async def test_a_late_outcome_counts_after_an_attempt_that_freed_the_key(sites):
+    shop, hub = sites
+    await shop.send("job", "k")
+    await shop.transfer(hub)
+    await hub.local.reports.sweep(time.time() + KEEP_S + 60)
+    await settle(shop, hub)
+    await shop.dead("retry", "--all")
+    await shop.transfer(hub, loses_ack=True)
+    await shop.fail_queue(102)
+    assert await endings(shop) == ["unconfirmed"]
+    await hub.respond(await hub.start_job())
+    await settle(shop, hub)
+    assert await endings(shop) == []
+
+
 @pytest.mark.parametrize("action", ["acknowledge", "purge --all"])
 async def test_a_late_outcome_does_not_revive_what_was_given_up(sites, pass_days, action):
     shop, hub = sites

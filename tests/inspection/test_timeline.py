@@ -140,3 +140,10 @@ def test_the_called_site_shows_its_services_error(code, verdict):
     event.fields["err"] = code
     found = story([event])
     assert (found.verdict, found.summary) == (verdict, f"a service here answered it with error {code}")
+
+
+@pytest.mark.parametrize(("twin", "has_failed"), [("7", False), ("8", True)])
+def test_a_late_success_outweighs_the_timeout_of_its_site(twin, has_failed):
+    timeout = noted("answered-error", source="7", code=504, text="no outcome")
+    made = story([TAKEN, noted("delivered", twin=7), timeout, noted("finished", source=twin)])
+    assert (made.verdict == "failed") == has_failed

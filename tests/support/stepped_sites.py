@@ -163,12 +163,13 @@ class Site:
                 message.number, message.keep_s, message.wants_copy = one.number, KEEP_S, message.one_way
             ack = Ack.FromString(await other.durable.receiver.receive(self.twin, batch.SerializeToString(), True))
             outcomes = [
-                Outcome(
-                    one, record, other.twin, (result, "rejected") if result > 2 else None, result in (1, 2)
-                )._replace(payload_differs=result == 2)
+                Outcome(one, record, other.twin, (result, "rejected") if result > 2 else None, result in (1, 2))
                 for one, record, result in zip(ids, records, ack.results, strict=True)
             ]
-            outcomes = [one._replace(is_last_copy=one.id.uid in ack.lacking) for one in outcomes]
+            outcomes = [
+                one._replace(is_last_copy=one.id.uid in ack.lacking, payload_differs=result == 2)
+                for one, result in zip(outcomes, ack.results, strict=True)
+            ]
             await self.local.conclude([] if loses_ack else outcomes)
         return bool(names)
 
