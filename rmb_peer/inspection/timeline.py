@@ -180,8 +180,7 @@ def _cancellation_caveat(events: Sequence[Event]) -> str:
     outcomes = {
         (site, event.fields.get("outcome") == "removed" or event.fields.get("text") == REPLACED_TEXT)
         for event in events
-        if event.code in ("cancelled", "cancel-result")
-        and (site := _site_of(event))
+        if event.code in ("cancelled", "cancel-result") and (site := _site_of(event))
     }
     is_removed = all((site, True) in outcomes for site, _ in outcomes)
     return "" if is_removed else "; it may have run, or may still run: check before you send it again"

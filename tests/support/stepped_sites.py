@@ -24,6 +24,7 @@ from rmb_peer.durable.base import Outcome
 from rmb_peer.durable.intake import Offer
 from rmb_peer.durable.local_messages import durable_uid
 from rmb_peer.durable.reports import Reply
+from rmb_peer.durable.signers import SIGNER_BYTES, Signers
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.gateway.builtin_commands.cancel_command import CancelCommand
 from rmb_peer.gateway.builtin_commands.cancel_marks import CancelMarks
@@ -54,6 +55,7 @@ from tests.support.services import emptied
 SHOP, HUB = 1, 2
 KEEP_S = 7200
 LIST = "msgbus.work"
+SIGNERS = Signers(b"s" * SIGNER_BYTES, b"s" * SIGNER_BYTES)
 
 
 def in_seconds(seconds):
@@ -161,7 +163,9 @@ class Site:
             batch = Batch(version=wire.VERSION, series=ids[0].series, messages=[one.message for one in records])
             for one, message in zip(ids, batch.messages, strict=True):
                 message.number, message.keep_s, message.wants_copy = one.number, KEEP_S, message.one_way
-            ack = Ack.FromString(await other.durable.receiver.receive(self.twin, batch.SerializeToString(), True))
+            batch.knows_result_2 = True
+            response = await other.durable.receiver.receive(self.twin, batch.SerializeToString(), True, signers=SIGNERS)
+            ack = Ack.FromString(response)
             outcomes = [
                 Outcome(one, record, other.twin, (result, "rejected") if result > 2 else None, result in (1, 2))
                 for one, record, result in zip(ids, records, ack.results, strict=True)
