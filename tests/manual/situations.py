@@ -676,12 +676,23 @@ async def the_bridge_runs(reader, code):
         await reader.start("bridge", "rmb-peer bridge --config gateway.toml", BRIDGE_READY)
 
 
+async def bridge_status(reader, *flags):
+    config = ("--config", reader.directory / "gateway.toml")
+    return await reader.world.command("rmb-peer", "bridge", "status", *config, *flags, code=None)
+
+
+@before(r"bridge (rewind|skip)")
+async def the_bridge_has_found_the_stream(reader, code):
+    async def has_position():
+        return re.search(r'"positions":\s*\{\s*"PLANT"', await bridge_status(reader, "--json"))
+
+    await until(has_position)
+
+
 @before(r"bridge skip")
 async def a_message_blocks_the_subscription(reader, code):
-    config = ("--config", reader.directory / "gateway.toml")
-
     async def is_blocked():
-        return "max_msg_size" in await reader.world.command("rmb-peer", "bridge", "status", *config, code=None)
+        return "max_msg_size" in await bridge_status(reader)
 
     await jetstream(4223, "publish", "plant.large", bytes(5000))
     await reader.run("rmb-peer bridge rewind --config gateway.toml --to all")

@@ -213,7 +213,10 @@ class Streams:
         if request["command"] == "confirm-keys":
             found = [one for one in found if (checks := one[1].key_checks.get(one[2])) and checks.kept] or found
         if not found:
-            raise BadRequest("no subscription reads such a stream: compare the flags with `bridge status`")
+            raise BadRequest(
+                "no subscription reads such a stream: compare the flags with `bridge status`. "
+                "If the bridge has just started, try again when it has reached the publisher"
+            )
         if request.get("lost"):
             found = [one for one in found if one[1].copies[one[2]].progress.lost]
             if not found:
