@@ -5,7 +5,6 @@ After a compatible addition, run `python -m tests.test_python_api` to rewrite th
 
 import dataclasses
 import inspect
-import re
 from pathlib import Path
 from pkgutil import resolve_name
 
@@ -13,16 +12,16 @@ import pytest
 
 import rmb_peer.sdk
 import rmb_peer.testing.plugin
+from docs.site.signatures import API_PAGE, listed_names
 from tests.support.signatures import attributes, is_ours, members, parameters, text_of
 
-PAGE = Path(__file__).parents[1] / "docs/reference/python-api.md"
+PAGE = Path(__file__).parents[1] / API_PAGE
 SNAPSHOT = Path(__file__).with_name("python_api.txt")
 
 
 def listed():
     """Return the names in the page's table, as `module:name`."""
-    rows = re.findall(r"^\| `(rmb_peer[\w.]+)` \|([^|]+)\|", PAGE.read_text(encoding="utf-8"), re.MULTILINE)
-    return sorted(f"{module}:{name}" for module, names in rows for name in re.findall(r"`(\w+)`", names))
+    return sorted(f"{module}:{name}" for module, name in listed_names(PAGE.read_text(encoding="utf-8")))
 
 
 def shown(value):
