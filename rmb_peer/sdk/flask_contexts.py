@@ -4,33 +4,27 @@ Jobs would otherwise share the context in which their service runs, and with it 
 inherits from the program's `g`, which may select a tenant or a database (docs/guides/frameworks.md).
 """
 
-import copy
-import inspect
 import sys
 from concurrent.futures import Future
-from contextvars import Context, ContextVar, copy_context
+from contextvars import Context, copy_context
 from functools import cache
 from typing import Any, Literal, get_args
 
 from rmb_peer.runtime.logs import get_logger
-from rmb_peer.sdk.flask_values import (
-    connections_in,
-    is_plain,
-    prepare,
-    recover,
-    stand_in,
-    works_in_this_thread,
-)
+from rmb_peer.sdk.flask_values import is_immutable, is_plain, prepare, recover, stand_in, works_in_this_thread
 
-FlaskContext = Literal["inherit", "empty", "shared"]
+FlaskContext = Literal["inherit-immutable", "inherit-mutable", "empty", "shared"]
 
-_MUTABLE = (dict, list, set)
+_MUTABLE = "it is mutable, or too large to check"
 _AT_ONCE = "several jobs could use it at once"
 _BROKEN = "its database connection has broken"
 _POOLED = "a teardown function has failed with it, as one does that returns it to a pool"
-_TESTED = "their code tests whether `g` has it, as a function does that creates one for each context"
+_CREATE_IT = "Create it in the handler, or choose another `flask_context`"
+_ALLOW_IT = (
+    'If they need it, pass `flask_context="inherit-mutable"` to `Service`. '
+    'If they need nothing from `g`, pass `flask_context="empty"`'
+)
 _LOG = get_logger("service")
-_current_job: ContextVar["JobContext"] = ContextVar("flask_job")
 _borrowers: dict[int, "JobContext"] = {}  # by the id of an inherited object; a program may run several services
 
 
@@ -40,29 +34,12 @@ def _holds_rows(application: Any) -> bool:
     return session is not None and bool(session.identity_map or session.new)
 
 
-def _is_torn_down(application: Any, name: str) -> bool:
-    """Return whether the code of a teardown function mentions `g.<name>`."""
-    codes = [getattr(inspect.unwrap(one), "__code__", None) for one in application.teardown_appcontext_funcs]
-    return any(name in code.co_names or name in code.co_consts for code in codes if code)
-
-
 @cache
 def _warn_of_sharing() -> None:
     _LOG.warning(
         "all jobs share one Flask context and `db.session`, because the program holds rows of it. "
         "Call `db.session.close()` before the service runs, and let each handler load the rows that it changes"
     )
-
-
-@cache
-def _job_globals(base: Any) -> type:
-    """Return the class of a job's `g`. `"name" in g` is false for a value that the job should create itself."""
-
-    def contains(own: Any, name: str) -> bool:
-        job = _current_job.get(None)
-        return base.__contains__(own, name) and not (job and job.hides(name, own.get(name)))
-
-    return type(base.__name__, (base,), {"__contains__": contains})
 
 
 class FlaskJobs:
@@ -74,7 +51,7 @@ class FlaskJobs:
         retired: by the id of an object of the program, why jobs no longer inherit it, and that object.
     """
 
-    def __init__(self, context: FlaskContext = "inherit") -> None:
+    def __init__(self, context: FlaskContext = "inherit-immutable") -> None:
         if context not in get_args(FlaskContext):
             raise ValueError(f"flask_context is one of {', '.join(get_args(FlaskContext))}, not {context!r}")
         self.context = context
@@ -82,12 +59,12 @@ class FlaskJobs:
         self.retired: dict[int, tuple[str, object]] = {}
         self._warned: set[str] = set()
 
-    def warn_once(self, name: str, reason: str) -> None:
+    def warn_once(self, name: str, reason: str, advice: str) -> None:
         """Log that jobs lack a value of the program's `g`."""
         if name not in self._warned:
             self._warned.add(name)
-            advice = "Create it in the handler, or see `flask_context` in docs/guides/frameworks.md"
-            _LOG.warning("Flask jobs do not inherit `g.%s`, because %s. %s", name, reason, advice)
+            text = "Flask jobs do not inherit `g.%s`, because %s. %s (docs/guides/frameworks.md)"
+            _LOG.warning(text, name, reason, advice)
 
 
 class JobContext:
@@ -103,7 +80,8 @@ class JobContext:
     def __init__(self, jobs: FlaskJobs | None = None) -> None:
         self._jobs = jobs or FlaskJobs()
         self._offered: dict[str, object] = {}
-        self._objects: dict[str, object] = {}  # the inherited values that are not plain
+        self._mutable: dict[str, object] = {}  # the inherited values that can change
+        self._borrowed: list[object] = []  # those of them that are not plain
         self.thread: Future[Any] | None = None
         self._pushed: tuple[Context, Any] | None = None
 
@@ -114,13 +92,10 @@ class JobContext:
         if _holds_rows(flask.current_app):
             _warn_of_sharing()
             return
-        if self._jobs.context == "inherit":
+        if self._jobs.context != "empty":
             self._offered = {name: flask.g.get(name) for name in list(flask.g)}
         home = copy_context()
         application = flask.current_app.app_context()
-        if self._offered:
-            application.g = _job_globals(application.app.app_ctx_globals_class)()
-            home.run(_current_job.set, self)
         home.run(application.push)
         self._pushed = home, application
         for variable, value in home.items():
@@ -132,24 +107,22 @@ class JobContext:
             return
         own = self._pushed[1].g
         for name, value in self._offered.items():
-            if is_plain(value):
-                is_flushed = isinstance(value, _MUTABLE) and _is_torn_down(self._pushed[1].app, name)
-                setattr(own, name, copy.copy(value) if is_flushed else value)
-            elif name in own:  # a receiver of `appcontext_pushed` has opened one for this job
+            if name in own:  # a receiver of `appcontext_pushed` has set it for this job
                 continue
-            elif reason := self._borrow(value):
-                self._jobs.warn_once(name, reason)
-            else:
-                self._objects[name] = value
+            if is_immutable(value):
                 setattr(own, name, value)
+            elif self._jobs.context == "inherit-mutable":
+                self._inherit_mutable(own, name, value)
+            elif not name.startswith("_"):  # extensions create their private entries in each context
+                self._jobs.warn_once(name, _MUTABLE, _ALLOW_IT)
 
-    def hides(self, name: str, value: object) -> bool:
-        """Return whether a value is inherited and can go stale, like a cache. Database connections are kept usable."""
-        can_change = name in self._objects or isinstance(value, _MUTABLE)
-        if not can_change or self._offered.get(name) is not value or connections_in(value):
-            return False
-        self._jobs.warn_once(name, _TESTED)
-        return True
+    def _inherit_mutable(self, own: Any, name: str, value: object) -> None:
+        obstacle = None if is_plain(value) else self._borrow(value)
+        if obstacle:
+            self._jobs.warn_once(name, obstacle, _CREATE_IT)
+            return
+        self._mutable[name] = value
+        setattr(own, name, value)
 
     def _borrow(self, value: object) -> str | None:
         """Reserve an object of the program for this job, or return why the job cannot use it."""
@@ -162,6 +135,7 @@ class JobContext:
         if _borrowers.setdefault(id(value), self) is not self:
             return _AT_ONCE
         if prepare(value):
+            self._borrowed.append(value)
             return None
         del _borrowers[id(value)]
         return _BROKEN
@@ -185,17 +159,17 @@ class JobContext:
             _LOG.exception("the teardown of Flask's application context failed")
             self._jobs.retired |= {id(value): (_POOLED, value) for value in shown}
         finally:
-            for value in self._objects.values():
+            for value in self._borrowed:
                 _borrowers.pop(id(value), None)
 
     def _protect_inherited(self, own: Any, error: BaseException | None) -> list[object]:
         """Hide the program's objects from this job's teardown functions. Return those that have a stand-in instead."""
         shown = []
-        for value in self._objects.values():
+        for value in self._borrowed:
             if not recover(value, has_job_failed=error is not None):
                 self._jobs.retired[id(value)] = _BROKEN, value
-        for name, value in self._offered.items():
-            if own.get(name) is value and (name in self._objects or isinstance(value, _MUTABLE)):
+        for name, value in self._mutable.items():
+            if own.get(name) is value:
                 own.pop(name)
                 if (substitute := stand_in(value)) is not None:
                     setattr(own, name, substitute)

@@ -3,7 +3,7 @@
 import copy
 import inspect
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import fields
 from datetime import date, time, timedelta, tzinfo
 from enum import Enum
@@ -13,7 +13,8 @@ from pathlib import PurePath
 from typing import Any, Literal, cast
 from uuid import UUID
 
-_CONTAINERS = (dict, list, set, frozenset, tuple)
+_MUTABLE_CONTAINERS = (dict, list, set)
+_CONTAINERS = (*_MUTABLE_CONTAINERS, frozenset, tuple)
 _SCALARS = (type(None), str, bytes, Number, Enum, UUID, PurePath, date, time, timedelta, tzinfo)
 _EXAMINED_MAX = 1000  # items of one value, so that a large cache does not slow each job
 _PSYCOPG_IN_ERROR = 3  # libpq's transaction status; 4 is a broken connection
@@ -32,13 +33,32 @@ def _items(value: object) -> list[object]:
     return list(islice(items, _EXAMINED_MAX))
 
 
-def is_plain(value: object) -> bool:
-    """Return whether a value is only data: a text, number or the like, or a container or frozen dataclass of those."""
+def _parts(value: object) -> Iterator[object]:
+    """Yield a value and the first items at any depth of its containers and frozen dataclasses."""
     found = [value]
     for one in islice(found, _EXAMINED_MAX):
-        if issubclass(type(one), _CONTAINERS) or _is_frozen(one):
-            found += _items(one) if len(found) < _EXAMINED_MAX else []
-        elif not issubclass(type(one), _SCALARS):
+        yield one
+        if len(found) < _EXAMINED_MAX and _has_items(one):
+            found += _items(one)
+
+
+def _has_items(value: object) -> bool:
+    return issubclass(type(value), _CONTAINERS) or _is_frozen(value)
+
+
+def _is_data(part: object) -> bool:
+    return issubclass(type(part), _SCALARS) or _has_items(part)
+
+
+def is_plain(value: object) -> bool:
+    """Return whether a value is only data: a text, number or the like, or a container or frozen dataclass of those."""
+    return all(_is_data(part) for part in _parts(value))
+
+
+def is_immutable(value: object) -> bool:
+    """Return whether a value is plain and has no list, set or dictionary. False if it is too large to examine."""
+    for count, part in enumerate(_parts(value), start=1):
+        if count == _EXAMINED_MAX or issubclass(type(part), _MUTABLE_CONTAINERS) or not _is_data(part):
             return False
     return True
 
@@ -48,7 +68,7 @@ def _is_connection(value: object) -> bool:
     return all(callable(one) and not inspect.iscoroutinefunction(one) for one in methods)
 
 
-def connections_in(value: object) -> list[Any]:
+def _connections_in(value: object) -> list[Any]:
     """Return the value if it is a blocking database connection or session, or else those that it holds directly."""
     if _is_connection(value):
         return [value]
@@ -59,7 +79,7 @@ def connections_in(value: object) -> list[Any]:
 def works_in_this_thread(value: object) -> bool:
     """Return false for a SQLite connection that is closed or bound to another thread, and for an object with one."""
     sqlite: Any = sys.modules.get("sqlite3")
-    for connection in connections_in(value) if sqlite else ():
+    for connection in _connections_in(value) if sqlite else ():
         if isinstance(connection, sqlite.Connection):
             try:
                 connection.cursor().close()
@@ -87,7 +107,7 @@ def _transaction(connection: Any) -> Literal["none", "open", "failed"]:
 def prepare(value: object) -> bool:
     """Commit what precedes a job, so that its rollback undoes only its own work. Return whether that works."""
     try:
-        for connection in connections_in(value):
+        for connection in _connections_in(value):
             if _psycopg_status(connection) is not None:  # its commit does nothing outside a transaction
                 with connection.cursor() as cursor:
                     cursor.execute("SELECT 1")
@@ -99,7 +119,7 @@ def prepare(value: object) -> bool:
 
 def stand_in(value: Any) -> object | None:
     """Return what a job's teardown functions get for an inherited object; `None` unless it has an open transaction."""
-    if hasattr(type(value), "fetchone") or all(_transaction(one) != "open" for one in connections_in(value)):
+    if hasattr(type(value), "fetchone") or all(_transaction(one) != "open" for one in _connections_in(value)):
         return None
     if _is_connection(value):
         return _KeptOpen(value)
@@ -117,7 +137,7 @@ def stand_in(value: Any) -> object | None:
 def recover(value: object, *, has_job_failed: bool) -> bool:
     """Roll back the value's connections after a failed job or transaction. Return false if one of them is broken."""
     try:
-        for connection in connections_in(value):
+        for connection in _connections_in(value):
             if has_job_failed or _transaction(connection) == "failed":
                 connection.rollback()
     except Exception:  # noqa: BLE001 - each driver has its own errors

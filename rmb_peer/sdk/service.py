@@ -81,7 +81,7 @@ class Service:
         unix_time: Callable[[], float] = time.time,
         config: str | Path | None = None,
         stop_grace_s: float | EllipsisType | None = ...,
-        flask_context: FlaskContext = "inherit",
+        flask_context: FlaskContext = "inherit-immutable",
     ) -> None:
         """Configure the service. `run` or `serve` starts it.
 
@@ -94,9 +94,10 @@ class Service:
             stop_grace_s: how long a stop waits for a handler whose request is cancelled, has timed out or is past its
                 deadline; `None` for no limit. It waits for other handlers until they return. By default, it abandons
                 only a handler whose `timeout_s` has ended, after 25 s.
-            flask_context: the application context of a job, if the service runs in one. "inherit" gives each job a new
-                context with the values of the program's `g`, "empty" a new one without them, and "shared" the
-                program's own (docs/guides/frameworks.md).
+            flask_context: the application context of a job, if the service runs in one. "inherit-immutable" gives each
+                job a new context with the immutable values of the program's `g`, such as texts. "inherit-mutable" adds
+                lists, connections and other objects. "empty" gives it a new context with an empty `g`, and "shared"
+                the program's own (docs/guides/frameworks.md).
 
         Raises:
             ValueError: a setting is out of range, or the configuration cannot be used.

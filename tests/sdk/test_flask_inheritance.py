@@ -4,11 +4,15 @@ import sqlite3
 from contextlib import closing
 from dataclasses import make_dataclass
 from datetime import date
+from http import HTTPMethod
+from pathlib import Path
 from types import SimpleNamespace
+from uuid import UUID
 
 import pytest
 
 from rmb_peer.sdk import Service
+from rmb_peer.sdk.flask_values import is_immutable
 from tests.sdk.test_service import ask, serving
 from tests.support.requests import value
 
@@ -25,9 +29,10 @@ def app():
 @pytest.mark.parametrize(
     ("context", "concurrencies", "names", "warns"),
     [
-        ("inherit", [1], ["days", "mailer", "tenant"], False),
-        ("inherit", [2], ["days", "tenant"], True),
-        ("inherit", [1, 1], ["days", "tenant"], True),
+        ("inherit-immutable", [1], ["tenant"], True),
+        ("inherit-mutable", [1], ["days", "mailer", "tenant"], False),
+        ("inherit-mutable", [2], ["days", "tenant"], True),
+        ("inherit-mutable", [1, 1], ["days", "tenant"], True),
         ("empty", [1], [], False),
         ("shared", [2], ["days", "job", "mailer", "tenant"], False),
     ],
@@ -49,10 +54,10 @@ async def test_what_the_second_job_sees(app, redis_url, redis, caplog, context, 
     assert caplog.text.count("do not inherit `g.mailer`") == warns
 
 
-async def test_a_teardown_sees_only_plain_values_and_the_jobs_own_objects(app, redis_url, redis):
+async def test_a_teardown_sees_only_immutable_values_and_the_jobs_own_objects(app, redis_url, redis):
     seen = []
     app.teardown_appcontext(lambda _: seen.append(sorted(g)))
-    service = Service(redis_url)
+    service = Service(redis_url, flask_context="inherit-mutable")
     service.add("x", lambda _: setattr(g, "own", object()))
     with app.app_context():
         g.tenant, g.events, g.mailer = "lisbon", [], object()
@@ -66,7 +71,7 @@ async def test_sqlite_is_inherited_only_in_its_own_thread(app, redis_url, redis,
     async def look(_):
         return sorted(g)
 
-    service = Service(redis_url)
+    service = Service(redis_url, flask_context="inherit-mutable")
     service.add("x", look if is_async else lambda _: sorted(g))
     with app.app_context(), closing(sqlite3.connect(":memory:")) as g.db:
         g.orders = SimpleNamespace(db=g.db)
@@ -99,7 +104,7 @@ async def test_a_connection_is_committed_rolled_back_and_replaced_when_broken(ap
         if step == "fails":
             raise KeyError
 
-    service = Service(redis_url)
+    service = Service(redis_url, flask_context="inherit-mutable")
     service.add("x", save)
     with app.app_context():
         database().execute("create table steps (name)")
@@ -112,17 +117,14 @@ async def test_a_connection_is_committed_rolled_back_and_replaced_when_broken(ap
     assert "teardown" not in caplog.text
 
 
-async def test_a_list_that_a_teardown_flushes_belongs_to_its_job(app, redis_url, redis):
-    flushed = []
-    app.teardown_appcontext(lambda _: flushed.append(g.get("pending")))
-    service = Service(redis_url)
-    service.add("x", lambda _: g.pending.append(1) or g.total.append(1))
+async def test_a_job_finds_the_commands_own_mutable_values_in_g(app, redis_url, redis):
+    service = Service(redis_url, flask_context="inherit-mutable")
+    service.add("x", lambda _: g.found.extend(["found" in g, "tenant" in g]))
     with app.app_context():
-        g.pending, g.total = [], []
+        g.found, g.tenant = [], object()
         async with serving(service):
             await ask(redis)
-            await ask(redis)
-        assert (flushed, g.total) == ([[1], [1]], [1, 1])
+        assert g.found == [True, True]
 
 
 @pytest.mark.parametrize("commits", [False, True])
@@ -133,7 +135,7 @@ async def test_a_teardown_decides_on_the_work_of_a_wrapped_connection(app, redis
             g.orders.db.commit()
         g.orders.db.close()
 
-    service = Service(redis_url)
+    service = Service(redis_url, flask_context="inherit-mutable")
     service.add("x", lambda _: g.orders.db.execute("insert into steps values ('job')").rowcount)
     with app.app_context():
         g.orders = SimpleNamespace(db=(db := sqlite3.connect(":memory:", check_same_thread=False)))
@@ -145,15 +147,20 @@ async def test_a_teardown_decides_on_the_work_of_a_wrapped_connection(app, redis
         assert db.execute("select * from steps").fetchall() == [("command",)] + [("job",)] * 2 * commits
 
 
-async def test_a_helper_that_tests_g_creates_a_value_for_each_job(app, redis_url, redis, caplog):
+@pytest.mark.parametrize(
+    "has",
+    [lambda name: name in g, lambda name: g.get(name), lambda name: hasattr(g, name)],
+    ids=["in", "get", "hasattr"],
+)
+async def test_by_default_a_helper_creates_a_mutable_value_for_each_job(app, redis_url, redis, caplog, has):
     flushed, prices = [], iter(range(3))
 
     def prepare():
-        if "prices" not in g:
+        if not has("prices"):
             g.prices = {"tea": next(prices)}
-        if "batch" not in g:
+        if not has("batch"):
             g.batch = SimpleNamespace(rows=[])
-        if "tenant" not in g:
+        if not has("tenant"):
             g.tenant = "default"
 
     app.teardown_appcontext(lambda _: flushed.extend(g.batch.rows))
@@ -166,11 +173,48 @@ async def test_a_helper_that_tests_g_creates_a_value_for_each_job(app, redis_url
             await ask(redis)
             await ask(redis)
         assert flushed == [("lisbon", 1), ("lisbon", 2)]
-    assert caplog.text.count("do not inherit") == 2
+    assert caplog.text.count('pass `flask_context="inherit-mutable"`') == 2
+
+
+async def test_by_default_a_private_connection_is_left_alone_without_a_warning(app, redis_url, redis, caplog):
+    service = Service(redis_url)
+    service.add("x", lambda _: sorted(g))
+    with app.app_context(), closing(sqlite3.connect(":memory:", check_same_thread=False)) as g._db:
+        g._db.execute("begin")
+        async with serving(service):
+            assert value(await ask(redis)) == []
+        assert g._db.in_transaction
+    assert "do not inherit" not in caplog.text
+
+
+async def test_a_job_keeps_what_a_signal_has_set_for_it(app, redis_url, redis, caplog):
+    numbers, events, flushed = iter(range(2)), [], []
+
+    def prepare(_):
+        g.number, g.events = next(numbers), events
+
+    app.teardown_appcontext(lambda _: flushed.extend(g.events))
+    service = Service(redis_url)
+    service.add("x", lambda _: g.events.append(g.number))
+    with flask.appcontext_pushed.connected_to(prepare, app), app.app_context():
+        async with serving(service):
+            await ask(redis)
+        assert flushed == [1]
+    assert "do not inherit" not in caplog.text
+
+
+def test_a_value_is_immutable_only_if_all_its_parts_are():
+    assert is_immutable((None, 1.5, b"", HTTPMethod.GET, UUID(int=1), Path(), frozenset({Tenant(date.min)})))
+    assert not any(map(is_immutable, [[], {}, set(), bytearray(), object(), (1, ([],)), Tenant({})]))
+
+
+def test_a_value_that_is_too_large_to_examine_counts_as_mutable():
+    assert is_immutable((0,) * 998)
+    assert not is_immutable((0,) * 999)
 
 
 async def test_a_cursor_of_a_dead_connection_is_not_inherited(app, redis_url, redis):
-    service = Service(redis_url)
+    service = Service(redis_url, flask_context="inherit-mutable")
     service.add("x", lambda _: sorted(g))
     with app.app_context():
         g.cursor = sqlite3.connect(":memory:", check_same_thread=False).cursor()
@@ -181,5 +225,5 @@ async def test_a_cursor_of_a_dead_connection_is_not_inherited(app, redis_url, re
 
 
 def test_an_unknown_context_is_rejected(redis_url):
-    with pytest.raises(ValueError, match="inherit, empty, shared"):
+    with pytest.raises(ValueError, match="inherit-immutable, inherit-mutable, empty, shared"):
         Service(redis_url, flask_context="own")
