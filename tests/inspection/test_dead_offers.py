@@ -101,6 +101,13 @@ def test_the_offer_with_a_warning_keeps_the_order_of_all_offered_letters(site):
     assert site.resent() == [0, 1, 3]
 
 
+def test_the_offer_says_when_a_key_can_change_the_order(site):
+    site.fail(1, "unconfirmed")
+    assert "overtake" not in site.remedy()
+    site.fail(2, "unconfirmed", raw=json.dumps({"dst": [7], "cmd": "order", "key": "k"}))
+    assert "overtake" in site.remedy()
+
+
 @pytest.mark.parametrize("text", ["", "failed,", "failed,lost"])
 def test_each_ending_must_be_known(site, text):
     with pytest.raises(SystemExit, match="2"):
@@ -199,3 +206,11 @@ def test_a_retry_reports_the_letter_whose_key_is_taken_and_moves_the_others(site
     assert f"{taken} was not retried: another message with its idempotency key" in printed.err
     store = StoreReader(site.redis)
     assert "idempotency key" in store.retry(store.letter(taken))
+
+
+def test_paused_cancellations_are_shown_but_are_no_problem(site):
+    reader = StoreReader(site.redis)
+    site.redis.rpush(keys.PAUSED_CANCELLATIONS, "{}", "{}")
+    assert reader.status()["depths"][keys.PAUSED_CANCELLATIONS] == 2
+    assert [one.entries for one in reader.queues() if one.name == keys.PAUSED_CANCELLATIONS] == [2]
+    assert not site.problems()
