@@ -19,10 +19,15 @@ _MUTABLE = "it is mutable, or too large to check"
 _AT_ONCE = "several jobs could use it at once"
 _BROKEN = "its database connection has broken"
 _POOLED = "a teardown function has failed with it, as one does that returns it to a pool"
-_CREATE_IT = "Create it in the handler, or choose another `flask_context`"
-_ALLOW_IT = (
-    'If they need it, pass `flask_context="inherit-mutable"` to `Service`. '
-    'If they need nothing from `g`, pass `flask_context="empty"`'
+_LACKING = "Flask jobs do not inherit `g.%s`, because %s. "
+_CREATE_IT = _LACKING + "Create it in the handler, or choose another `flask_context`"
+_ALLOW_IT = _LACKING + (
+    'If they need nothing from `g`, pass `flask_context="empty"` to `Service`. '
+    'If they need this value, pass `flask_context="inherit-mutable"`'
+)
+_CHOOSE = (
+    "Flask jobs inherit `g.%s` from the program, so a cached value is never loaded again. "
+    'Pass `flask_context="inherit-immutable"` to `Service` if they need it, or else `flask_context="empty"`'
 )
 _LOG = get_logger("service")
 _borrowers: dict[int, "JobContext"] = {}  # by the id of an inherited object; a program may run several services
@@ -51,20 +56,19 @@ class FlaskJobs:
         retired: by the id of an object of the program, why jobs no longer inherit it, and that object.
     """
 
-    def __init__(self, context: FlaskContext = "inherit-immutable") -> None:
-        if context not in get_args(FlaskContext):
+    def __init__(self, context: FlaskContext | None = None) -> None:
+        if context not in (None, *get_args(FlaskContext)):
             raise ValueError(f"flask_context is one of {', '.join(get_args(FlaskContext))}, not {context!r}")
         self.context = context
         self.concurrency = 0
         self.retired: dict[int, tuple[str, object]] = {}
         self._warned: set[str] = set()
 
-    def warn_once(self, name: str, reason: str, advice: str) -> None:
-        """Log that jobs lack a value of the program's `g`."""
+    def warn_once(self, text: str, name: str, *details: str) -> None:
+        """Log a warning about a value of the program's `g`. `name` and `details` fill the placeholders of `text`."""
         if name not in self._warned:
             self._warned.add(name)
-            text = "Flask jobs do not inherit `g.%s`, because %s. %s (docs/guides/frameworks.md)"
-            _LOG.warning(text, name, reason, advice)
+            _LOG.warning("%s (docs/guides/frameworks.md)", text % (name, *details))
 
 
 class JobContext:
@@ -110,16 +114,21 @@ class JobContext:
             if name in own:  # a receiver of `appcontext_pushed` has set it for this job
                 continue
             if is_immutable(value):
-                setattr(own, name, value)
+                self._inherit_immutable(own, name, value)
             elif self._jobs.context == "inherit-mutable":
                 self._inherit_mutable(own, name, value)
             elif not name.startswith("_"):  # extensions create their private entries in each context
-                self._jobs.warn_once(name, _MUTABLE, _ALLOW_IT)
+                self._jobs.warn_once(_ALLOW_IT, name, _MUTABLE)
+
+    def _inherit_immutable(self, own: Any, name: str, value: object) -> None:
+        setattr(own, name, value)
+        if self._jobs.context is None:  # only the program knows whether it is a setting or a cache
+            self._jobs.warn_once(_CHOOSE, name)
 
     def _inherit_mutable(self, own: Any, name: str, value: object) -> None:
         obstacle = None if is_plain(value) else self._borrow(value)
         if obstacle:
-            self._jobs.warn_once(name, obstacle, _CREATE_IT)
+            self._jobs.warn_once(_CREATE_IT, name, obstacle)
             return
         self._mutable[name] = value
         setattr(own, name, value)

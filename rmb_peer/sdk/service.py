@@ -81,7 +81,7 @@ class Service:
         unix_time: Callable[[], float] = time.time,
         config: str | Path | None = None,
         stop_grace_s: float | EllipsisType | None = ...,
-        flask_context: FlaskContext = "inherit-immutable",
+        flask_context: FlaskContext | None = None,
     ) -> None:
         """Configure the service. `run` or `serve` starts it.
 
@@ -97,7 +97,8 @@ class Service:
             flask_context: the application context of a job, if the service runs in one. "inherit-immutable" gives each
                 job a new context with the immutable values of the program's `g`, such as texts. "inherit-mutable" adds
                 lists, connections and other objects. "empty" gives it a new context with an empty `g`, and "shared"
-                the program's own (docs/guides/frameworks.md).
+                the program's own. By default, jobs inherit the immutable values with a warning
+                (docs/guides/frameworks.md).
 
         Raises:
             ValueError: a setting is out of range, or the configuration cannot be used.

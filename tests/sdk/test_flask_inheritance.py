@@ -29,6 +29,7 @@ def app():
 @pytest.mark.parametrize(
     ("context", "concurrencies", "names", "warns"),
     [
+        (None, [1], ["tenant"], True),
         ("inherit-immutable", [1], ["tenant"], True),
         ("inherit-mutable", [1], ["days", "mailer", "tenant"], False),
         ("inherit-mutable", [2], ["days", "tenant"], True),
@@ -52,6 +53,7 @@ async def test_what_the_second_job_sees(app, redis_url, redis, caplog, context, 
             await ask(redis)
             assert value(await ask(redis)) == names
     assert caplog.text.count("do not inherit `g.mailer`") == warns
+    assert caplog.text.count("jobs inherit `g.tenant`") == (context is None)
 
 
 async def test_a_teardown_sees_only_immutable_values_and_the_jobs_own_objects(app, redis_url, redis):
