@@ -38,7 +38,7 @@ Tell = Callable[[CancelRequest, int | str, int, str | None], Awaitable[None]]
 """Sends `rmb.cancel` to a site, for up to so many seconds. The last argument is the list that gets its result."""
 
 _REPEAT = "it only repeated the key of an earlier message, which may still run: cancel that one"
-_SHARED_KEY = "it was removed, but another message has its key and may still run: cancel that one too"
+_SHARED_KEY = "it was removed, but another message has its key and may still run: cancel it too, unless it is wanted"
 _LETTER = "it had failed, and its dead letter is now deleted"
 
 KEYS_AT_ONCE = 16
