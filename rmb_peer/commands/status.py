@@ -151,10 +151,7 @@ def _print(status: dict[str, Any], relays: list[dict[str, Any]]) -> None:
         **_topics(live.get("topics"), live.get("topic_counts")),
         **_order(live.get("order")),
         **_connections(live.get("connections")),
-        **{
-            name: f"{number}, oldest {span_text(oldest_s[name])}" if name in oldest_s else str(number)
-            for name, number in depths.items()
-        },
+        **{name: _depth_text(name, number, oldest_s.get(name)) for name, number in depths.items()},
         "last error": f"{clock_text(last_error['at_s'])} {error_text}" if "at_s" in last_error else "none",
         "store": store_problem or "accepts writes",
         "persistence": persistence_text(status["persistence"]),
@@ -204,6 +201,15 @@ def _network(network: object) -> dict[str, str]:
     from rmb_peer.inspection.network_text import network_text
 
     return {"network": network_text(network)} if isinstance(network, dict) else {}
+
+
+def _depth_text(name: str, number: int, oldest_s: float | None) -> str:
+    from rmb_peer.queues.keys import PAUSED_CANCELLATIONS
+    from rmb_peer.runtime.display.durations import span_text
+
+    if name == PAUSED_CANCELLATIONS:
+        return f"{number} (rejected cancellations that will be sent again)"
+    return str(number) if oldest_s is None else f"{number}, oldest {span_text(oldest_s)}"
 
 
 def _durable(queues: list[dict[str, Any]]) -> dict[str, str]:

@@ -7,6 +7,9 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec import json_fields
 
+FAILURE_GROUPS = (keys.DEAD_DURABLE, keys.DEAD_RESPONSE)
+"""The groups of the letters that the problem `durable_failed` counts."""
+
 
 @dataclass(frozen=True, slots=True)
 class Letter:
@@ -34,7 +37,7 @@ class Letter:
     @property
     def is_failure(self) -> bool:
         """Whether the problem `durable_failed` counts it until it is acknowledged."""
-        return self.group in (keys.DEAD_DURABLE, keys.DEAD_RESPONSE)
+        return self.group in FAILURE_GROUPS
 
     @property
     def ending(self) -> Ending | None:

@@ -19,9 +19,15 @@ _RETRY_WITH_WARNING = (
     "twice, run `rmb-peer dead retry {selection}` before any other retry: it includes the rest"
 )
 _AWAIT_OUTCOME = (
-    "Later messages can overtake an `unconfirmed` one. If the order matters, wait until its site is online, and read "
-    "this advice again"
+    "Later messages can overtake an `unconfirmed` one. If the order matters, wait until the site's outcomes have "
+    "corrected the letters, and read this advice again. If they stay `unconfirmed`, read the receiver's status"
 )
+_CHECK_OLDER = (
+    "This advice has examined only the newest {count}. If the order matters, first look for older letters with "
+    "`rmb-peer dead list --ending {endings} --unacknowledged`: their work may be done, and a retry whose `--ending` "
+    "leaves them out overtakes them"
+)
+_WARNED_ENDINGS = ",".join(one.value.label for one in Ending if one.value.offer == "retry with a warning")
 _NO_RETRY = "No retry is offered for {count} (letter {id}): "
 
 _NO_CONTENT = "the content is not stored here. Unless the reason names a site that has it, its program must resend it"
@@ -59,6 +65,8 @@ def failure_facts(count: int, newest: Sequence[Letter], names: Mapping[int, str]
         "advice": [],
         "without_advice": count,
     }
+    if len(newest) < count and (by_advice[_RETRY] or by_advice[_RETRY_WITH_WARNING]):
+        facts["advice"].append(_CHECK_OLDER.format(count=len(newest), endings=_WARNED_ENDINGS))
     for advice, letters in by_advice.items():
         if not letters:
             continue

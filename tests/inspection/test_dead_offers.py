@@ -26,12 +26,18 @@ class Site:
         self.redis = redis
         self.url = url
 
-    def fail(self, payload, ending="failed", site=7, command="order", **fields):
+    def fail(self, *arguments, **fields):
+        entry = self.add_unindexed(*arguments, **fields)
+        self.index()
+        return entry
+
+    def add_unindexed(self, payload, ending="failed", site=7, command="order", **fields):
         raw = json.dumps({"dst": [site], "cmd": command, "json": payload})
         letter = {"kind": "request", "reason": "no", "raw": raw, "group": keys.DEAD_DURABLE, "ending": ending}
-        entry = self.redis.xadd(keys.DEAD, letter | fields)
+        return self.redis.xadd(keys.DEAD, letter | fields).decode()
+
+    def index(self):
         self.redis.eval(indexed_source("dead_trim.lua"), len(INDEX_KEYS), *INDEX_KEYS, *NO_LIMITS)
-        return entry.decode()
 
     def problems(self):
         status = StoreReader(self.redis).status()
@@ -106,6 +112,44 @@ def test_the_offer_says_when_a_key_can_change_the_order(site):
     assert "overtake" not in site.remedy()
     site.fail(2, "unconfirmed", raw=json.dumps({"dst": [7], "cmd": "order", "key": "k"}))
     assert "overtake" in site.remedy()
+    assert "outcomes have corrected the letters" in site.remedy()
+    assert "the receiver's status" in site.remedy()
+
+
+@pytest.mark.parametrize("indexed", [0, 2])
+def test_the_problem_is_the_same_before_and_after_letters_are_indexed(site, indexed):
+    for number in range(indexed):
+        site.fail(number)
+    site.add_unindexed("timed out", "interrupted")
+    site.add_unindexed("rejected", rejected=1)
+    site.add_unindexed("mistake", group=keys.DEAD_OTHER)
+    before = site.problems()
+    site.index()
+    assert before == site.problems()
+    site.redis.hset(keys.DEAD_TOTALS, "indexed", "0-0")  # as while the index is checked again
+    assert before == site.problems()
+
+
+def test_an_offered_acknowledgement_covers_only_the_counted_unindexed_letters(site):
+    site.add_unindexed("seen")
+    remedy = site.remedy()
+    site.add_unindexed("later")
+    site.paste(remedy, "rmb-peer dead acknowledge --only")
+    assert "resend 1 with" in site.remedy()
+
+
+def test_the_offer_says_how_to_find_older_letters_that_it_would_overtake(site, capsys):
+    oldest = site.fail("timed out", "interrupted")
+    for number in range(EXAMINED_MAX - 1):
+        site.fail(number)
+    assert "examined" not in site.remedy()
+    newest = site.fail("newest")
+    before_retry = site.remedy().split("Then resend")[0]
+    assert f"examined only the newest {EXAMINED_MAX}" in before_retry
+    site.paste(before_retry, "rmb-peer dead list --ending")
+    printed = capsys.readouterr().out
+    assert oldest in printed
+    assert newest not in printed
 
 
 @pytest.mark.parametrize("text", ["", "failed,", "failed,lost"])
@@ -208,9 +252,11 @@ def test_a_retry_reports_the_letter_whose_key_is_taken_and_moves_the_others(site
     assert "idempotency key" in store.retry(store.letter(taken))
 
 
-def test_paused_cancellations_are_shown_but_are_no_problem(site):
+def test_paused_cancellations_are_shown_but_are_no_problem(site, capsys):
     reader = StoreReader(site.redis)
     site.redis.rpush(keys.PAUSED_CANCELLATIONS, "{}", "{}")
     assert reader.status()["depths"][keys.PAUSED_CANCELLATIONS] == 2
     assert [one.entries for one in reader.queues() if one.name == keys.PAUSED_CANCELLATIONS] == [2]
     assert not site.problems()
+    site.run("status")
+    assert f"{keys.PAUSED_CANCELLATIONS}: 2 (rejected cancellations" in capsys.readouterr().out

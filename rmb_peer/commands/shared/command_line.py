@@ -180,13 +180,13 @@ def print_fields(fields: dict[str, str]) -> None:
     """Print one `name value` line per field, with bold names on a terminal."""
     if not sys.stdout.isatty():
         for name, value in fields.items():
-            print(f"{name + ':':22}{value}")
+            print(f"{name + ':':21} {value}")
         return
     from rich.console import Console
     from rich.text import Text
 
     for name, value in fields.items():  # no table: a wrapped key could not be copied
-        Console().print(Text.assemble((f"{name:22}", "bold"), value), soft_wrap=True)
+        Console().print(Text.assemble((f"{name:21} ", "bold"), value), soft_wrap=True)
 
 
 def exit_on_sigterm() -> None:
