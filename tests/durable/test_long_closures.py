@@ -1,5 +1,6 @@
 """Outcomes and retries after a site was closed for longer than `keep`, on the real scripts."""
 
+import asyncio
 import time
 
 import pytest
@@ -117,6 +118,25 @@ async def test_a_retry_during_the_outage_gets_the_outcome(sites, pass_days, lose
     if code:
         await paste(shop, hub)
         assert (await jobs(hub), await endings(shop)) == (["next", "job"], [])
+
+
+@pytest.mark.parametrize("head_start", range(6))
+async def test_a_late_outcome_races_with_the_end_of_a_retry(sites, pass_days, head_start):
+    shop, hub = sites
+    await miss_outcome(shop, hub, pass_days, 7)
+    await shop.dead("retry", "--all")
+    await shop.transfer(hub)
+
+    async def sweep():
+        for _ in range(head_start):
+            await shop.store.call(("PING",))
+        await shop.local.outcomes.sweep(time.time())
+
+    queue = hub.local.queue
+    (name,) = await queue.destinations()
+    reports = [record.message for record in await queue.records(await queue.first(name))]
+    await asyncio.gather(shop.local.outcomes.receive(HUB, reports), sweep())
+    assert await endings(shop) == ["failed"]
 
 
 async def test_only_one_letter_of_a_key_gets_a_late_failure(sites, pass_days):
