@@ -77,6 +77,7 @@ class RelayPool:
     Attributes:
         inbox: frames received from all relays.
         anyone_connected: set while at least one link is up.
+        link_connected: set when a link connects; a single consumer task clears it.
         links_changed: set when a link is added, connects or disconnects; a single consumer task clears it.
         on_link: called with a link's URL and its new state, connected or not, before `anyone_connected` changes.
         on_socket: called with a link's URL and its new connection, or `None` when that has ended.
@@ -122,6 +123,7 @@ class RelayPool:
         """
         self.inbox = inbox
         self.anyone_connected = asyncio.Event()
+        self.link_connected = asyncio.Event()
         self.links_changed = SingleWaiterEvent()
         self.on_link: Callable[[str, bool], None] = lambda url, is_connected: None
         self.on_socket: Callable[[str, ClientSocket | None], None] | None = None
@@ -371,6 +373,7 @@ class RelayPool:
         if link.connected:
             lane.health.connected(now_s)
             self.anyone_connected.set()
+            self.link_connected.set()
         elif not any(other.link.connected for other in self._lanes):
             self.anyone_connected.clear()
         self._put_best_first(now_s)

@@ -94,3 +94,19 @@ async def test_the_receiver_is_removed_from_the_network(network):
     await manage(network, "remove", "shop")
     await asyncio.sleep(80)
     assert not await hq.redis.exists(keys.PAUSED_CANCELLATIONS)
+
+
+@story
+async def test_all_paused_cancellations_are_repeated_when_a_relay_connects(network):
+    hq, shop = await sites(network, "hq", "shop")
+    cancellations.PAUSE_S = WEEK_S
+    cancellations.RESUMED_MAX = 1
+    for part in (hq, network.primary):
+        cancel_command.WAITING_MAX = 0
+        for count in (1, 2):
+            await cancel(hq, await deliver(hq, shop, count=count))
+            assert "429" in (await result(hq))["detail"]
+        cancel_command.WAITING_MAX = 2
+        await part.stop()
+        await part.start()
+        await eventually(lambda: shop.redis.zcard(keys.LATER), equals=0)
