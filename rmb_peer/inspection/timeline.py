@@ -166,6 +166,8 @@ def _verdict(
         return "answered" if is_own_answer else "failed", f"a service here answered it with error {code}"
     if replied:
         return "answered", "a service here answered it"
+    if any(event.fields.get("outcome") == "removed" for event in events):
+        return "failed", CODES["cancelled"] + _cancellation_caveat(events)
     if asked:
         return "unknown", "it has ended, and the journal does not say how"
     return "under way", CODES.get(events[-1].code, events[-1].code)

@@ -89,6 +89,11 @@ def test_a_cancelled_message_may_have_run_unless_it_was_removed(notes, may_have_
     assert (made.verdict, "it may have run" in made.summary) == ("failed", may_have_run)
 
 
+def test_a_removal_ends_a_message_whose_earlier_events_are_gone():
+    made = story([UNCONFIRMED, REMOVED, noted("late", source=7)])
+    assert (made.verdict, made.summary) == ("failed", "cancelled by its caller")
+
+
 def test_a_crash_without_journal_still_has_a_story() -> None:
     """Taken, in the outbox, and when silence becomes an error, in the order of time."""
     made = story([], outbox=True, pending=WAITING)
