@@ -23,7 +23,7 @@ from tests.manual.placeholders import OTHER_HOST, RELAY
 from tests.manual.world import HOME
 from tests.support.remaphore import Nodes
 from tests.support.s3 import s3_server, s3_store
-from tests.support.waiting import until
+from tests.support.waiting import until, until_slowly
 
 GATEWAY = r"^rmb-peer( -|$)"
 RELAY_START = r"^rmb-relay( -|$)"
@@ -327,7 +327,13 @@ async def the_registry_contradicts_a_pin(reader, code):
         key = "rmb:known-twins" if who == "7" else "rmb:known-twins:names"
         async for field, pin in redis.hscan_iter(key, f"{who} *"):
             await redis.hset(key, field, re.sub("[0-9a-f]{64}", "5e" * 32, pin))
-    await reader.world.command(*show, code=None)
+
+        async def is_noticed():
+            """If the registry is slow, the command uses the pin without comparing it."""
+            await reader.world.command(*show, code=None)
+            return [field async for field, _ in redis.hscan_iter(f"{key}:changed", f"{who} *")]
+
+        await until_slowly(is_noticed)
 
 
 @before(r"keys new --out me\.mnemonic|^rmb-peer --mnemonic-file me\.key|^rmb-peer (-m|--mnemonic) ")
