@@ -24,8 +24,9 @@ _AWAIT_OUTCOME = (
 )
 _CHECK_OLDER = (
     "This advice has examined only the newest {count}. If the order matters, first look for older letters with "
-    "`rmb-peer dead list --ending {endings} --unacknowledged`: their work may be done, and a retry whose `--ending` "
-    "leaves them out overtakes them"
+    "`rmb-peer dead list --ending {endings} --unacknowledged --wide`: their work may be done, and a retry without them "
+    "overtakes them. Wait until the site's outcomes have corrected any `unconfirmed` ones. Add `interrupted` to the "
+    "retry's `--ending` if that work is safe to repeat"
 )
 _WARNED_ENDINGS = ",".join(one.value.label for one in Ending if one.value.offer == "retry with a warning")
 _NO_RETRY = "No retry is offered for {count} (letter {id}): "

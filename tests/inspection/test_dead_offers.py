@@ -146,6 +146,7 @@ def test_the_offer_says_how_to_find_older_letters_that_it_would_overtake(site, c
     newest = site.fail("newest")
     before_retry = site.remedy().split("Then resend")[0]
     assert f"examined only the newest {EXAMINED_MAX}" in before_retry
+    assert "corrected any `unconfirmed`" in before_retry
     site.paste(before_retry, "rmb-peer dead list --ending")
     printed = capsys.readouterr().out
     assert oldest in printed
