@@ -189,12 +189,14 @@ class ClientSocket(asyncio.Protocol):
         self._outgoing.flush()
 
     async def ping(self, payload: bytes) -> None:
-        """Send a ping.
+        """Send a ping. Do not wait for a full write buffer, because the caller must be able to time out.
 
         Raises:
             ConnectionClosed: the connection is closed or closing.
         """
-        await self._send(payload, PING)
+        if not self._is_open:
+            await self._raise_when_closed()
+        self._outgoing.add(payload, PING)
 
     async def pong(self, payload: bytes) -> None:
         """Send a pong.

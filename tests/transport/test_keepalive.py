@@ -9,9 +9,11 @@ from typing import Any
 import pytest
 
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
+from rmb_peer.transport.dialling import dial
 from rmb_peer.transport.keepalive import KeepaliveDriver
-from rmb_peer.transport.tcp import tcp_state
+from rmb_peer.transport.tcp import limit_buffers, tcp_state
 from tests.support.waiting import PATIENCE_S, until
+from tests.transport.test_client_socket import MAX, dialled, raw_server
 
 
 class Line:
@@ -109,3 +111,18 @@ async def test_a_backlog_below_the_write_buffer_keeps_a_link_alive_while_it_move
     running.cancel()
     (ended,) = await asyncio.gather(running, return_exceptions=True)
     assert isinstance(ended, asyncio.CancelledError if peer_reads else TimeoutError)
+
+
+async def test_a_ping_behind_a_full_write_buffer_times_out() -> None:
+    """A frozen relay's kernel keeps the connection open, so only the ping's timeout ends it."""
+    thawed = asyncio.Event()
+    loop = asyncio.get_running_loop()
+    async with raw_server(lambda _: thawed.wait()) as url, dialled(dial(url, (), MAX)) as client:
+        limit_buffers(client.transport)
+        client.transport.write(bytes(2**24))
+        pulse = KeepaliveDriver(client, KeepaliveSettings(idle_s=0, dead_s=0.05), loop.time, list)
+        try:
+            with pytest.raises(TimeoutError, match="no response to a ping"):
+                await pulse.run()
+        finally:
+            thawed.set()
