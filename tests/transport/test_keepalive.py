@@ -117,7 +117,12 @@ async def test_a_ping_behind_a_full_write_buffer_times_out() -> None:
     """A frozen relay's kernel keeps the connection open, so only the ping's timeout ends it."""
     thawed = asyncio.Event()
     loop = asyncio.get_running_loop()
-    async with raw_server(lambda _: thawed.wait()) as url, dialled(dial(url, (), MAX)) as client:
+
+    async def freeze(writer):
+        await thawed.wait()
+        writer.transport.abort()
+
+    async with raw_server(freeze) as url, dialled(dial(url, (), MAX)) as client:
         limit_buffers(client.transport)
         client.transport.write(bytes(2**24))
         pulse = KeepaliveDriver(client, KeepaliveSettings(idle_s=0, dead_s=0.05), loop.time, list)
