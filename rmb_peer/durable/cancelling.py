@@ -122,7 +122,8 @@ class Canceller:
         """Resolve a name, since its messages may have gone to a group or id. Return the result if none is found."""
         try:
             if isinstance(self._resolved(str(site)), str):
-                await asyncio.wait_for(self._names.resolve(str(site)), LOOKUP_S_MAX)
+                async with asyncio.timeout(LOOKUP_S_MAX):
+                    await self._names.resolve(str(site))
         except UnknownName as error:
             return CancelResult(None, site, "unknown", str(error))
         except (RmbError, TimeoutError):

@@ -101,7 +101,8 @@ async def _next_reports(shared: Shared, twin: int, fetch: Batch) -> Batch:
 async def _takes_pieces(shared: Shared, twin: int) -> bool:
     """Return whether a large report can reach a twin in pieces. Those resume, unlike the response to a fetch."""
     try:
-        result = await asyncio.wait_for(shared.link.request(twin, wire.COMMAND, PROBE), shared.timing.timeout_s / 2)
+        async with asyncio.timeout(shared.timing.timeout_s / 2):
+            result = await shared.link.request(twin, wire.COMMAND, PROBE)
     except TimeoutError:
         return False
     ack = wire.parse_ack(result, 0) if isinstance(result, bytes) else None

@@ -65,7 +65,8 @@ class Rebuilds:
         """Record the bucket's creation date, and a sign if it was created again. An unknown date is no sign."""
         try:
             if self._may_ask:
-                await asyncio.wait_for(self._compare_dates(), STALLED_S)
+                async with asyncio.timeout(STALLED_S):  # `wait_for` can lose a cancellation
+                    await self._compare_dates()
         except (StoreError, TimeoutError) as error:
             # Repeated denials would fill the server's audit log. A rebuilt server may only lack its policies yet.
             self._may_ask = bool(self._bucket.created_ms) or not isinstance(error, AccessDenied)

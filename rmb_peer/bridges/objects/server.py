@@ -220,11 +220,8 @@ class ObjectServer:
             raise self._count_rejection(
                 NotReadable(f"twin {twin} may not read the bucket {name}: ask the publisher to add it")
             )
-        if not offer.publisher.selected.is_set():
-            try:
-                await asyncio.wait_for(offer.publisher.selected.wait(), STARTING_S)
-            except TimeoutError:
-                raise OriginAway("the publisher is still applying its prefix and exclude settings") from None
+        if not await is_set_within(offer.publisher.selected, STARTING_S):
+            raise OriginAway("the publisher is still applying its prefix and exclude settings")
         return offer.publisher
 
     def _count_rejection(self, error: PeerError) -> PeerError:
