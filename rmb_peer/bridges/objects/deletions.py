@@ -2,7 +2,10 @@
 
 A deletion is first stored as pending. The pending deletions are then counted together with the deletions of the last
 hour. If the sum is within the limit, all pending deletions run. Otherwise they are held, and so is every later
-deletion. A percentage omits those that have a successor (`successors.py`).
+deletion.
+
+A percentage holds nothing if every pending deletion has a successor (`successors.py`), as after a rename. Such
+deletions are still counted: otherwise snapshots that share most of their content could all be deleted.
 """
 
 import sqlite3
@@ -73,8 +76,7 @@ class Deletions:
             successors = Successors()
             if pending and self.limit.is_percent and self.limit.amount:
                 successors = find_successors(rows, self._id, pending, self._failing)
-            undecided = len(successors.coming)
-            counted = len(pending) - len(successors.stored) - undecided
+            loses_content = len(pending) > len(successors.stored) + len(successors.coming)
             rows.execute(
                 "DELETE FROM recent_deletions WHERE subscription = ? AND abs(minute - ?) > ?",  # the clock may go back
                 (self._id, minute, WINDOW_MINUTES),
@@ -85,16 +87,17 @@ class Deletions:
                 {"id": self._id, "state": HELD},
             ).fetchone()
             self.awaits_successors = successors.are_queued
-            deleted = recent + counted
-            is_over = self.held or self.limit.is_exceeded(deleted, deleted + undecided + kept)
-            if counted and is_over and not (self.limit.amount and self._are_only_markers_pending(rows)):
+            deleted = recent + len(pending)
+            arriving = len({pending[row] for row in successors.coming})
+            is_over = self.held or self.limit.is_exceeded(deleted, deleted + arriving + kept)
+            if loses_content and is_over and not (self.limit.amount and self._are_only_markers_pending(rows)):
                 self._hold(rows, len(pending))
                 return
-            if counted:
+            if released := len(pending) - len(successors.coming):
                 rows.execute(
                     "INSERT INTO recent_deletions VALUES (?, ?, ?)"
                     " ON CONFLICT (subscription, minute) DO UPDATE SET count = count + excluded.count",
-                    (self._id, minute, counted),
+                    (self._id, minute, released),
                 )
             self._move(rows, PENDING, WANTED)
             rows.executemany("UPDATE objects SET state = ? WHERE id = ?", ((PENDING, row) for row in successors.coming))

@@ -1,4 +1,4 @@
-"""The deletions that a percentage in `max-delete` does not count, because another object takes the copy's place.
+"""Finds the deletions that lose no content, because another object takes the copy's place.
 
 Such a *successor* has the same content under another key, as after a rename. Other content is no successor: the only
 object after a deleted backup may be the log of a failed one.

@@ -115,17 +115,35 @@ class Copy:
     ("limit", "contents", "at_first", "once_stored"),
     [
         pytest.param("10%", "abc", ("", 0), ("abc", 0), id="renamed"),
-        pytest.param("50%", "abz", ("c", 0), ("abc", 0), id="one replaced"),
+        pytest.param("60%", "abz", ("c", 0), ("abc", 0), id="one replaced within the limit"),
+        pytest.param("50%", "abz", ("", 3), ("", 3), id="one replaced"),
         pytest.param("50%", "ayz", ("", 3), ("", 3), id="most replaced"),
         pytest.param("50%", "xyz", ("", 3), ("", 3), id="all replaced"),
         ("0%", "abc", ("", 3), ("", 3)),
         ("2", "abc", ("", 3), ("", 3)),
     ],
 )
-def test_a_percentage_omits_content_that_is_stored_under_another_key(database, limit, contents, at_first, once_stored):
+def test_a_percentage_holds_no_batch_that_only_renames_the_objects(database, limit, contents, at_first, once_stored):
     copy = Copy(database, limit, "abc")
     assert copy.receive("xyzabc", f"{contents}---") == at_first
     assert copy.store() == once_stored
+
+
+def test_shared_content_does_not_hide_a_mass_deletion_of_snapshots(database):
+    """Three snapshots of three objects, of which only the first differs between them."""
+    copy = Copy(database, "50%", "")
+    copy.receive("abcdefghi", "1xy2xy3xy")
+    copy.store()
+    assert copy.receive("abcdef", "------") == ("", 6)
+
+
+def test_shared_content_does_not_hide_snapshots_that_are_deleted_one_by_one(database):
+    copy = Copy(database, "50%", "")
+    copy.receive("abcdefghi", "1xy2xy3xy")
+    copy.store()
+    assert copy.receive("abc", "---") == ("abc", 0)
+    assert copy.receive("ef", "--") == ("abcef", 0)
+    assert copy.receive("d", "-") == ("abcef", 1)
 
 
 def test_a_rename_counts_if_the_new_keys_are_deleted_before_they_are_stored(database):
