@@ -456,6 +456,9 @@ TRIES_PREFIX = "rmb:tries:"
 
 There is one per request that a worker left unfinished. Its key ends in the SHA-1 of the request's JSON, and it expires
 two days after the request. It is 0 for a request that a worker gave back.
+
+`rmb:tries:skipped:<lease list>` has the time at which `worker.lua` stopped skipping expired requests for that list,
+because there were too many. It lives as long as the lease.
 """
 
 LATER = "rmb:later"

@@ -183,6 +183,34 @@ async def test_an_expired_durable_message_is_kept_for_its_report_or_else_deliver
     assert (await step("take", 30), site.journal.counts) == (message, {})
 
 
+async def may_have_run(site, request):
+    return bool(await site.redis.exists(keys.TRIES_PREFIX + hashlib.sha1(request).hexdigest()))
+
+
+@pytest.mark.parametrize(("count", "size"), [(600, 1), (5, 1 << 20)], ids=["many", "large"])
+async def test_no_message_of_an_expired_backlog_counts_as_started(site, step, count, size):
+    """`take` skips only a part of it at once. The worker's wait then moves an expired message into the lease."""
+    messages = [entry(f"m{number}", 5, payload=bytes(size), one_way=True) for number in range(count)]
+    for number in range(count):
+        await site.redis.hset(f"{OWED_PREFIX}7 m{number}", "request", "")
+    await site.redis.lpush(LIST, *messages)
+    assert await step("take", 30) == b""
+    assert await site.redis.exists(LIST)
+    while await site.redis.rpoplpush(LIST, LEASE):
+        assert await step("take", 30) == b""
+    assert await site.redis.llen(keys.OVERDUE) == count
+    assert [number for number, one in enumerate(messages) if await may_have_run(site, one)] == []
+
+
+async def test_a_message_that_expires_in_the_lease_after_such_a_backlog_may_have_run(site, step):
+    await site.redis.hset(OWED_PREFIX + "7 a", "request", "")
+    await site.redis.lpush(LIST, entry("large", 5, payload=bytes(1 << 20)), fresh := entry("a", 900, one_way=True))
+    assert [await step("take", 30) for _ in range(2)] == [b"", fresh]
+    await site.redis.incrbyfloat(keys.EXPIRY_CLOCK, 900)
+    assert await step("take", 30) == b""
+    assert await may_have_run(site, fresh)
+
+
 async def test_the_search_runs_while_a_stop_waits_for_workers(tmp_path, monkeypatch):
     journal = Journal()
     monkeypatch.setattr(site_store, "let_workers_finish", lambda _: until(lambda: journal.counts.get("overdue")))
