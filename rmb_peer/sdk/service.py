@@ -31,7 +31,7 @@ from rmb_peer.protocol.causes import site_cause
 from rmb_peer.protocol.discovery import check_description
 from rmb_peer.queues.codec.program_side import Request as Entry
 from rmb_peer.queues.codec.program_side import ReturnTo, UnreadableRequest, answer_json, read_request
-from rmb_peer.queues.keys import command_list
+from rmb_peer.queues.keys import OVERDUE, command_list
 from rmb_peer.queues.leasing.janitor import PERIOD_S, Janitor
 from rmb_peer.queues.leasing.lease_events import LeaseEvent, LeaseStep, report
 from rmb_peer.queues.leasing.lease_settings import LEASE_S_DEFAULT, RETRIES_DEFAULT, check_settings
@@ -60,7 +60,7 @@ from rmb_peer.store.script import KeyedScript
 from rmb_peer.store.shared import RedisAdapter
 
 _Rejection = Callable[[Entry], tuple[int, str] | Coroutine[None, None, tuple[int, str] | None] | None]
-_HAS_EXPIRED = KeyedScript(with_constants("expiry.lua", "expired.lua"))
+_EXPIRY_STATE = KeyedScript(with_constants("expiry.lua", "expired.lua"))
 _NOW = 0  # as a response's time, it makes the gateway use its own clock
 _NAMED_MAX = 20
 _LOG = get_logger("serve")
@@ -450,13 +450,8 @@ class Service:
             if error.return_to is None:
                 return LeaseResult("", b"", f"malformed request: {error}")
             return _error(error.return_to, BAD_REQUEST, f"malformed request: {error}")
-        has_expired = entry.expired(int(self._unix_time())) and await self._confirm_expiry(raw, streams)
-        if has_expired is None:
-            return self._give_back(raw, lease)
-        if has_expired:
-            event(_LOG, logging.WARNING, "request expired before it was dequeued", uid=entry.return_to.reference)
-            cause = entry.last_error and f"; last error: {entry.last_error}"
-            return _error(entry.return_to, EXPIRED, f"request expired before the service took it{cause}")
+        if entry.expired(int(self._unix_time())) and (result := await self._end_expired(raw, entry, lease, streams)):
+            return result
         try:
             Address.parse(entry.return_to.source)
         except ValueError as error:
@@ -506,12 +501,27 @@ class Service:
         )
         return LeaseResult(entry.return_to.reply_list, answer)
 
-    async def _confirm_expiry(self, raw: bytes, streams: StreamConnections) -> bool | None:
-        """Return whether a request has expired by the gateway's clock and rule, or `None` if stopped before that."""
+    async def _end_expired(
+        self, raw: bytes, entry: Entry, lease: LeaseList, streams: StreamConnections
+    ) -> LeaseResult | None:
+        """End a request that has expired by our clock, or return `None` if the gateway still considers it valid."""
+        state = await self._expiry_state(raw, streams)
+        if state == b"valid":
+            return None
+        if state is None:
+            return self._give_back(raw, lease)
+        event(_LOG, logging.WARNING, "request expired before it was dequeued", uid=entry.return_to.reference)
+        if state == b"overdue" and entry.one_way:  # an error from here would leave a letter that says "may be done"
+            return LeaseResult(OVERDUE, raw)
+        cause = entry.last_error and f"; last error: {entry.last_error}"
+        return _error(entry.return_to, EXPIRED, f"request expired before the service took it{cause}")
+
+    async def _expiry_state(self, raw: bytes, streams: StreamConnections) -> bytes | None:
+        """Return the result of `expired.lua` for a request, or `None` if the service is stopped before that."""
         backoff = RedisRetryBackoff(self._url)
         while not self._stopping.is_set():
             try:
-                return bool(await streams.pushes.run_packed(_HAS_EXPIRED.packed((), (raw,)), _HAS_EXPIRED.load))
+                return bytes(await streams.pushes.run_packed(_EXPIRY_STATE.packed((), (raw,)), _EXPIRY_STATE.load))
             except AWAY as error:
                 await backoff.pause(error, self._stopping)
         return None

@@ -195,7 +195,23 @@ async def test_the_gateway_decides_what_has_expired(redis_url: str, redis: Any) 
         assert (await send())["err"]["code"] == 102
         assert (await send(one_way=True))["err"] is None
         await redis.hset(OWED_PREFIX + "7:web u-1", "key", "")
+        assert (await send())["err"]["code"] == 102
+        await redis.set(keys.OVERDUE, "junk")  # so the message cannot be left to the gateway
         assert (await send(one_way=True))["err"]["code"] == 102
+
+
+async def test_an_expired_one_way_message_is_left_to_the_gateway(redis_url: str, redis: Any) -> None:
+    """An error from the service would say that its handler may have run. The gateway reports it as not run."""
+    service = Service(redis_url, unix_time=lambda: time.time() + 2 * LIFE_S)
+    service.add("x", lambda _: 7)
+    message = orjson.dumps(json.loads(entry(sealed=True, one_way=True)))
+    await redis.mset({keys.WORKER_SCRIPT: "", keys.EXPIRY_CLOCK: LIFE_S})
+    await redis.hset(OWED_PREFIX + "7:web u-1", "key", "")
+    async with serving(service):
+        await redis.lpush("msgbus.x", message)
+        ended = await redis.blpop([keys.OVERDUE, keys.LOCAL_REPLIES], PATIENCE_S)
+    assert tuple(ended) == (keys.OVERDUE.encode(), message)
+    assert not await redis.exists("msgbus.x", keys.LOCAL_REPLIES)
 
 
 async def test_a_wrapped_async_handler_may_return_what_json_accepts(redis_url: str, redis: Any) -> None:

@@ -1,9 +1,11 @@
 -- Checks a request that has expired by an SDK service's clock. It follows `expiry.lua`.
 -- ARGV: the request
--- Returns: 0 if it is still valid by the gateway's rule; 1 if not, or if the gateway has no such rule
-local is_known, is_valid = pcall(function()
-  if redis.call("EXISTS", "rmb:worker-script") == 0 then return false end
-  local ends = read(ARGV[1], 1).ends
-  return ends == math.huge or ends > (gateway_time() or ends)
+-- Returns: "valid" by the gateway's rule; "overdue" for an expired durable message that OVERDUE can take;
+--   or else "expired", also if the gateway has no such rule
+local is_known, state = pcall(function()
+  if redis.call("EXISTS", "rmb:worker-script") == 0 then return end
+  local request, now = read(ARGV[1], 1), gateway_time()
+  if request.ends == math.huge or request.ends > (now or request.ends) then return "valid" end
+  if now and request.is_durable and redis.call("LLEN", OVERDUE) then return "overdue" end
 end)
-return is_known and is_valid and 0 or 1
+return is_known and state or "expired"
