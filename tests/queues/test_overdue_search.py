@@ -171,6 +171,17 @@ async def test_requests_return_in_order_if_the_gateway_disagrees_with_take(site,
     assert (await step("take", 30), await left_at(site, now_s), site.journal.counts) == (first, [second], {})
 
 
+@pytest.mark.parametrize(("now_s", "place"), [(1004, LIST), (1005, keys.OVERDUE)])
+async def test_keep_overdue_returns_a_durable_message_only_before_its_expiry(site, now_s, place):
+    """Its report looks in the service's list first, and would miss a message that moves back there."""
+    await site.redis.hset(OWED_PREFIX + "7 a", "request", "")
+    await site.redis.lpush(keys.OVERDUE, message := entry("a", 5, one_way=True))
+    site.now_s = now_s
+    await restart(site, keep_overdue=True)
+    await site.search.settle()
+    assert await site.redis.lrange(place, 0, -1) == [message]
+
+
 @pytest.mark.parametrize("is_swept", [False, True])
 async def test_an_expired_durable_message_is_kept_for_its_report_or_else_delivered(site, step, is_swept):
     await site.redis.hset(OWED_PREFIX + "7 a", "request", "")

@@ -200,12 +200,13 @@ async def test_the_gateway_decides_what_has_expired(redis_url: str, redis: Any) 
         assert (await send(one_way=True))["err"]["code"] == 102
 
 
-async def test_an_expired_one_way_message_is_left_to_the_gateway(redis_url: str, redis: Any) -> None:
+@pytest.mark.parametrize("clock", [{keys.EXPIRY_CLOCK: LIFE_S}, {}], ids=["default", "keep-overdue"])
+async def test_an_expired_one_way_message_is_left_to_the_gateway(redis_url: str, redis: Any, clock: Any) -> None:
     """An error from the service would say that its handler may have run. The gateway reports it as not run."""
     service = Service(redis_url, unix_time=lambda: time.time() + 2 * LIFE_S)
     service.add("x", lambda _: 7)
     message = orjson.dumps(json.loads(entry(sealed=True, one_way=True)))
-    await redis.mset({keys.WORKER_SCRIPT: "", keys.EXPIRY_CLOCK: LIFE_S})
+    await redis.mset({keys.WORKER_SCRIPT: "", **clock})
     await redis.hset(OWED_PREFIX + "7:web u-1", "key", "")
     async with serving(service):
         await redis.lpush("msgbus.x", message)

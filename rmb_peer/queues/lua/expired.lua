@@ -4,8 +4,8 @@
 --   or else "expired", also if the gateway has no such rule
 local is_known, state = pcall(function()
   if redis.call("EXISTS", "rmb:worker-script") == 0 then return end
-  local request, now = read(ARGV[1], 1), gateway_time()
-  if request.ends == math.huge or request.ends > (now or request.ends) then return "valid" end
-  if now and request.is_durable and redis.call("LLEN", OVERDUE) then return "overdue" end
+  local request = read(ARGV[1], 1)
+  if request.ends == math.huge or request.ends > (gateway_time() or request.ends) then return "valid" end
+  if request.is_durable and redis.call("LLEN", OVERDUE) then return "overdue" end
 end)
 return is_known and state or "expired"

@@ -1,13 +1,19 @@
 -- Selects, for `list_search.lua`, the requests in a service's list that have expired, or that need an absent worker.
 -- Durable messages move to OVERDUE, for `durable/untaken.lua`. Leased or delayed requests are left to the janitor.
 -- KEYS: the record of earlier data, retry set
--- ARGV: those of the search, then the gateway's Unix time, and the error as JSON if there is no worker, or else ""
+-- ARGV: those of the search, then the gateway's Unix time, 1 for `--keep-overdue` or else 0,
+--   and the error as JSON if there is no worker, or else ""
 -- Returns: after the index, {"overdue" or "no-worker", command, src, uid, size} for each removed request;
 --   for those that stay, {"due", command, time} at each earlier expiry, and {"needs", command, 0} for `need-worker`
 local no_worker = table.remove(ARGV)
+local keeps_overdue = table.remove(ARGV) == "1"
 local now = tonumber(table.remove(ARGV))
 local CANCELLED, TRIES, REPLIES = "rmb:cancelled", "rmb:tries:", "msgbus.system.reply" -- `keys.py`
 local found, due = { -1 }, {}
+
+local function has_expired(request)
+  return request.ends <= now and (request.is_durable or not keeps_overdue)
+end
 
 local function note_due(request)
   if request.ends < (due[request.command] or 2 ^ 53) then -- a far larger number is negative in a reply
@@ -18,7 +24,7 @@ end
 
 -- Decides on an entry of OVERDUE, and returns whether it leaves. One that has not expired goes back to its service.
 local function settles(entry, request)
-  if request.ends <= now then
+  if has_expired(request) then
     if request.is_durable then return false end
     found[#found + 1] = { "overdue", request.command, request.source, request.uid, 0 } -- its pop refunds the quota
   elseif not redis.call("ZSCORE", CANCELLED, request.name) then
@@ -34,7 +40,7 @@ local function selects(entry, from, place)
   if place == OVERDUE then return not is_request or settles(entry, request) end
   if not is_request or request.ends == math.huge then return false end
   local uid, source, command, waits = request.uid, request.source, request.command, place == request.list
-  if request.ends <= now then
+  if has_expired(request) then
     if not waits or is_earlier(request) then return false end
     if request.is_durable then return set_aside(entry) end
     found[#found + 1] = { "overdue", command, source, uid, #entry }
