@@ -15,6 +15,7 @@ from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.readdressing import Readdressing
 from rmb_peer.durable.receiver import Receiver, Rules
 from rmb_peer.durable.redis_sync import RedisSync
+from rmb_peer.durable.rejected_cancellations import RejectedCancellations
 from rmb_peer.durable.sender import Sender
 from rmb_peer.durable.signers import Signers
 from rmb_peer.durable.transfer import BATCH_BYTES, Shared, Timing, new_run
@@ -87,8 +88,15 @@ class Durable:
         )
         shared.guests = endpoint.gate.guests.ids
         shared.source = endpoint.who.twin_id
+        self.rejected_cancellations = RejectedCancellations(queue.store, self._link, journal)
         self._sender = Sender(
-            shared, resolve, is_removed=is_removed, guests=endpoint.guests, readdressing=readdressing, names=names
+            shared,
+            resolve,
+            is_removed=is_removed,
+            guests=endpoint.guests,
+            readdressing=readdressing,
+            names=names,
+            before_transfer=self.rejected_cancellations.repeat,
         )
         on_fetch = partial(waiting_reports, shared)
         self.receiver = Receiver(

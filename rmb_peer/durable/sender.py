@@ -128,16 +128,18 @@ class Sender:
         guests: KnownGuests | None = None,
         readdressing: Readdressing | None = None,
         names: SiteNames | None = None,
+        before_transfer: Callable[[int, str], Awaitable[None]] = lambda _twin, _name: asyncio.sleep(0),
     ) -> None:
         """Create the sender; `run` starts it.
 
         `resolve` returns the twin id of a site name, or raises `RmbError`. `is_removed` returns whether a twin has left
         a named network, to which it can never return. `guests` has the sites of its partners. `names` shows which
-        destinations are one site.
+        destinations are one site. `before_transfer` gets the twin and name of a destination after a successful probe.
         """
         self.departures = Departures(is_removed, guests)
         self._shared = shared
         self._resolve = resolve
+        self._before_transfer = before_transfer
         self._aliases = Aliases(names, all_have_names=readdressing is not None)
         self._destinations: dict[str, _Destination] = {}
         self._tasks: asyncio.TaskGroup | None = None
@@ -425,6 +427,7 @@ class Sender:
             destination.limits.bytes_max = ack.bytes_max
             destination.limits.takes_pieces = ack.takes_pieces
             destination.unsupported = 0
+            await self._before_transfer(destination.twin, destination.name)
             destination.reached_s = time.monotonic()
             return None
         if isinstance(result, UnknownDestination):
