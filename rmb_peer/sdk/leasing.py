@@ -74,8 +74,8 @@ if type(held) ~= "string" or redis.sha1hex(held) ~= ARGV[1] then return false en
 local ARGV = {{held, unpack(ARGV, 2)}}
 {_FINISH.source}""")
 _RETRY = KeyedScript(f"""{with_constants("expiry.lua", "requeued.lua", "retry.lua")}
-local published = redis.call("GETRANGE", "{keys.WORKER_SCRIPT}", 0, 63)
-if published ~= "" and not published:find("{CAN_RETRY}", 1, true) then
+local published = redis.pcall("GETRANGE", "{keys.WORKER_SCRIPT}", 0, 63) -- the user may lack the right to read it
+if type(published) == "string" and published ~= "" and not published:find("{CAN_RETRY}", 1, true) then
   return with_cause(ARGV[2], "upgrade the worker's gateway to 0.7.0 or later")
 end
 return retry(KEYS[1], ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4]))""")

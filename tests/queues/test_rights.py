@@ -9,11 +9,13 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
+import orjson
 import pytest
 from redis.exceptions import NoPermissionError
 
 from relay.app import RelayApp
 from relay.settings.config import RelayConfig
+from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.inspection.search import uids_of
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.address import Address
@@ -23,15 +25,17 @@ from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.database.instance_guard import InstanceGuard, gateway_client_name
 from rmb_peer.queues.database.large_values import LARGE_BYTES
 from rmb_peer.queues.leasing.janitor import Janitor
+from rmb_peer.queues.leasing.lease_upkeep import publish_script
 from rmb_peer.queues.records.journal_chunks import pack
 from rmb_peer.queues.redis_queues import RedisQueues
-from rmb_peer.sdk import Client, Service
+from rmb_peer.sdk import Client, RetryLater, Service
 from rmb_peer.sdk.errors import NotTaken
 from rmb_peer.store.library import open_synchronous_redis
+from tests.sdk.test_service import serving
 from tests.support.processes import ROOT
-from tests.support.requests import answered, entry
+from tests.support.requests import LIFE_S, answered, entry
 from tests.support.services import valkey
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S, until
 
 PAGE = (ROOT / "docs/operations/redis.md").read_text()
 USERS = re.findall(r"(?m)^ACL SETUSER (\w+) on >PASSWORD (.*)$", PAGE)
@@ -102,17 +106,39 @@ async def test_a_service_and_a_caller(store: tuple[str, Any]) -> None:
     url, admin = store
     service = Service(url_for("program", url))
     service.command("x")(lambda request: request.payload)
-    serving = asyncio.create_task(service.serve())
+    running = asyncio.create_task(service.serve())
     async with asyncio.timeout(PATIENCE_S):
         await admin.lpush(keys.command_list("x"), entry(b"5"))
         assert base64.b64decode((await answered(admin))["dat"]) == b"5"
         while not any(client["cmd"] == "blmove" for client in await admin.client_list()):
             await asyncio.sleep(0.01)
         service.stop()
-        await serving
+        await running
         async with Client(url_for("program", url)) as client:
             with pytest.raises(NotTaken, match="no gateway took the request"):
                 await client.call(7, "x", timeout_s=0.1)
+
+
+@pytest.mark.parametrize(("ahead_s", "place"), [(0, keys.LATER), (2 * LIFE_S, keys.OVERDUE)], ids=["retry", "expiry"])
+async def test_a_service_that_may_not_read_the_script(store: tuple[str, Any], ahead_s: int, place: str) -> None:
+    """The page leaves that right out for Redis 6.2."""
+    url, admin = store
+    rules = [rule for rule in dict(USERS)["program"].split() if not rule.startswith("%R~")]
+    await admin.execute_command("ACL", "SETUSER", "program", "resetkeys", *rules)
+    await publish_script(admin)
+    await admin.hset(OWED_PREFIX + "7:web u-1", "key", "")
+    await admin.lpush(keys.command_list("x"), orjson.dumps(orjson.loads(entry(sealed=True, one_way=True))))
+    service = Service(url_for("program", url), unix_time=lambda: time.time() + ahead_s)
+
+    @service.command("x")
+    async def handle(_):
+        raise RetryLater("no database", delay_s=LIFE_S / 2)
+
+    async with serving(service):
+        await until(lambda: admin.exists(place, keys.LOCAL_REPLIES))
+    assert await admin.exists(place)
+    assert {one["object"] for one in await admin.acl_log()} == {keys.WORKER_SCRIPT}
+    await admin.acl_log_reset()
 
 
 @pytest.mark.slow

@@ -3,7 +3,7 @@
 -- Returns: "valid" by the gateway's rule; "overdue" for an expired durable message that OVERDUE can take;
 --   or else "expired", also if the gateway has no such rule
 local is_known, state = pcall(function()
-  if redis.call("EXISTS", "rmb:worker-script") == 0 then return end
+  if redis.pcall("EXISTS", "rmb:worker-script") == 0 then return end -- the user may lack the right to read it
   local request = read(ARGV[1], 1)
   if request.ends == math.huge or request.ends > (gateway_time() or request.ends) then return "valid" end
   if request.is_durable and redis.call("LLEN", OVERDUE) then return "overdue" end
