@@ -22,13 +22,13 @@ pytestmark = pytest.mark.slow
 network, short_times = test_following_relays.network, test_following_relays.short_times
 
 
-async def test_the_check_fails_while_a_worker_lacks_a_replica(network, tmp_path, monkeypatch):
+async def test_the_status_warns_while_a_worker_lacks_a_replica(network, tmp_path, monkeypatch):
     monkeypatch.setattr(replica_waits, "LASTING_S", 1.5)
     monkeypatch.setattr("rmb_peer.gateway.monitoring.status.PUBLISH_EVERY_S", 1.0)
 
     async def verdict():
         code, status = await checked(replace(hq.config, redis=group.primary.url))
-        return code != 0, [one["code"] for one in status["problems"] if one["severity"] != "warning"]
+        return code, "replicas_missing" in [one["code"] for one in status["problems"]]
 
     hq = await network.site("hq")
     await hq.stop()
@@ -38,12 +38,12 @@ async def test_the_check_fails_while_a_worker_lacks_a_replica(network, tmp_path,
         service = Service(f"{group.primary.url}?replicas=2")
         service.add("echo", lambda request: request.data)
         async with service:
-            await until_slowly(verdict, equals=(False, []))
+            await until_slowly(verdict, equals=(0, False))
             replica = group.replicas[0]
             await replica.kill()
-            await until_slowly(verdict, equals=(True, ["replicas_missing"]))
+            await until_slowly(verdict, equals=(0, True))
             await group.rejoin(replica)
-            await until_slowly(verdict, equals=(False, []))
+            await until_slowly(verdict, equals=(0, False))
         await hq.stop()
 
 

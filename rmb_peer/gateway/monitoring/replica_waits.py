@@ -1,7 +1,7 @@
-"""Reports workers that are stopped because their Redis URL asks for more replicas than confirm.
+"""Warns of programs that wait for more replicas than confirm, such as workers with `?replicas=N`.
 
-Their heartbeats can go on, and the gateway may need fewer replicas. So the only sign is that CLIENT LIST keeps showing
-clients that are blocked in WAIT.
+The gateway may need fewer replicas, so the only sign is that CLIENT LIST keeps showing clients that are blocked in WAIT.
+That is no error, because a program's own client may go on after its timeout. The service checks report held requests.
 """
 
 import asyncio
@@ -30,9 +30,9 @@ _LOOK_AT_S = 0.8
 
 _PROBLEM = Problem(
     "replicas_missing",
-    Severity.ERROR,
-    "Workers or other programs keep waiting for replicas of Redis that do not confirm, so their requests are held up",
-    "start or reconnect the replicas (see INFO replication), or lower `?replicas=N` in those programs' Redis URL. "
+    Severity.WARNING,
+    "Programs keep waiting for replicas of Redis that do not confirm. Workers with `?replicas=N` take no requests then",
+    "start or reconnect the replicas (see INFO replication), or lower the number that those programs wait for. "
     "CLIENT LIST shows the programs with cmd=wait",
 )
 
@@ -61,7 +61,7 @@ class ReplicaWaits:
             self._noticed.clear()
 
     def problems(self) -> Iterator[Problem]:
-        """Yield an error while long waits keep recurring."""
+        """Yield a warning while long waits keep recurring."""
         if self._is_lasting:
             yield _PROBLEM
 
