@@ -1,6 +1,6 @@
 """Warns of programs that wait for more replicas than confirm, such as workers with `?replicas=N`.
 
-The gateway may need fewer replicas, so the only sign is that CLIENT LIST keeps showing clients that are blocked in WAIT.
+The gateway may need fewer replicas, so the only sign is that CLIENT LIST keeps showing clients blocked in WAIT.
 That is no error, because a program's own client may go on after its timeout. The service checks report held requests.
 """
 
