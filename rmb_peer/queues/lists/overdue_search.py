@@ -108,8 +108,8 @@ class OverdueSearch(ListSearch[bytes]):
         await self._search(("list", keys.command_list(command)), error, lambda: True)
 
     async def _step(self, at: int, place: tuple[str, ...], found: bytes) -> int:
-        arguments = at, *place, int(self._wall_clock()), int(self._keep_overdue), found
-        at, *rows = await self._store.run(self._script, arguments)
+        now_s = int(self._wall_clock())
+        at, *rows = await self._store.run(self._script, (at, *place, now_s, int(self._keep_overdue), found))
         for *texts, number in rows:
             what, command, *request = (text.decode(errors="replace") for text in texts)
             if what == "due":
