@@ -172,8 +172,9 @@ async def mark_as_sent(site, queue, **state):
 async def test_what_a_removed_holder_may_have_fails_and_the_rest_waits_for_the_next(network):
     old, shop = await network.site("hq"), await network.site("shop", follow_names=True)
     await old.stop()
+    assert await shop.gateway.names.resolve("hq") == old.id  # else a slow lookup gives the name its own queue
     await send(shop, "hq", "1")
-    await until(lambda: shop.redis.hget(f"{keys.STATE_PREFIX}{old.id}", "error"))  # the name is resolved
+    await until(lambda: shop.redis.hget(f"{keys.STATE_PREFIX}{old.id}", "error"))
     await mark_as_sent(shop, old.id)
     await send(shop, "hq", "2")
     await run(network, "remove", "hq")

@@ -49,19 +49,21 @@ async def stored(connection, stream="PLANT"):
 @pytest.mark.slow
 async def test_the_subject_behind_a_transform_is_predicted_as_the_server_stores_it(nats):
     subjects = ["plant.a", "plant.a.b", "plant.$2.{{b}}.c.d"]
-    for transform in (
+    transforms = (
         {"src": "", "dest": "$KV.>"},
         {"src": "plant.>", "dest": "t.>"},
         {"src": "plant.a", "dest": "t"},
         {"src": "plant.*.*", "dest": "t.$2.x$1"},
         {"src": "plant.*.*.>", "dest": "{{Wildcard(2)}}.{{wildcard(1)}}.$1.>"},
-    ):
-        await make_stream(nats, "PLANT", "plant.>", subject_transform=transform)
+    )
+    for number, transform in enumerate(transforms):
+        name = f"PLANT{number}"  # a stream with the name of a deleted one can get its messages back
+        await make_stream(nats, name, "plant.>", subject_transform=transform)
         for subject in subjects:
             await nats.request(subject, b"")
-        config = (await nats.api("STREAM.INFO.PLANT"))["config"]
-        assert [stored_subject(config, one) for one in subjects] == [one.subject for one in await stored(nats)]
-        await nats.api("STREAM.DELETE.PLANT")
+        config = (await nats.api(f"STREAM.INFO.{name}"))["config"]
+        assert [stored_subject(config, one) for one in subjects] == [one.subject for one in await stored(nats, name)]
+        await nats.api(f"STREAM.DELETE.{name}")
     assert stored_subject({"subject_transform": {"src": "plant.*", "dest": "{{partition(3,1)}}"}}, "plant.a") is None
 
 
