@@ -90,10 +90,13 @@ url, kind, case = sys.argv[1:]
 sys.modules[Service.__module__].STOP_GRACE_S_DEFAULT = 0
 service = Service(url, **{"stop_grace_s": 0} if case == "grace" else {})
 
-def plain(request):
-    service._loop.call_soon_threadsafe(service._slots[0].lost)
+def cancel_and_stop():  # in one step: the request is still in the lease list, where the worker would find it again
+    service._slots[0].lost()
     service.stop()
-    open(0, "rb", buffering=0).read()
+
+def plain(request):
+    service._loop.call_soon_threadsafe(cancel_and_stop)
+    open(0, "rb", buffering=0, closefd=False).read()
     print("finished")
 
 async def in_a_pool(request):
