@@ -30,7 +30,7 @@ from tests.support.directory import key_of
 from tests.support.gateways import request_json
 from tests.support.ports import server_port
 from tests.support.processes import run_here
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -141,6 +141,7 @@ async def test_only_the_open_requests_of_a_wrongly_removed_site_are_requeued(acm
         await deliver(sender, lisbon, **fields)
     _, last, given_up, reported, leased, first, plain = await lisbon.redis.lrange(INBOX, 0, -1)
     await lisbon.redis.lrem(INBOX, 1, leased)
+    await lisbon.redis.set("rmb:alive:busy", 1, ex=NEVER_S)  # without a heartbeat, the janitor requeues the request
     await lisbon.redis.lpush("rmb:lease:busy:0:load", leased)  # its worker runs it, whatever happens next
     await until(lambda: porto.redis.zcard(durable_keys.AWAITED_DEADLINES), equals=5)
     forged, removal = (Removal(site.id, (site.identity.account,)) for site in (porto, faro))
