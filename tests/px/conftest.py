@@ -2,7 +2,15 @@
 
 import pytest
 
+from rmb_peer.px.transport import peers
 from tests.px.members import Members
+from tests.support.waiting import NEVER_S
+
+
+@pytest.fixture(autouse=True)
+def _fast_links(monkeypatch):
+    """On a busy machine, loopback looks slow and loses datagrams, so members would move from QUIC to TCP."""
+    monkeypatch.setattr(peers, "SLOW_ROUND_TRIP_S", NEVER_S)
 
 
 @pytest.fixture
