@@ -10,6 +10,16 @@ import (
 // leaseSteps are the steps that the URL's replicas must confirm.
 var leaseSteps = map[any]bool{"work": true, "watch": true, "renew": true, "finish": true, "retry": true}
 
+// takeMode returns <take> of the step "work". If replicas confirm each response, no failover puts a started request
+// into a free slot.
+func (s *server) takeMode() int {
+	const take, takeUnstarted = 1, 2
+	if s.replicas > 0 {
+		return takeUnstarted
+	}
+	return take
+}
+
 // evaluate runs a step, and waits for the replicas if it changes a lease.
 func (s *server) evaluate(ctx context.Context, client *redis.Client, sha string, keys []string, arguments []any) (any, error) {
 	step := arguments[0]

@@ -57,7 +57,7 @@ func (s slot) take(running context.Context, via *link) (entry string) {
 	s.repeat(running, func() error {
 		s.busy.Add(1) // a download can take longer than the lease
 		defer s.busy.Add(-1)
-		entries, err := via.step(running, s.lease, "work", seconds(s.Lease), true).StringSlice()
+		entries, err := via.step(running, s.lease, "work", seconds(s.Lease), via.server.takeMode()).StringSlice()
 		if err == nil {
 			entry = entries[0]
 		}

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.queues import keys
 from tests.clients.calling import failure
 from tests.clients.own_redis import HostName, dead_host, give_job, own_redis, succeeded
@@ -20,7 +21,8 @@ from tests.support.waiting import until
 from tests.workers.site import kill
 
 
-async def worker_starts_no_job_whose_lease_the_replicas_lack(bench):
+@asynccontextmanager
+async def _worker_whose_replica_is_cut_off(bench):
     async with own_redis(bench, replicas=1) as servers:
         redis = servers.primary.client
         worker = await bench.start_worker(f"{servers.url}?replicas=1")
@@ -28,12 +30,35 @@ async def worker_starts_no_job_whose_lease_the_replicas_lack(bench):
         await until(lambda: succeeded(redis))
         await servers.synced()
         servers.hold()
+        yield servers, worker
+        await kill(worker)
+
+
+async def worker_starts_no_job_whose_lease_the_replicas_lack(bench):
+    async with _worker_whose_replica_is_cut_off(bench) as (servers, worker):
+        redis = servers.primary.client
         await give_job(redis, "unconfirmed")
         await worker.until("only 0 of 1")
         assert not bench.runs("unconfirmed")
         servers.release()
         await until(lambda: succeeded(redis), equals=["ready", "unconfirmed"])
-        await kill(worker)
+
+
+async def message_that_expires_while_the_replicas_lack_its_lease_counts_as_not_started(bench):
+    life_s = 3
+    async with _worker_whose_replica_is_cut_off(bench) as (servers, worker):
+        redis = servers.primary.client
+        await redis.set(keys.EXPIRY_CLOCK, 0)
+        await redis.hset(f"{OWED_PREFIX}7 expiring", "request", "")
+        await give_job(redis, "expiring", life_s, one_way=True)
+        expired_s = time.time() + life_s + 1
+        await worker.until("only 0 of 1")
+        await until(lambda: time.time() > expired_s)
+        await redis.client_kill_filter(_type="normal")  # or the replica could confirm a take from before the expiry
+        servers.release()
+        await until(lambda: redis.llen(keys.OVERDUE), equals=1)
+        assert not bench.runs("expiring")
+        assert not await redis.keys(keys.TRIES_PREFIX + "*")
 
 
 async def responses_survive_the_failover_of_a_primary_that_is_cut_off(bench):

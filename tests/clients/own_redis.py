@@ -24,10 +24,12 @@ async def own_redis(bench, replicas=0, settings=()):
         yield servers
 
 
-async def give_job(redis, name, life_s=NEVER_S, **fields):
+async def give_job(redis, name, life_s=NEVER_S, *, one_way=False, **fields):
     payload = json.dumps({"id": name, "do": "json", "value": name} | fields, default=str).encode()
     head = {"uid": name, "source": Address(7), "command": "work", "tags": None, "schema": "application/json"}
-    entry = incoming_request(**head, payload=payload, expiration_s=int(life_s), timestamp_s=int(time.time()))
+    entry = incoming_request(
+        **head, payload=payload, expiration_s=int(life_s), timestamp_s=int(time.time()), one_way=one_way
+    )
     await redis.lpush("msgbus.work", entry)
 
 

@@ -213,6 +213,18 @@ async def test_no_message_of_an_expired_backlog_counts_as_started(site, step, co
     assert [number for number, one in enumerate(messages) if await may_have_run(site, one)] == []
 
 
+@pytest.mark.parametrize(("take", "earlier_runs", "expected"), [(1, 0, True), (2, 0, False), (2, 1, True)])
+async def test_a_worker_can_say_that_it_has_not_started_what_its_lease_holds(site, step, take, earlier_runs, expected):
+    await site.redis.hset(OWED_PREFIX + "7 a", "request", "")
+    await site.redis.lpush(LIST, message := entry("a", 900, one_way=True))
+    if earlier_runs:
+        await site.redis.set(keys.TRIES_PREFIX + hashlib.sha1(message).hexdigest(), earlier_runs)
+    assert await step("work", 30, take) == [message]
+    await site.redis.incrbyfloat(keys.EXPIRY_CLOCK, 900)
+    assert await step("work", 30, take) == [b""]
+    assert await may_have_run(site, message) == expected
+
+
 async def test_a_message_that_expires_in_the_lease_after_such_a_backlog_may_have_run(site, step):
     await site.redis.hset(OWED_PREFIX + "7 a", "request", "")
     await site.redis.lpush(LIST, entry("large", 5, payload=bytes(1 << 20)), fresh := entry("a", 900, one_way=True))

@@ -20,6 +20,8 @@ interface Script {
 
 const BRIEF_MS = 2000;
 const CONFIRM_MS = 2000;
+const TAKE = 1;
+const TAKE_UNSTARTED = 2;
 const LEASE_STEPS = ["work", "watch", "renew", "finish", "retry"];
 
 export class Connection {
@@ -32,6 +34,11 @@ export class Connection {
 
   get isOpen(): boolean {
     return !this.#opening && this.#redis?.status === "ready" && this.#redis.stream.writable;
+  }
+
+  /** `<take>` of the step "work". If replicas confirm each response, no failover puts a started request into a free slot. */
+  get takeMode(): number {
+    return this.gateway.replicas ? TAKE_UNSTARTED : TAKE;
   }
 
   /** Sends a command once. The commands of one tick share a packet. */

@@ -154,7 +154,7 @@ class Worker {
     const wait = waits && this.#takes.command("brpoplpush", this.#queue, slots[0], this.#waitSeconds).catch(() => sleep(FULL_PAUSE_MS));
     try {
       if (this.#tookAt === undefined) await this.#watch.readClock(); // this connects, which a blocked process could not
-      const entries = await this.#takes.step<Buffer[]>("work", slots, this.#seconds, 1);
+      const entries = await this.#takes.step<Buffer[]>("work", slots, this.#seconds, this.#takes.takeMode);
       this.#tookAt = performance.now();
       slots.forEach((slot, index) => this.#fill(slot, entries[index]));
       await wait;

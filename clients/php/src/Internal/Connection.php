@@ -14,7 +14,7 @@ final class Connection
     private const IDLE_SECONDS = 10;
     private const PROBE_SECONDS = 1;
     private const CONFIRM_MS = 2000;
-    private const LEASE_STEPS = ['next', 'watch', 'renew', 'finish', 'retry'];
+    private const LEASE_STEPS = ['work', 'next', 'watch', 'renew', 'finish', 'retry'];
 
     /** That of the current call. It shortens the wait for a silent Redis. */
     public ?Deadline $deadline = null;

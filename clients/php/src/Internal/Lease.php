@@ -7,6 +7,9 @@ namespace RmbPeer\Internal;
 /** @internal The list that holds a worker's current request. Every step is safe to repeat. '' means no request. */
 final class Lease
 {
+    private const TAKE = 1;
+    private const TAKE_UNSTARTED = 2;
+
     public readonly string $key;
     public readonly string $queue;
 
@@ -22,7 +25,9 @@ final class Lease
 
     public function take(): string
     {
-        return $this->connection->step($this->key, 'next', $this->seconds);
+        // If replicas confirm each response, no failover puts a started request into a free lease.
+        $mode = $this->connection->url->replicas > 0 ? self::TAKE_UNSTARTED : self::TAKE;
+        return $this->connection->step($this->key, 'work', $this->seconds, $mode)[0];
     }
 
     /** Return whether a request has come, which the next `take` returns. */

@@ -10,6 +10,8 @@ import redis.clients.jedis.exceptions.JedisException;
 
 /** Takes, runs and finishes one request after another, in one lease list. */
 final class Slot {
+  private static final int TAKE = 1;
+  private static final int TAKE_UNSTARTED = 2;
   private static final byte[] NONE = {};
   private static final int PAUSE_MS = 1000;
   private static final Duration STOP_WAIT = Duration.ofSeconds(20);
@@ -156,9 +158,11 @@ final class Slot {
   }
 
   private byte[] take() {
+    // If replicas confirm each response, no failover puts a started request into a free slot.
+    int mode = link.replicas > 0 ? TAKE_UNSTARTED : TAKE;
     for (int failures = 0; !isStopping; failures++) {
       try {
-        return (byte[]) ((List<?>) step("work", seconds, 1)).get(0);
+        return (byte[]) ((List<?>) step("work", seconds, mode)).get(0);
       } catch (JedisException | RmbException error) {
         pauseAfter(error, failures);
       }
