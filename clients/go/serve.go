@@ -76,11 +76,13 @@ func Serve(ctx context.Context, command string, handler Handler, options *ServeO
 		return err
 	}
 	w.compareClocks(ctx, leases)
-	err = w.runSlots(ctx, leases)
+	if err := w.runSlots(ctx, leases); err != nil {
+		return err // "leave" would requeue a started request without counting its attempt
+	}
 	cleanUp(func(ctx context.Context) bool { // if this fails, the leases expire
 		return w.renewals.step(ctx, leases, "leave").Err() == nil
 	})
-	return err
+	return nil
 }
 
 func (w *worker) configure(options *ServeOptions) error {

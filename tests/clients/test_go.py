@@ -10,6 +10,7 @@ import pytest
 
 from tests.clients.behaviours import BEHAVIOURS
 from tests.clients.languages import Language
+from tests.clients.own_redis import give_job, own_redis
 from tests.support.ports import server_port
 from tests.support.processes import ROOT
 from tests.support.services import valkey
@@ -48,6 +49,20 @@ async def test_the_deadline_is_by_the_workers_clock(bench, tmp_path):
         response = await until(lambda: redis.rpop("msgbus.system.reply"))
         await bench.stop_worker()
     assert began_s + 590 < json.loads(response)["json"] < began_s + 610
+
+
+async def test_a_stop_does_not_give_back_a_started_request_whose_response_is_unsent(bench):
+    """The janitor must requeue it, because only that counts the attempt."""
+    async with own_redis(bench) as servers:
+        redis = servers.primary.client
+        await redis.set("msgbus.system.reply", "no list, so every response fails")
+        await give_job(redis, "unsent")
+        worker = await bench.start_worker(servers.url)
+        await until(lambda: bench.runs("unsent"))
+        worker.process.terminate()
+        assert await worker.end() != 0
+        assert await redis.keys("rmb:lease:*")
+        assert not await redis.exists("msgbus.work")
 
 
 @pytest.mark.parametrize("module", ["clients/go", "examples/go"])
