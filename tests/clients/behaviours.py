@@ -63,6 +63,7 @@ BEHAVIOURS = (
     connecting.url_with_sentinels_and_replicas,
     connection_rules.worker_starts_no_job_whose_lease_the_replicas_lack,
     connection_rules.message_that_expires_while_the_replicas_lack_its_lease_counts_as_not_started,
+    connection_rules.stop_gives_back_a_request_whose_lease_the_replicas_lack,
     connection_rules.responses_survive_the_failover_of_a_primary_that_is_cut_off,
     connection_rules.worker_without_the_parameter_waits_for_no_replica,
     connection_rules.call_waits_while_a_new_primary_has_no_replica,

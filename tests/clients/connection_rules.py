@@ -61,6 +61,17 @@ async def message_that_expires_while_the_replicas_lack_its_lease_counts_as_not_s
         assert not await redis.keys(keys.TRIES_PREFIX + "*")
 
 
+async def stop_gives_back_a_request_whose_lease_the_replicas_lack(bench):
+    async with _worker_whose_replica_is_cut_off(bench) as (servers, worker):
+        redis = servers.primary.client
+        await give_job(redis, "returned")
+        await worker.until("only 0 of 1")
+        worker.process.terminate()
+        await worker.end()
+        assert await redis.llen("msgbus.work") == 1
+        assert not bench.runs("returned")
+
+
 async def responses_survive_the_failover_of_a_primary_that_is_cut_off(bench):
     names = [f"cut{number}" for number in range(3)]
     release = bench.new_path()

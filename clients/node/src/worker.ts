@@ -163,7 +163,7 @@ class Worker {
       if (this.#tookAt === undefined && isPermanent(error)) throw unavailable(error);
       this.#reportOnce(error);
       await sleep(PAUSE_MS);
-      if (this.#isStopping && this.#busy.size) await this.#giveBack(slots); // the step may have run
+      if (this.#isStopping) await this.#giveBack(slots, this.#takes); // the step may have run
       else this.#free.unshift(...slots);
     }
   }
@@ -180,16 +180,16 @@ class Worker {
     this.#isStarting = true;
     while (this.#taken.length) {
       if (this.#wasBlocked) await briefly(this.#tick());
-      if (this.#isStopping) void this.#giveBack(this.#taken.splice(0).map(({ slot }) => slot));
+      if (this.#isStopping) void this.#giveBack(this.#taken.splice(0).map(({ slot }) => slot), this.#renewals);
       else void this.#handle(this.#taken.shift()!);
       await new Promise((resolve) => process.nextTick(resolve)); // until the handler waits for I/O; cheaper than a turn
     }
     this.#isStarting = false;
   }
 
-  /** "leave" would requeue these requests only after the slowest handler. */
-  async #giveBack(slots: string[]): Promise<void> {
-    const moves = [...slots].reverse().map((slot) => this.#renewals.command("lmove", slot, this.#queue, "LEFT", "RIGHT"));
+  /** "leave" would requeue these requests only after the slowest handler, and after the renewals that wait for replicas. */
+  async #giveBack(slots: string[], connection: Connection): Promise<void> {
+    const moves = [...slots].reverse().map((slot) => connection.command("lmove", slot, this.#queue, "LEFT", "RIGHT"));
     await briefly(Promise.all(moves));
     for (const slot of slots) this.#release(slot);
   }
