@@ -10,13 +10,14 @@ import pytest
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import Outcome
+from rmb_peer.durable.endings import Ending, ending_after_delivery
 from rmb_peer.durable.failed_copies import lacking
 from rmb_peer.durable.fetching import waiting_reports
 from rmb_peer.durable.lanes import report_queue
 from rmb_peer.durable.receiver import Receiver, Rules
 from rmb_peer.durable.transfer import Shared, Timing
 from rmb_peer.gateway.monitoring.held_back import sender_problems
-from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
+from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position, Record
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.keys import EXPIRY_CLOCK, lease_list
 from rmb_peer.queues.leasing.lease_upkeep import _SOURCE as WORKER_SCRIPT
@@ -100,6 +101,18 @@ async def test_the_worker_script_keeps_only_a_failed_one_way_message(site: Site,
     await work(site, "finish", entry, json.dumps({"ref": UID, "dst": "7", "err": error}))
     assert await site.redis.get(f"{keys.FAILED_PREFIX}7 {UID}") == (entry if one_way and error else None)
     assert not await site.letters()
+
+
+@pytest.mark.parametrize("step", ["finish", "retry"])
+async def test_a_timeout_that_overtakes_the_workers_error_is_still_a_failure(site: Site, step: str) -> None:
+    """After an outage of Redis, the sweep can run before the gateway has read the response."""
+    await site.receive(UID, one_way=True, wants_copy=True)
+    entry = await work(site, "take", 60)
+    await site.redis.set(EXPIRY_CLOCK, DAY_S + 60)
+    await work(site, step, entry, json.dumps({"ref": UID, "dst": "7", "err": {"code": 7, "message": "no stock"}}))
+    await site.local.reports.sweep(time.time() + DAY_S + 60)
+    ending = ending_after_delivery(Record(message=Message(one_way=True)), await take_report(site), is_received=True)
+    assert ending is Ending.INTERRUPTED
 
 
 @pytest.mark.parametrize("allowed_as", [(), ("@shops",)])
