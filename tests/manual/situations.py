@@ -471,9 +471,15 @@ async def a_request_is_being_handled(reader, code):
     reader.values["uid"] = (await request(reader, "never", ref="report-17")).uid
 
 
+async def journal_has_the_end(reader, message):
+    """The journal is written up to half a second after the caller has its result."""
+    await reader.repeat(f"rmb-peer where {message}")
+
+
 @before(r"^rmb-peer where", once=True)
 async def a_request_has_had_its_response(reader, code):
     reader.values["uid"] = (await request(reader, "echo", ref="my-reference")).uid
+    await journal_has_the_end(reader, "my-reference")
 
 
 @before(r"keys verify")
@@ -505,6 +511,8 @@ async def a_message_has_the_key(reader, code):
     await reader.bring_up("lisbon")
     options = "--delay 1d --wait delivered" if "cancel" in code else "--wait finished"
     await reader.run(f"rmb-peer send lisbon echo 7 --key {code.split()[-1]} {options}")
+    if "cancel" not in code:
+        await journal_has_the_end(reader, f"--site lisbon --key {code.split()[-1]}")
 
 
 @before(r"dead .*--site lisbon", source="rmb-peer dead")
