@@ -39,6 +39,12 @@ def _virtual_clock(monkeypatch):
     monkeypatch.setattr(connection, "time", SimpleNamespace(monotonic=lambda: now_s() + 1e-6))
 
 
+@pytest.fixture(autouse=True)
+def _seeded_ids(monkeypatch):
+    """A smaller id makes each frame a byte shorter, which changes the whole run."""
+    monkeypatch.setattr(connection, "secrets", SimpleNamespace(randbits=random.Random(0).getrandbits))
+
+
 class Link:
     """Each direction is one queue. `queue_s` is the longest wait in it."""
 
