@@ -55,6 +55,8 @@ async def _differing_output(relay, expected):
 
     causes = [_lasting_part(one["cause"]) for one in problems]
     async with aiohttp.request("GET", f"http://{admin}/page/events") as response:
+        if response.status == 503:  # the pages of earlier looks count as open until their next update
+            return await response.text()
         page = json.loads((await response.content.readline()).removeprefix(b"data: "))["problems"]
     if len(page) != len(causes) or not all(cause in "\n".join(page) for cause in causes):
         return page
