@@ -40,7 +40,6 @@ RECHECK_S = 5.0
 
 _UNBLOCK_S = 0.05  # CLIENT UNBLOCK is retried, because it may arrive just before the BLMOVE
 _PAUSE_S = 0.5
-_GIVE_BACK_S_MAX = 3.0
 _IS_STOPPING = pack(("EXISTS", keys.STOPPING))
 _TAKE_WHEN_FULL = KeyedScript(DESPITE_FULL + script_source("take_when_full.lua"))
 _KEEP_OLDEST = KeyedScript(f"""{DESPITE_FULL}
@@ -119,7 +118,6 @@ class RequestReader(ABC):
     async def _run(self) -> None:
         try:
             await self._fill()
-            await self._give_back_unconfirmed()
         except Exception as error:  # noqa: BLE001 - the workers raise it, instead of waiting forever
             for taken in self._free.values():
                 if not taken.done():
@@ -155,21 +153,11 @@ class RequestReader(ABC):
                     self._give(name, entry)
             await asyncio.sleep(0)  # the workers record their requests before the next move
 
-    async def _give_back_unconfirmed(self) -> None:
-        """At a stop, requeue what failed moves have left with free workers. A janitor would count it as an attempt."""
-        if names := [name for name in self._free if name in self._check_at_s]:
-            with contextlib.suppress(*AWAY):
-                async with asyncio.timeout(_GIVE_BACK_S_MAX):
-                    await self._give_back(names)
-
-    async def _give_back(self, names: list[str]) -> None:
+    async def _pause(self, names: list[str]) -> None:
+        """Put the requests in these lease lists back in order, and wait while the gateway stops."""
         await pipeline_despite_full(
             self._store, [("LMOVE", name, self._queue, "LEFT", "RIGHT") for name in names[::-1]]
         )
-
-    async def _pause(self, names: list[str]) -> None:
-        """Put the requests in these lease lists back in order, and wait while the gateway stops."""
-        await self._give_back(names)
         while await self._store.call(("EXISTS", keys.STOPPING)):
             if await is_set_within(self._stopping, _PAUSE_S):
                 return
