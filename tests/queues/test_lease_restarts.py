@@ -134,6 +134,12 @@ async def test_a_late_janitor_of_a_service_waits_and_extends_nothing(tmp_path, m
         assert await passes(Janitor(redis), redis, monkeypatch, [35, 5, 5, 5, 5]) == [{LEASE}] * 4 + [set()]
 
 
+async def test_a_new_worker_lets_the_others_reconnect_before_it_takes_their_requests(tmp_path, monkeypatch):
+    """It may have started just as Redis returned, before the gateway has extended the heartbeats."""
+    async with valkey(tmp_path, port=0) as (_, redis):
+        assert await passes(Janitor(redis, is_worker=True), redis, monkeypatch, [5] * 4) == [{LEASE}] * 3 + [set()]
+
+
 @pytest.mark.parametrize("pauses_s", [[10] * 6, [10, 5] * 5, [35] * 4])
 async def test_a_gateway_that_is_often_late_still_recovers_requests(tmp_path, monkeypatch, pauses_s):
     async with valkey(tmp_path, port=0) as (_, redis):
