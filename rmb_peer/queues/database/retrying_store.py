@@ -2,7 +2,9 @@
 
 import asyncio
 import logging
+import math
 import random
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar
@@ -57,11 +59,13 @@ class RetryingStore:
 
     Attributes:
         trouble: the error with which commands are currently failing; `None` while they succeed.
+        unavailable_at_s: the monotonic time at which a command last failed to reach Redis.
     """
 
     def __init__(self, store: StoreClient) -> None:
         """Wrap the Redis client `store` to retry its commands after transient errors; the caller closes it."""
         self.trouble: str | None = None
+        self.unavailable_at_s = -math.inf
         self._store = store
         self._waiting = 0
         """The number of calls that are currently being retried.
@@ -126,8 +130,10 @@ class RetryingStore:
         if not isinstance(error, _UNAVAILABLE + _TRANSIENT_CLASSES) and store_cause(error) not in _TRANSIENT_CAUSES:
             raise error
         reason = reason_of(error)
+        unavailable = isinstance(error, _UNAVAILABLE) and not isinstance(error, exceptions.AuthenticationError)
+        if unavailable:
+            self.unavailable_at_s = time.monotonic()
         if self.trouble is None:
-            unavailable = isinstance(error, _UNAVAILABLE) and not isinstance(error, exceptions.AuthenticationError)
             text = "Redis is unavailable, waiting for it" if unavailable else "Redis rejects commands, waiting for it"
             event(_LOG, logging.WARNING, text, reason=reason)
         self.trouble = reason
