@@ -59,7 +59,8 @@ class RetryingStore:
 
     Attributes:
         trouble: the error with which commands are currently failing; `None` while they succeed.
-        unavailable_at_s: the monotonic time at which a command last failed to reach Redis.
+        unavailable_at_s: the monotonic time at which a command last failed with a transient error, other than a
+            full Redis. A caller that waited after that error would keep the memory in use.
     """
 
     def __init__(self, store: StoreClient) -> None:
@@ -130,10 +131,10 @@ class RetryingStore:
         if not isinstance(error, _UNAVAILABLE + _TRANSIENT_CLASSES) and store_cause(error) not in _TRANSIENT_CAUSES:
             raise error
         reason = reason_of(error)
-        unavailable = isinstance(error, _UNAVAILABLE) and not isinstance(error, exceptions.AuthenticationError)
-        if unavailable:
+        if not isinstance(error, exceptions.OutOfMemoryError):
             self.unavailable_at_s = time.monotonic()
         if self.trouble is None:
+            unavailable = isinstance(error, _UNAVAILABLE) and not isinstance(error, exceptions.AuthenticationError)
             text = "Redis is unavailable, waiting for it" if unavailable else "Redis rejects commands, waiting for it"
             event(_LOG, logging.WARNING, text, reason=reason)
         self.trouble = reason
