@@ -1,6 +1,6 @@
 -- Records when the counter of evicted keys was last seen to change.
 -- KEYS: a key that never exists, the record. ARGV: the Unix time
--- Returns: the record's fields `any` and `expiring`
+-- Returns: the record's fields `any`, `expiring` and `count`
 local function field(section, name)
   local info = redis.pcall("INFO", section) -- the user may lack the permission
   return type(info) == "string" and string.match(info, "\n" .. name .. ":([%w-]+)") or "0"
@@ -12,4 +12,4 @@ if count ~= (redis.call("HGET", KEYS[2], "count") or "0") then
   redis.call("HSET", KEYS[2], "count", count)
   if count ~= "0" then redis.call("HSET", KEYS[2], only_expiring and "expiring" or "any", ARGV[1]) end -- 0: a restart
 end
-return redis.call("HMGET", KEYS[2], "any", "expiring")
+return redis.call("HMGET", KEYS[2], "any", "expiring", "count")
