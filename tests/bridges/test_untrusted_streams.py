@@ -8,6 +8,7 @@ import pytest
 from rmb_peer.bridges.core.requests import Reply
 from rmb_peer.bridges.nats.cursor import Cursor
 from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.runtime.status_causes import is_unchecked
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.scripted_streams import Author, SavedPositions, subscribed
 from tests.support.waiting import until
@@ -133,6 +134,7 @@ async def test_streams_of_one_subscription_do_not_mix_their_acknowledgements(nat
         author.add("plant.a")
     async with subscribed(nats, author, "plant.>") as follower:
         await until(lambda: follower.counts["stored"] == 900 or follower.counts["failed"])
+        await until(lambda: not is_unchecked(follower.last_error))  # that is cleared just after the count rises
         assert follower.last_error == ""
     assert len(await payloads(nats)) == 900
 
