@@ -429,12 +429,14 @@ async def test_services_take_turns_without_a_list_and_each_stops_alone(setup, ca
     async def pushes():
         return [(await site.redis.info("commandstats")).get("cmdstat_lpush") for site in setup.net.sites]
 
+    # Link first: if the gateway sees a worker's heartbeat before its announcement, it uses the list for a while.
+    linked = await setup.stack.enter_async_context(Connections(setup.far.store.url))
+    await until(lambda: linked.is_linked)
     await setup.forward("shared")
     await setup.serve(command="shared")
     first = setup.service
     await setup.serve(command="shared")
-    await until(lambda: first._connections.is_linked and setup.service._connections.is_linked)
-    assert first._connections.program is setup.service._connections.program
+    assert first._connections.program is setup.service._connections.program is linked.program
     before = await pushes()
     one, other = await setup.pair(), await setup.pair()
     first.stop()
