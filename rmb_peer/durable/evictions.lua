@@ -7,9 +7,11 @@ local function field(section, name)
 end
 
 local count, only_expiring = field("stats", "evicted_keys"), field("memory", "maxmemory_policy"):find("^volatile")
-if count ~= (redis.call("HGET", KEYS[2], "count") or "0") then
+local run, former = field("server", "run_id"), redis.call("HMGET", KEYS[2], "count", "run")
+local has_restarted = former[2] and former[2] ~= run -- the counter has then begun at 0 again
+if count ~= (former[1] or "0") or (has_restarted and count ~= "0") then
   redis.call("DEL", KEYS[1]) -- after a first write, Redis runs a script even if it is out of memory
-  redis.call("HSET", KEYS[2], "count", count)
+  redis.call("HSET", KEYS[2], "count", count, "run", run)
   if count ~= "0" then redis.call("HSET", KEYS[2], only_expiring and "expiring" or "any", ARGV[1]) end -- 0: a restart
 end
 return redis.call("HMGET", KEYS[2], "any", "expiring", "count")
