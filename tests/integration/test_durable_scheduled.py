@@ -141,10 +141,12 @@ async def test_a_worker_has_the_whole_keep_from_the_scheduled_time(net: Network)
 async def test_it_is_cancelled_before_it_travels(net: Network) -> None:
     a, b = net.sites
     await b.gateway.kill()
+    await a.gateway.stop()  # the last test's transfer may still be open, and would send without a probe
+    await a.gateway.start()
     await send(a, time.time() + 3000, receipt="accepted")
     await a.pop()
     assert await cancelled(a, "--command", "prices") == 0
-    assert (await a.pop())["err"]["code"] == 499
+    assert (await a.pop())["err"] == {"code": 499, "message": "cancelled; it was not delivered"}
 
 
 @pytest.mark.parametrize(
