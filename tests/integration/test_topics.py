@@ -325,6 +325,12 @@ async def test_own_subscriber_is_told_of_a_rollback_during_a_restart(net: Networ
     await publish(b, name, "neighbors again")
     await heard(b, 1, name)
     await heard(a, 2, name)
+
+    async def has_resent() -> bool:
+        run, _ = max(json.loads(await a.redis.hget(keys.TOPIC_BATCHES, name)))
+        return b"%d" % run in (await b.redis.hget(keys.TOPIC_GAPS, name) or b"")
+
+    await until(has_resent)  # or "2" may share a batch with the resent "1", and its loss is then a known limit
     copy = {key: await a.redis.dump(key) for key in await a.redis.keys("rmb:topics:*")}
     if restarts_after_copy:
         await a.gateway.stop()
