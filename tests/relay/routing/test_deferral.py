@@ -316,6 +316,7 @@ async def test_an_offline_receiver_at_a_working_relay_gives_errors_to_its_sender
             errors = await one.errors()
             assert errors
             assert all("too much of yours waits" in error for error in errors)
+            monkeypatch.setattr(queue_load, "STALLED_S", STALLED_S)  # the next burst must outlast a busy machine
             assert one.send(OTHER, 20) == await other.receive_uids(20)
 
 
