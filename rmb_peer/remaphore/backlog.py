@@ -10,6 +10,9 @@ from collections.abc import Awaitable
 from typing import TypeVar
 
 import nats.errors
+from nats.js import JetStreamContext
+from nats.js.api import ConsumerInfo
+from nats.js.manager import JetStreamManager
 
 from rmb_peer.transport.nats_client import UrlLoginClient, wait_for_call
 
@@ -62,3 +65,22 @@ class BacklogClient(UrlLoginClient):
                 self._backlog_at_s = time.monotonic()
                 self._pings_outstanding = 0
         await super()._process_msg(sid, subject, reply, data, headers)
+
+
+class BacklogContext(JetStreamContext):
+    """A JetStream context whose watchers also wait for the stored messages that are in transit.
+
+    nats-py reports the end of a backlog if no message is pending and none has arrived. But the server's response
+    can overtake the messages that it has just sent, so these count as pending here.
+    """
+
+    @property
+    def _jsm(self) -> JetStreamManager:
+        return self  # subscriptions ask this object for the state of their consumer
+
+    async def consumer_info(self, stream: str, consumer: str, timeout: float | None = None) -> ConsumerInfo:
+        """Return the state of a consumer, with the messages that it has sent added to `num_pending`."""
+        info: ConsumerInfo = await super().consumer_info(stream, consumer, timeout)
+        if info.delivered:
+            info.num_pending = (info.num_pending or 0) + info.delivered.consumer_seq
+        return info

@@ -23,7 +23,7 @@ from nats.js import JetStreamContext
 from nats.js.api import KeyValueConfig, StreamConfig
 from nats.js.kv import KeyValue
 
-from rmb_peer.remaphore.backlog import BACKLOG_S_MAX
+from rmb_peer.remaphore.backlog import BACKLOG_S_MAX, BacklogContext
 from rmb_peer.remaphore.core import durations, subjects
 from rmb_peer.remaphore.core.durations import NS_PER_S
 from rmb_peer.remaphore.core.settings import Settings
@@ -442,7 +442,8 @@ class DurableMessages:
         """
         client = self._connection.client
         name = self._has.name
-        patient = KeyValue(name, f"KV_{name}", f"$KV.{name}.", client.jetstream(timeout=BACKLOG_S_MAX), direct=False)
+        context = BacklogContext(client, timeout=BACKLOG_S_MAX)
+        patient = KeyValue(name, f"KV_{name}", f"$KV.{name}.", context, direct=False)
         watching = patient.watch(subjects.kept_filter(on_subject, uuid), inactive_threshold=WATCHER_IDLE_S)
         try:
             watcher = await ask(self._connection, client.behind_backlog(watching, 2 * JETSTREAM_S))  # two requests

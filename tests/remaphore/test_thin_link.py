@@ -7,8 +7,12 @@ import nats.errors
 import pytest
 from nats.js.client import JetStreamContext
 from nats.js.kv import KeyValue
+from nats.js.manager import JetStreamManager
 
 from rmb_peer.remaphore import durable, links, timeouts
+from rmb_peer.remaphore.core.filters import Filter
+from rmb_peer.remaphore.core.quorum import Quorum, group
+from rmb_peer.remaphore.waiting import WaitOptions, wait
 from tests.remaphore.test_durable import site as site
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import until
@@ -26,13 +30,13 @@ class ThinLink(TcpProxy):
         return b""
 
 
-@pytest.mark.parametrize("is_overtaken", [False, True])
-async def test_stored_messages_may_take_longer_than_a_response_or_a_pong(site, monkeypatch, is_overtaken):
-    """If the consumer's state overtakes the messages, the receiver starts early, and its claims wait instead."""
+@pytest.mark.parametrize("starts_early", [False, True])
+async def test_stored_messages_may_take_longer_than_a_response_or_a_pong(site, monkeypatch, starts_early):
+    """If the receiver is ready before the messages arrive, its claims wait instead."""
     consumer_info = JetStreamContext.PushSubscription.consumer_info
 
     async def in_chosen_order(subscription):
-        if is_overtaken:
+        if starts_early:
             return SimpleNamespace(num_pending=0)
         await until(lambda: subscription.delivered)
         return await consumer_info(subscription)
@@ -44,6 +48,22 @@ async def test_stored_messages_may_take_longer_than_a_response_or_a_pong(site, m
         await site.receive_one()
     assert list(map(int, site.ran())) == [0]
     assert not [line for line in site.log if "Connection lost" in str(line)]
+
+
+async def test_a_wait_without_time_counts_a_stored_signal_that_is_still_in_transit(site, monkeypatch):
+    """The server's response that nothing is pending can overtake the messages that it has just sent."""
+
+    async def all_sent(*_):
+        return SimpleNamespace(num_pending=0, delivered=SimpleNamespace(consumer_seq=1))
+
+    monkeypatch.setattr(JetStreamManager, "consumer_info", all_sent)
+    monkeypatch.setattr(timeouts.RunDeadlines, "left_s", lambda *_, **__: 0)
+    await site.send("1" * 3000)
+    settings = site.nodes.settings("b")
+    quorum = Quorum(group(settings, b"**", ()), "all", None)
+    what = WaitOptions(settings, Filter(b"b", b"id"), "remaphore.all", quorum, 0, 0)
+    async with ThinLink(int(site.url.rpartition(":")[2])) as link:
+        assert await wait(what, links.Dialer([f"nats://127.0.0.1:{link.port}"], ""), site.notes) == 0
 
 
 async def test_a_silent_server_still_times_out(site, monkeypatch):
