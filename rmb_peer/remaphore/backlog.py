@@ -19,7 +19,7 @@ from rmb_peer.transport.nats_client import UrlLoginClient, wait_for_call
 BACKLOG_S_MAX = 300.0
 """Maximum seconds for which the start of a watcher waits behind stored messages."""
 
-_PAUSE_S_MAX = 5.0
+PAUSE_S_MAX = 5.0
 """Seconds without a stored message after which a backlog counts as stalled."""
 
 T = TypeVar("T")
@@ -34,7 +34,7 @@ class BacklogClient(UrlLoginClient):
     @property
     def is_in_backlog(self) -> bool:
         """Whether a stored message has just arrived that was not the last one."""
-        return self._has_more and time.monotonic() < self._backlog_at_s + _PAUSE_S_MAX
+        return self._has_more and time.monotonic() < self._backlog_at_s + PAUSE_S_MAX
 
     @property
     def has_seen_backlog(self) -> bool:

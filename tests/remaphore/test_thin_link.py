@@ -10,6 +10,7 @@ from nats.js.kv import KeyValue
 from nats.js.manager import JetStreamManager
 
 from rmb_peer.remaphore import durable, links, timeouts
+from rmb_peer.remaphore.backlog import BacklogClient
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.quorum import Quorum, group
 from rmb_peer.remaphore.waiting import WaitOptions, wait
@@ -64,6 +65,23 @@ async def test_a_wait_without_time_counts_a_stored_signal_that_is_still_in_trans
     what = WaitOptions(settings, Filter(b"b", b"id"), "remaphore.all", quorum, 0, 0)
     async with ThinLink(int(site.url.rpartition(":")[2])) as link:
         assert await wait(what, links.Dialer([f"nats://127.0.0.1:{link.port}"], ""), site.notes) == 0
+
+
+async def test_a_receiver_starts_although_its_whole_backlog_was_lost(site, monkeypatch):
+    """A leaf node can lose its link meanwhile. nats-py notices a gap only after a first message."""
+    process = BacklogClient._process_msg
+
+    async def loses_stored(client, sid, subject, reply, data, headers):
+        if not reply.startswith(b"$JS.ACK."):
+            await process(client, sid, subject, reply, data, headers)
+
+    monkeypatch.setattr(BacklogClient, "_process_msg", loses_stored)
+    await site.send("1")
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(site.receive_one())
+        await until(lambda: "Ready" in site.log)
+        await site.send("2")
+    assert site.ran() == ["1"]
 
 
 async def test_a_silent_server_still_times_out(site, monkeypatch):
