@@ -81,9 +81,7 @@ class _Barrier:
         while True:
             await self._changed.wait()
             self._changed.clear()
-            for message in sorted(self._arrived, key=lambda message: message.time_ns):
-                self._count(this_round, message)
-            self._arrived.clear()
+            self._count_arrived(this_round)
             if self._what.quorum.reached:
                 break
             if self._stop.is_set():
@@ -91,6 +89,11 @@ class _Barrier:
         if self._what.name:
             record = this_round.record(self._members)
             await self.listener.confirmed(self._stop, DurableMessages.replace_claim, *self._claim, record)
+
+    def count_despite_backlog(self) -> None:
+        """Count what has arrived before `run` could start. A named barrier cannot, because it lacks the round."""
+        if not self._what.name:
+            self._count_arrived(Round(None, self._began_ns))
 
     async def _next_round(self) -> Round:
         record = None
@@ -100,6 +103,11 @@ class _Barrier:
             return Round(record, self._began_ns, self._what.retention_ns)
         except ValueError:
             raise LinkError(f"the record of barrier {self._what.name} is damaged: use another --name") from None
+
+    def _count_arrived(self, this_round: Round) -> None:
+        for message in sorted(self._arrived, key=lambda message: message.time_ns):
+            self._count(this_round, message)
+        self._arrived.clear()
 
     def _count(self, this_round: Round, message: Message) -> None:
         sender = self._members[message.sender].destination
@@ -131,6 +139,9 @@ async def wait(what: WaitOptions, dialer: Dialer, notes: StderrWriter) -> int:
     counting = asyncio.ensure_future(barrier.run())
     try:
         if not await until_ready(barrier.listener, listening, deadlines.connect_s):
+            barrier.count_despite_backlog()
+            if quorum.reached:
+                return 0
             notes.say(barrier.listener.why_not_ready)
             return 1
         left_s = deadlines.left_s(is_named=bool(what.name))

@@ -31,6 +31,13 @@ class ThinLink(TcpProxy):
         return b""
 
 
+async def wait_for_a(site, url, name=""):
+    settings = site.nodes.settings("b")
+    quorum = Quorum(group(settings, b"**", ()), "all", None)
+    what = WaitOptions(settings, Filter(b"b", b"id"), "remaphore.all", quorum, 0, 0, name=name)
+    return await wait(what, links.Dialer([url], ""), site.notes)
+
+
 @pytest.mark.parametrize("starts_early", [False, True])
 async def test_stored_messages_may_take_longer_than_a_response_or_a_pong(site, monkeypatch, starts_early):
     """If the receiver is ready before the messages arrive, its claims wait instead."""
@@ -60,11 +67,27 @@ async def test_a_wait_without_time_counts_a_stored_signal_that_is_still_in_trans
     monkeypatch.setattr(JetStreamManager, "consumer_info", all_sent)
     monkeypatch.setattr(timeouts.RunDeadlines, "left_s", lambda *_, **__: 0)
     await site.send("1" * 3000)
-    settings = site.nodes.settings("b")
-    quorum = Quorum(group(settings, b"**", ()), "all", None)
-    what = WaitOptions(settings, Filter(b"b", b"id"), "remaphore.all", quorum, 0, 0)
     async with ThinLink(int(site.url.rpartition(":")[2])) as link:
-        assert await wait(what, links.Dialer([f"nats://127.0.0.1:{link.port}"], ""), site.notes) == 0
+        assert await wait_for_a(site, f"nats://127.0.0.1:{link.port}") == 0
+
+
+@pytest.mark.parametrize(("name", "payloads", "exit_code"), [("", ["1"], 0), ("", [], 1), ("job", ["1"], 1)])
+async def test_a_wait_that_times_out_in_the_backlog_counts_what_has_arrived(
+    site, monkeypatch, name, payloads, exit_code
+):
+    """A named wait needs the whole backlog, which tells it the round of each signal."""
+    follow = durable.DurableMessages.follow
+    has_arrived = asyncio.Event()
+
+    async def times_out(*_):
+        await has_arrived.wait()
+        return False
+
+    monkeypatch.setattr(durable.DurableMessages, "follow", lambda *arguments: follow(*arguments[:-1], has_arrived))
+    monkeypatch.setattr("rmb_peer.remaphore.waiting.until_ready", times_out)
+    await site.send(*payloads)
+    assert await wait_for_a(site, site.url, name) == exit_code
+    assert ("stored messages did not arrive in time" in str(site.log)) == bool(exit_code)
 
 
 async def test_a_receiver_starts_although_its_whole_backlog_was_lost(site, monkeypatch):
