@@ -30,11 +30,11 @@ pytest.register_assert_rewrite(
 )
 
 # No deadline and no complaint about slow data: a loaded machine must not turn a slow example into a failure. The blob
-# that a failure prints replays exactly that example.
+# that a failure prints replays exactly that example. Each test has a fixed seed, except in the profile `thorough`.
 settings.register_profile(
-    "rmb", max_examples=40, deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
+    "thorough", max_examples=400, deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
 )
-settings.register_profile("thorough", settings.get_profile("rmb"), max_examples=400)
+settings.register_profile("rmb", settings.get_profile("thorough"), max_examples=40, derandomize=True)
 settings.load_profile("rmb")
 
 
