@@ -193,7 +193,8 @@ async def test_handlers_of_a_peer_that_is_gone_end(monkeypatch):
         asking = asyncio.create_task(one.links.ask(2, "hold", timeout_s=NEVER_S))
         await until(lambda: two.links._current and two.links._current[1].in_flight)
         two.links._current[1].of.connection.close("enough")
-        with pytest.raises(NoDirectLink, match="enough"):
+        # QUIC does not guarantee that the reason arrives. Without it, the peer sees a reset.
+        with pytest.raises(NoDirectLink, match=r"enough|ConnectionLost\(Reset\)"):
             await asking
         async with asyncio.timeout(PATIENCE_S):
             await ended.wait()

@@ -417,9 +417,20 @@ async def key_rotation(net, shop):
         await shop.run("keys", "rotate", "--mnemonic-file", shop.root_key, "--out", file)
         return file
 
+    async def office_knows_key():
+        try:
+            await shop.run("call", net.office.known_as, "who", text(), "--timeout", PATIENCE_S)
+        except CommandFailed as error:
+            if "error 104" not in str(error):
+                raise
+            return False
+        return True
+
     shop.flags = ("--mnemonic-file", await rotate())
     await shop.stop()
     await shop.start()
+    if len(net.relays) > 1:  # the office may ask a relay that has not copied the new key yet
+        await until_slowly(office_knows_key)
     await calls_work(net, shop)
     yield
     with pytest.raises(CommandFailed, match=REMOVED):
