@@ -23,7 +23,7 @@ from nats.js import JetStreamContext
 from nats.js.api import KeyValueConfig, StreamConfig
 from nats.js.kv import KeyValue
 
-from rmb_peer.remaphore.backlog import BACKLOG_S_MAX, PAUSE_S_MAX, BacklogContext
+from rmb_peer.remaphore.backlog import BACKLOG_S_MAX, BacklogContext
 from rmb_peer.remaphore.core import durations, subjects
 from rmb_peer.remaphore.core.durations import NS_PER_S
 from rmb_peer.remaphore.core.settings import Settings
@@ -452,7 +452,7 @@ class DurableMessages:
             kind = Lost if client.has_seen_backlog else Unanswered
             raise kind(f"{error}: {advice}") from None
         # nats-py notices lost messages only after one has arrived.
-        none_arrived = asyncio.get_running_loop().call_later(PAUSE_S_MAX, caught_up.set)
+        none_arrived = asyncio.get_running_loop().call_later(context.first_message_s, caught_up.set)
         while True:
             entry = await self._connection.or_lost(anext(watcher))
             none_arrived.cancel()

@@ -9,14 +9,14 @@ from nats.js.client import JetStreamContext
 from nats.js.kv import KeyValue
 from nats.js.manager import JetStreamManager
 
-from rmb_peer.remaphore import durable, links, timeouts
+from rmb_peer.remaphore import backlog, durable, links, timeouts
 from rmb_peer.remaphore.backlog import BacklogClient
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.quorum import Quorum, group
 from rmb_peer.remaphore.waiting import WaitOptions, wait
 from tests.remaphore.test_durable import site as site
 from tests.support.tcp_proxy import TcpProxy
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -58,13 +58,18 @@ async def test_stored_messages_may_take_longer_than_a_response_or_a_pong(site, m
     assert not [line for line in site.log if "Connection lost" in str(line)]
 
 
-async def test_a_wait_without_time_counts_a_stored_signal_that_is_still_in_transit(site, monkeypatch):
+def report_one_message(monkeypatch, *, is_sent):
+    async def consumer_info(*_):
+        return SimpleNamespace(num_pending=int(not is_sent), delivered=SimpleNamespace(consumer_seq=int(is_sent)))
+
+    monkeypatch.setattr(JetStreamManager, "consumer_info", consumer_info)
+
+
+@pytest.mark.parametrize(("is_sent", "limit"), [(True, "_IN_TRANSIT_S_MAX"), (False, "_PAUSE_S_MAX")])
+async def test_a_wait_without_time_counts_a_stored_signal_that_is_still_in_transit(site, monkeypatch, is_sent, limit):
     """The server's response that nothing is pending can overtake the messages that it has just sent."""
-
-    async def all_sent(*_):
-        return SimpleNamespace(num_pending=0, delivered=SimpleNamespace(consumer_seq=1))
-
-    monkeypatch.setattr(JetStreamManager, "consumer_info", all_sent)
+    report_one_message(monkeypatch, is_sent=is_sent)
+    monkeypatch.setattr(backlog, limit, NEVER_S)
     monkeypatch.setattr(timeouts.RunDeadlines, "left_s", lambda *_, **__: 0)
     await site.send("1" * 3000)
     async with ThinLink(int(site.url.rpartition(":")[2])) as link:
@@ -90,19 +95,25 @@ async def test_a_wait_that_times_out_in_the_backlog_counts_what_has_arrived(
     assert ("stored messages did not arrive in time" in str(site.log)) == bool(exit_code)
 
 
-async def test_a_receiver_starts_although_its_whole_backlog_was_lost(site, monkeypatch):
+@pytest.mark.parametrize(("is_sent", "ready_s"), [(True, 4), (False, PATIENCE_S)])
+async def test_a_receiver_starts_although_its_whole_backlog_was_lost(site, monkeypatch, is_sent, ready_s):
     """A leaf node can lose its link meanwhile. nats-py notices a gap only after a first message."""
     process = BacklogClient._process_msg
+    lost = []
 
     async def loses_stored(client, sid, subject, reply, data, headers):
-        if not reply.startswith(b"$JS.ACK."):
+        if reply.startswith(b"$JS.ACK."):
+            lost.append(subject)
+        else:
             await process(client, sid, subject, reply, data, headers)
 
     monkeypatch.setattr(BacklogClient, "_process_msg", loses_stored)
+    report_one_message(monkeypatch, is_sent=is_sent)
     await site.send("1")
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(site.receive_one())
-        await until(lambda: "Ready" in site.log)
+        await until(lambda: lost)
+        await until(lambda: "Ready" in site.log, ready_s)  # a short `-t` must leave time for live messages
         await site.send("2")
     assert site.ran() == ["1"]
 
