@@ -19,7 +19,7 @@ from rmb_peer.transport.nats_client import UrlLoginClient, wait_for_call
 BACKLOG_S_MAX = 300.0
 """Maximum seconds for which the start of a watcher waits behind stored messages."""
 
-_IN_TRANSIT_S_MAX = 0.5
+IN_TRANSIT_S_MAX = 0.5
 """Seconds for which a start waits if the server has already sent all stored messages. The shortest `-t` allows 1 s."""
 
 _PAUSE_S_MAX = 5.0
@@ -77,12 +77,8 @@ class BacklogContext(JetStreamContext):
     can overtake the messages that it has just sent, so these count as pending here.
     """
 
-    _has_sent_all = False
-
-    @property
-    def first_message_s(self) -> float:
-        """The seconds after which a watcher should start without its first stored message."""
-        return _IN_TRANSIT_S_MAX if self._has_sent_all else _PAUSE_S_MAX
+    has_sent_all = False
+    """Whether the server's last response said that no message was pending."""
 
     @property
     def _jsm(self) -> JetStreamManager:
@@ -91,7 +87,7 @@ class BacklogContext(JetStreamContext):
     async def consumer_info(self, stream: str, consumer: str, timeout: float | None = None) -> ConsumerInfo:
         """Return the state of a consumer, with the messages that it has sent added to `num_pending`."""
         info: ConsumerInfo = await super().consumer_info(stream, consumer, timeout)
-        self._has_sent_all = not info.num_pending
+        self.has_sent_all = not info.num_pending
         if info.delivered:
             info.num_pending = (info.num_pending or 0) + info.delivered.consumer_seq
         return info

@@ -23,7 +23,7 @@ from nats.js import JetStreamContext
 from nats.js.api import KeyValueConfig, StreamConfig
 from nats.js.kv import KeyValue
 
-from rmb_peer.remaphore.backlog import BACKLOG_S_MAX, BacklogContext
+from rmb_peer.remaphore.backlog import BACKLOG_S_MAX, IN_TRANSIT_S_MAX, BacklogContext
 from rmb_peer.remaphore.core import durations, subjects
 from rmb_peer.remaphore.core.durations import NS_PER_S
 from rmb_peer.remaphore.core.settings import Settings
@@ -435,7 +435,7 @@ class DurableMessages:
             on_subject: the receiver's subject.
             uuid: the id that a message must carry (`-u`); empty matches all messages.
             handle: receives the bytes and the time the server stored them (Unix nanoseconds); must not raise.
-            caught_up: set once all previously stored messages have been delivered, or if the first does not arrive.
+            caught_up: set once all previously stored messages have been delivered, or were sent but do not arrive.
 
         Raises:
             LinkError, Lost: see `ask`.
@@ -452,7 +452,9 @@ class DurableMessages:
             kind = Lost if client.has_seen_backlog else Unanswered
             raise kind(f"{error}: {advice}") from None
         # nats-py notices lost messages only after one has arrived.
-        none_arrived = asyncio.get_running_loop().call_later(context.first_message_s, caught_up.set)
+        none_arrived = asyncio.get_running_loop().call_later(IN_TRANSIT_S_MAX, caught_up.set)
+        if not context.has_sent_all:  # a pending message may take long on a thin link
+            none_arrived.cancel()
         while True:
             entry = await self._connection.or_lost(anext(watcher))
             none_arrived.cancel()

@@ -16,7 +16,7 @@ from rmb_peer.remaphore.core.quorum import Quorum, group
 from rmb_peer.remaphore.waiting import WaitOptions, wait
 from tests.remaphore.test_durable import site as site
 from tests.support.tcp_proxy import TcpProxy
-from tests.support.waiting import NEVER_S, PATIENCE_S, until
+from tests.support.waiting import NEVER_S, until
 
 pytestmark = pytest.mark.slow
 
@@ -65,11 +65,12 @@ def report_one_message(monkeypatch, *, is_sent):
     monkeypatch.setattr(JetStreamManager, "consumer_info", consumer_info)
 
 
-@pytest.mark.parametrize(("is_sent", "limit"), [(True, "_IN_TRANSIT_S_MAX"), (False, "_PAUSE_S_MAX")])
-async def test_a_wait_without_time_counts_a_stored_signal_that_is_still_in_transit(site, monkeypatch, is_sent, limit):
+@pytest.mark.parametrize("is_sent", [True, False])
+async def test_a_wait_without_time_counts_a_stored_signal_that_is_still_in_transit(site, monkeypatch, is_sent):
     """The server's response that nothing is pending can overtake the messages that it has just sent."""
     report_one_message(monkeypatch, is_sent=is_sent)
-    monkeypatch.setattr(backlog, limit, NEVER_S)
+    monkeypatch.setattr(backlog, "_PAUSE_S_MAX", 0)
+    monkeypatch.setattr(durable, "IN_TRANSIT_S_MAX", NEVER_S if is_sent else 0)  # pending: no limit
     monkeypatch.setattr(timeouts.RunDeadlines, "left_s", lambda *_, **__: 0)
     await site.send("1" * 3000)
     async with ThinLink(int(site.url.rpartition(":")[2])) as link:
@@ -95,8 +96,7 @@ async def test_a_wait_that_times_out_in_the_backlog_counts_what_has_arrived(
     assert ("stored messages did not arrive in time" in str(site.log)) == bool(exit_code)
 
 
-@pytest.mark.parametrize(("is_sent", "ready_s"), [(True, 4), (False, PATIENCE_S)])
-async def test_a_receiver_starts_although_its_whole_backlog_was_lost(site, monkeypatch, is_sent, ready_s):
+async def test_a_receiver_starts_although_its_whole_backlog_was_lost(site, monkeypatch):
     """A leaf node can lose its link meanwhile. nats-py notices a gap only after a first message."""
     process = BacklogClient._process_msg
     lost = []
@@ -108,12 +108,12 @@ async def test_a_receiver_starts_although_its_whole_backlog_was_lost(site, monke
             await process(client, sid, subject, reply, data, headers)
 
     monkeypatch.setattr(BacklogClient, "_process_msg", loses_stored)
-    report_one_message(monkeypatch, is_sent=is_sent)
+    report_one_message(monkeypatch, is_sent=True)
     await site.send("1")
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(site.receive_one())
         await until(lambda: lost)
-        await until(lambda: "Ready" in site.log, ready_s)  # a short `-t` must leave time for live messages
+        await until(lambda: "Ready" in site.log, timeout_s=4)  # a short `-t` must leave time for live messages
         await site.send("2")
     assert site.ran() == ["1"]
 
