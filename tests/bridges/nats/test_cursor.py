@@ -24,10 +24,14 @@ async def nats(tmp_path):
 
 
 async def publish(connection, subject, payload=b"", headers=()):
+    """Return once the stream has stored the message. A flush would prove only that the server has read it."""
     client = await connection.client()
     block = serialize(headers)
-    await client.write(hpub_cmd(subject, "", block, payload) if block else pub_cmd(subject, "", payload))
-    await client.flush()
+    inbox = client.new_inbox()
+    acknowledgements = await client.subscribe(inbox)
+    await client.write(hpub_cmd(subject, inbox, block, payload) if block else pub_cmd(subject, inbox, payload))
+    assert b'"error"' not in (await acknowledgements.next_msg(PATIENCE_S)).data
+    await acknowledgements.unsubscribe()
 
 
 async def read_all(cursor, bytes_max=1 << 20):
