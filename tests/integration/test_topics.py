@@ -66,7 +66,8 @@ async def test_who_comes_late(net: Network) -> None:
     await joined(a, b, topic="late")
     await publish(a, "late", "1", "2", "3")
     await publish(b, "late", "4")
-    assert len(await heard(a, 4)) == 4
+    for place in (a, b):  # a message that is still on its way would be new to c, not earlier
+        assert len(await heard(place, 4)) == 4
     await subscribe(c, "late", "last", last=2, authors=frozenset((a.twin,)))
     await subscribe(c, "late", "none")
     assert [text for _, _, text in await heard(c, 2, "last")] == ["2", "3"]
