@@ -111,6 +111,22 @@ async def test_a_stopping_publisher_gives_that_as_the_reason(pair):
         await asyncio.gather(source.server.answer(2, question), source.server.close())
 
 
+async def test_keys_of_a_bucket_that_is_recreated_meanwhile_are_not_listed_as_the_former_ones(pair, monkeypatch):
+    source, _ = pair
+    await write(source, [0])
+    stream_facts = key_server.stream_facts
+
+    async def query_and_recreate(*arguments):
+        facts = await stream_facts(*arguments)
+        await recreate(source)
+        return facts
+
+    monkeypatch.setattr(key_server, "stream_facts", query_and_recreate)
+    question = MessagesRequest(NETWORK, source.author, ("s.>",), "S", keys=True)
+    with pytest.raises(OriginAway, match="was recreated"):
+        await source.server.answer(2, question.to_bytes())
+
+
 @pytest.mark.parametrize("kept", [0, 1])
 async def test_messages_that_expired_unread_stay_in_the_status(pair, caplog, kept):
     source, target = pair

@@ -15,6 +15,7 @@ from rmb_peer.bridges.messages.publications import PublicationChecks
 from rmb_peer.bridges.messages.sources import LOOPS
 from rmb_peer.bridges.messages.stream_commands import rewind, skip
 from rmb_peer.bridges.nats.cursor import StreamGone
+from rmb_peer.bridges.nats.history import History
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.bridges import NETWORK, sides
@@ -141,6 +142,28 @@ async def test_a_restore_is_noticed_after_reading_a_holder(tmp_path, knows_bookm
                 a.reachable = True
                 await write(a, [20])
                 await holds(c, range(21))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("retention", ["limits", "workqueue"])
+async def test_a_stream_that_is_recreated_while_it_is_opened_is_read_from_its_beginning(pair, monkeypatch, retention):
+    a, b = pair
+    await recreate(a, retention=retention)
+    await write(a, range(3))
+    async with b.following(a, "s.>"):
+        await holds(b, range(3))
+    resume = History.resume
+
+    async def resume_and_recreate(history, position):
+        monkeypatch.setattr(History, "resume", resume)
+        resumed = await resume(history, position)
+        await recreate(a, retention=retention)
+        await write(a, range(3, 8))
+        return resumed
+
+    monkeypatch.setattr(History, "resume", resume_and_recreate)
+    async with b.following(a, "s.>"):
+        await holds(b, range(8))
 
 
 @pytest.mark.slow

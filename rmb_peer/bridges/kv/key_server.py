@@ -9,7 +9,7 @@ from rmb_peer.bridges.messages.sources import OwnStream
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
 from rmb_peer.bridges.nats.stamps import message_at
-from rmb_peer.bridges.nats.stream import stream_facts
+from rmb_peer.bridges.nats.stream import check_not_recreated, stream_facts
 
 if TYPE_CHECKING:
     from nacl.signing import SigningKey
@@ -43,6 +43,7 @@ async def answer_keys(
     ]
     records = OwnStream(question.network, key, facts).records(messages) if question.key_value else []
     first = 0 if more else await _first_kept(connection, facts.name)
+    await check_not_recreated(connection, facts)
     page = KeyPage(filters, revisions, facts.last, more, first, is_confirmed=not more and missed is None)
     return Reply(facts.name, facts.incarnation_ns, first=page.first, records=records, keys=page)
 

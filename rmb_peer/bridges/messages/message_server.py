@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import takewhile
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from rmb_peer.bridges.configuration.subscription import Publication as Publication
 from rmb_peer.bridges.core.pacing import Batching
@@ -33,7 +33,7 @@ from rmb_peer.bridges.nats.cursor import Cursor, StreamGone, StreamMessage
 from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.history import History
 from rmb_peer.bridges.nats.peeker import Peeker, reader
-from rmb_peer.bridges.nats.stream import Holes, stream_facts, streams_with
+from rmb_peer.bridges.nats.stream import Holes, StreamFacts, check_not_recreated, stream_facts, streams_with
 from rmb_peer.bridges.state.positions import Positions
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.errors import PeerError
@@ -74,6 +74,14 @@ class _Moved(Exception):
 
     def __init__(self, position: Position) -> None:
         self.position = position
+
+
+class _Reading(NamedTuple):
+    """An unopened reader, the converter of its messages, and the stream in which its position was looked up."""
+
+    source: Source
+    cursor: Cursor | Peeker
+    facts: StreamFacts
 
 
 @dataclass
@@ -466,11 +474,12 @@ class MessageServer:
         if isinstance(flow.source, MirroredStream) and flow.source.is_outdated:
             await flow.close()
         if flow.cursor is None or flow.source is None:
-            flow.source, cursor = await (
+            flow.source, cursor, facts = await (
                 self._open_published if question.author == self.author else self._open_mirrored
             )(flow, question)
             try:
                 await cursor.open()
+                await check_not_recreated(self._connection, facts)
             except BaseException:
                 await cursor.close()
                 raise
@@ -498,7 +507,7 @@ class MessageServer:
 
         return current
 
-    async def _open_published(self, flow: _Flow, question: MessagesRequest) -> tuple[Source, Cursor | Peeker]:
+    async def _open_published(self, flow: _Flow, question: MessagesRequest) -> _Reading:
         """Open a stream that this bridge publishes, at the position that a subscriber requested.
 
         Return an object that turns the stream's messages into signed records, and a cursor that reads them. Raise
@@ -521,12 +530,12 @@ class MessageServer:
         cursor = reader(self._connection, facts, flow.filters, flow.through)
         if isinstance(cursor, Peeker):
             cursor.caught_up_ns = position.time_ns or facts.incarnation_ns
-        return source, cursor
+        return _Reading(source, cursor, facts)
 
     async def _transforms(self, stream: str) -> bool:
         return "subject_transform" in (await self._connection.api(f"STREAM.INFO.{stream}"))["config"]
 
-    async def _open_mirrored(self, flow: _Flow, question: MessagesRequest) -> tuple[Source, Cursor | Peeker]:
+    async def _open_mirrored(self, flow: _Flow, question: MessagesRequest) -> _Reading:
         """Open the local replica of another site's NATS stream, to serve the subscriber's request `question`.
 
         Return a converter that restores the messages to the form that their author signed, and a reader that starts at
@@ -562,7 +571,8 @@ class MessageServer:
             same = question.incarnation_ns in (0, position().incarnation_ns)
             flow.through = question.after if same else 0
             time_ns = (question.after_time_ns or 0) if same else 0
-            return MirroredStream(question.author, stream, flow.through, position, flow.filters, time_ns), read_after(0)
+            mirrored = MirroredStream(question.author, stream, flow.through, position, flow.filters, time_ns)
+            return _Reading(mirrored, read_after(0), facts)
         # The end of a chain takes `new` from here. A mirror that is behind would make old messages count as new.
         if question.start_sequence == NEW.sequence:
             if any(follower.last_error for follower in followers):
@@ -576,7 +586,7 @@ class MessageServer:
         source.place = replace(place, sequence=max(place.sequence, facts.first - 1 if facts.first else facts.last))
         source.removed = source.place.sequence - place.sequence
         flow.through = source.place.sequence
-        return source, read_after(flow.through)
+        return _Reading(source, read_after(flow.through), facts)
 
     async def close(self) -> None:
         """Close the stream cursors that are kept open between subscribers' requests."""

@@ -54,6 +54,14 @@ async def dated_facts(connection: NatsConnection, name: str) -> tuple[StreamFact
     return StreamFacts(name, created_ns, first, state["last_seq"], response["config"]["retention"]), state["last_ts"]
 
 
+async def check_not_recreated(connection: NatsConnection, facts: StreamFacts) -> None:
+    """Raise `StreamGone` if the stream was recreated since `facts` were queried. Later requests may have read the new
+    stream, in which the same sequences name other messages.
+    """
+    if (await stream_facts(connection, facts.name)).incarnation_ns != facts.incarnation_ns:
+        raise StreamGone(f"stream {facts.name} was recreated")
+
+
 async def removed_after(connection: NatsConnection, name: str, sequence: int) -> int:
     """Return at most how many of a stream's messages after `sequence` it no longer has."""
     return _removed_after((await connection.api(f"STREAM.INFO.{name}"))["state"], sequence)
