@@ -14,8 +14,8 @@ from rmb_peer.bridges.messages.message_server import ALIKE_FLOWS_MAX, Publicatio
 from rmb_peer.bridges.messages.publications import PublicationChecks
 from rmb_peer.bridges.messages.sources import LOOPS
 from rmb_peer.bridges.messages.stream_commands import rewind, skip
-from rmb_peer.bridges.nats.cursor import StreamGone
-from rmb_peer.bridges.nats.history import History
+from rmb_peer.bridges.nats.cursor import Cursor, StreamGone
+from rmb_peer.bridges.nats.peeker import Peeker
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.bridges import NETWORK, sides
@@ -145,23 +145,29 @@ async def test_a_restore_is_noticed_after_reading_a_holder(tmp_path, knows_bookm
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("retention", ["limits", "workqueue"])
-async def test_a_stream_that_is_recreated_while_it_is_opened_is_read_from_its_beginning(pair, monkeypatch, retention):
+@pytest.mark.parametrize(
+    ("retention", "reader", "step"),
+    [("limits", Cursor, "open"), ("workqueue", Peeker, "open"), ("workqueue", Peeker, "_next")],
+)
+async def test_a_stream_that_is_recreated_between_two_requests_is_read_from_its_beginning(
+    pair, monkeypatch, retention, reader, step
+):
     a, b = pair
     await recreate(a, retention=retention)
     await write(a, range(3))
     async with b.following(a, "s.>"):
         await holds(b, range(3))
-    resume = History.resume
+    await write(a, [99])  # deleted with the stream, but a reason to fetch a message
+    original = getattr(reader, step)
 
-    async def resume_and_recreate(history, position):
-        monkeypatch.setattr(History, "resume", resume)
-        resumed = await resume(history, position)
-        await recreate(a, retention=retention)
-        await write(a, range(3, 8))
-        return resumed
+    async def after_recreation(self, *arguments):
+        if self._connection is a.connection:
+            monkeypatch.setattr(reader, step, original)
+            await recreate(a, retention=retention)
+            await write(a, range(3, 8))
+        return await original(self, *arguments)
 
-    monkeypatch.setattr(History, "resume", resume_and_recreate)
+    monkeypatch.setattr(reader, step, after_recreation)
     async with b.following(a, "s.>"):
         await holds(b, range(8))
 

@@ -77,7 +77,7 @@ class _Moved(Exception):
 
 
 class _Reading(NamedTuple):
-    """An unopened reader, the converter of its messages, and the stream in which its position was looked up."""
+    """A converter and its unopened reader. `facts` describes the stream in which their position was looked up."""
 
     source: Source
     cursor: Cursor | Peeker

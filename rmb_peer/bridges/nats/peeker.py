@@ -128,6 +128,8 @@ class Peeker:
                 await asyncio.sleep(LOOK_EVERY_S)
             state = await self._refresh()
             messages = await self._read_stored(bytes_max, state["bytes"]) if self.position < self._last else []
+            if messages:  # they were fetched by sequence, possibly from a stream that has replaced this one
+                self._check_same_stream(await self._info())
             self.pending = min(max(0, self._last - self.position), state["messages"])
             if self.position >= self._last:
                 self.caught_up_ns = self._looked_ns
@@ -149,8 +151,7 @@ class Peeker:
             raise NatsUnavailable(self._connection.last_error or "the connection to NATS was interrupted")
         info = await self._info()
         state: dict[str, Any] = info["state"]
-        if self._created not in ("", info["created"]) or state["last_seq"] < self._last:
-            raise StreamGone(f"stream {self._stream} was recreated or restored")
+        self._check_same_stream(info)
         self._created, self._last = info["created"], state["last_seq"]
         self.newest_ns = max(self.newest_ns, nanoseconds(state["last_ts"]))
         subjects = info["config"].get("subjects") or (">",)
@@ -159,6 +160,10 @@ class Peeker:
         if _may_have_dropped(info, self._looked_ns - self.caught_up_ns):
             self._dropped_before = state["first_seq"]
         return state
+
+    def _check_same_stream(self, info: dict[str, Any]) -> None:
+        if self._created not in ("", info["created"]) or info["state"]["last_seq"] < self._last:
+            raise StreamGone(f"stream {self._stream} was recreated or restored")
 
     async def _info(self) -> dict[str, Any]:
         try:
