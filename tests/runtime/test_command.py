@@ -1,5 +1,8 @@
 """How a command ends when its user or its reader has had enough, or its output finds no room."""
 
+import os
+import select
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -34,6 +37,19 @@ def test_a_reader_that_has_gone_is_no_error() -> None:
             assert process.stdout is not None and process.stderr is not None
             process.stdout.close()
             assert (process.stderr.read(), process.wait()) == (b"", 141)
+
+
+@pytest.mark.parametrize("write", ["sys.stdout.write('x' * 2**21)", "sys.stdout.buffer.write(b'x' * 2**21)"])
+@pytest.mark.parametrize("is_blocking", [True, False])
+def test_unbuffered_output_is_complete_after_a_pause(write: str, is_blocking: bool) -> None:
+    """Ctrl-Z ends a write to a full pipe early. So does a pipe that does not block."""
+    program = f"import os; os.set_blocking(1, {is_blocking}); " + _RUN.format(f"lambda: {write} - 2**21")
+    with subprocess.Popen([sys.executable, "-u", "-c", program], stdout=subprocess.PIPE) as process:
+        select.select([process.stdout], [], [])
+        os.kill(process.pid, signal.SIGSTOP)
+        os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        os.kill(process.pid, signal.SIGCONT)
+        assert (len(process.stdout.read()), process.wait()) == (2**21, 0)
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.files.directory_owner import OwnerCannot
+from rmb_peer.runtime.processes.whole_writes import complete_short_writes
 
 FAILED = 1
 INTERRUPTED = 130
@@ -44,6 +45,7 @@ def run_command(run: Callable[[], int]) -> int:
     """
     if sys.stderr is None:  # closed by the parent process: logging would fail, and `print` would use standard output
         sys.stderr = Path(os.devnull).open("w")  # noqa: SIM115
+    complete_short_writes()
     try:
         code = run()
         if sys.stdout is not None:  # closed by the parent process
