@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+from functools import partial
 
 import pytest
 
@@ -104,6 +105,8 @@ async def test_a_key_is_an_error_for_another_command_and_a_marked_duplicate_for_
     assert await sent("order.cancel", "1") == (1, 409, False)
     assert (await b.redis.llen("msgbus.order.new"), await b.redis.llen("msgbus.order.cancel")) == (1, 0)
     await b.respond(await b.pop("msgbus.order.new"))
+    for place, unfinished in ((b, durable_keys.OWED_DEADLINES), (a, durable_keys.AWAITED_DEADLINES)):
+        await until(partial(place.redis.exists, unfinished), equals=0)  # or the next test finds this message
 
 
 @pytest.mark.parametrize("policy", ["volatile-lru", "allkeys-lru"])

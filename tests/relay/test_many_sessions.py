@@ -31,4 +31,5 @@ async def test_two_hundred_idle_sessions(tmp_path: Path, protocol: str) -> None:
         await until(lambda: bed.app.metrics.sessions() == SESSIONS)
         await clients.leave()
         await until(lambda: bed.app.metrics.sessions() == 0)
-        assert bed.app.metrics.signins == bed.app.metrics.evictions.total() == SESSIONS
+        await until(bed.app.metrics.evictions.total, equals=SESSIONS)  # counted once the connection has closed
+        assert bed.app.metrics.signins == SESSIONS

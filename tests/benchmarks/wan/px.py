@@ -25,8 +25,10 @@ def px(sites: Sites) -> dict[str, float | None]:
     submitted = 0
 
     def submit(lines: list[bytes]) -> None:
+        rest = b"\n".join(lines) + b"\n"
         with suppress(BrokenPipeError):  # the run ended first
-            os.write(members["y"].stdin.fileno(), b"\n".join(lines) + b"\n")
+            while rest:
+                rest = rest[os.write(members["y"].stdin.fileno(), rest) :]
 
     def commit_s(lines: list[bytes]) -> float | None:
         nonlocal submitted
