@@ -26,7 +26,7 @@ from rmb_peer.connections.connection import Send
 from rmb_peer.connections.core.frames import NO_END, Kind, message_head
 from rmb_peer.queues.keys import CONNECTION_ADVERT, CONNECTION_TRUST
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
-from rmb_peer.runtime.concurrency.tasks import end_tasks, is_set_within
+from rmb_peer.runtime.concurrency.tasks import end_tasks, finish, is_set_within
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.errors import cannot_save
 from rmb_peer.store.library import AWAY, open_redis
@@ -226,7 +226,11 @@ class GatewayLink:
                 await asyncio.sleep(RETRY_S)
         finally:
             self._send = None
-            await end_tasks([task])
-            with suppress(TimeoutError):
-                async with asyncio.timeout(LAST_WORDS_S_MAX):
-                    await lists.flush()
+            await finish(_push_last(lists, task), LAST_WORDS_S_MAX)  # a program that stops cancels this repeatedly
+
+
+async def _push_last(lists: ListChannel, running: "asyncio.Task[None]") -> None:
+    await end_tasks([running])
+    with suppress(TimeoutError):
+        async with asyncio.timeout(LAST_WORDS_S_MAX):
+            await lists.flush()

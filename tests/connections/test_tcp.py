@@ -17,6 +17,7 @@ import pytest_asyncio
 from rmb_peer.apps import rights
 from rmb_peer.cli import main
 from rmb_peer.connections import gateway_link, tcp_service, turns, waiting_client
+from rmb_peer.connections.channels import ListChannel
 from rmb_peer.connections.connections import Connections, NoGateway
 from rmb_peer.connections.core import frames, limits
 from rmb_peer.connections.core.frames import Kind, Side, parse_message
@@ -26,6 +27,7 @@ from rmb_peer.connections.tcp_service import TcpService
 from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
 from rmb_peer.monitoring.request_counts import RequestCounts
 from rmb_peer.queues import keys
+from rmb_peer.runtime.concurrency.tasks import AGAIN_S
 from rmb_peer.sdk import Client, RemoteError, Service, request_reader
 from rmb_peer.sdk.errors import StoreUnavailable
 from tests.sdk.test_service import serving
@@ -315,7 +317,14 @@ async def test_the_last_frames_leave_with_the_next_opening(setup, monkeypatch):
 
 
 async def test_a_program_that_stops_sends_its_final_acknowledgement(setup, channel, monkeypatch):
+    flush = ListChannel.flush
+
+    async def slow_flush(lists):
+        await asyncio.sleep(3 * AGAIN_S)  # a task that takes this long to end is cancelled again
+        await flush(lists)
+
     monkeypatch.setattr(gateway_link, "LATER_S", NEVER_S)
+    monkeypatch.setattr(gateway_link, "LAST_WORDS_S_MAX", PATIENCE_S)
     await setup.serve()
     async with Client(setup.near.store.url) as client, Connections(setup.near.store.url) as connections:
         connection = await connections.open(client, setup.far.twin, "db", "tcp", PATIENCE_S)
@@ -324,7 +333,7 @@ async def test_a_program_that_stops_sends_its_final_acknowledgement(setup, chann
         assert await reader.read() == b""
         writer.write_eof()
         await connection.wait_ended()
-        await connections.program.link._redis.connection_pool.disconnect(inuse_connections=False)  # a slow last push
+        monkeypatch.setattr(ListChannel, "flush", slow_flush)
     await until(lambda: 'rmb_connection_events_total{event="completed"} 1' in setup.service.metrics())
 
 
