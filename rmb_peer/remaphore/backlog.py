@@ -42,7 +42,11 @@ class BacklogClient(UrlLoginClient):
     @property
     def has_seen_backlog(self) -> bool:
         """Whether a backlog has begun on this connection, which shows that JetStream works."""
-        return self._backlog_at_s > -math.inf
+        return self.had_backlog_after(-math.inf)
+
+    def had_backlog_after(self, at_s: float) -> bool:
+        """Return whether a message of a backlog has arrived after this monotonic time."""
+        return self._backlog_at_s > at_s
 
     async def behind_backlog(self, call: Awaitable[T], timeout_s: float) -> T:
         """Await a call. Raise nats-py's `TimeoutError` after `timeout_s` without a message of a backlog."""

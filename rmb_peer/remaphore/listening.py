@@ -4,6 +4,8 @@ With `--durable`, the receiver also gets the messages that senders stored in Jet
 """
 
 import asyncio
+import math
+import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
@@ -143,6 +145,7 @@ class Listener:
             await is_set_within(stop, AGAIN_S)
             return False
         assert self.kept is not None
+        asked_s = time.monotonic()
         try:
             return not (
                 self._may_read_next and await self.kept.read_next(self._subject, self._passing.uuid, self._on_stored)
@@ -154,7 +157,7 @@ class Listener:
             await is_set_within(stop, AGAIN_S)  # `run` reports it
         except LinkError as error:
             self._notes.log(f"Waiting for NATS: {error}")
-            await self.reconnect()
+            await self.reconnect(asked_s)
         return False
 
     @property
@@ -176,17 +179,20 @@ class Listener:
         """The maximum message size that the server accepts; `None` while disconnected."""
         return None if self._connection is None else self._connection.max_payload
 
-    async def reconnect(self) -> None:
+    async def reconnect(self, asked_s: float = math.inf) -> None:
         """Close the current connection, so that `run` opens the bucket again, perhaps on another server.
 
         A connection stays while stored messages are arriving, because a new one would receive them all again.
+        It also stays if they may have delayed the failed request, which was sent at the monotonic time `asked_s`.
         """
-        if self._connection is not None and not self._connection.client.is_in_backlog:
-            await self._connection.close()
+        connection = self._connection
+        if connection and not (connection.client.is_in_backlog or connection.client.had_backlog_after(asked_s)):
+            await connection.close()
 
     async def confirmed(self, stop: asyncio.Event, call: Callable[..., Awaitable[T]], *arguments: bytes) -> T:
         """Call a method of `DurableMessages` until the server confirms it. Raise `LinkError` if stopped before."""
         while True:
+            asked_s = time.monotonic()
             try:
                 return await call(self.kept, *arguments)
             except Denied:
@@ -195,7 +201,7 @@ class Listener:
                 pass  # `run` reports it
             except LinkError as error:
                 self._notes.log(f"Waiting for NATS: {error}")
-                await self.reconnect()
+                await self.reconnect(asked_s)
             if await is_set_within(stop, AGAIN_S):
                 raise LinkError(
                     "stopped before NATS confirmed a claim: if the next start skips a message, send it again"

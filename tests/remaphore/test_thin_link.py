@@ -13,6 +13,7 @@ from rmb_peer.remaphore import backlog, durable, links, timeouts
 from rmb_peer.remaphore.backlog import BacklogClient
 from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.quorum import Quorum, group
+from rmb_peer.remaphore.intake import Intake
 from rmb_peer.remaphore.waiting import WaitOptions, wait
 from tests.remaphore.test_durable import site as site
 from tests.support.tcp_proxy import TcpProxy
@@ -56,6 +57,39 @@ async def test_stored_messages_may_take_longer_than_a_response_or_a_pong(site, m
         await site.receive_one()
     assert list(map(int, site.ran())) == [0]
     assert not [line for line in site.log if "Connection lost" in str(line)]
+
+
+async def test_a_timeout_just_after_the_last_stored_message_does_not_fetch_them_all_again(site, monkeypatch):
+    """The response is then still behind those of earlier attempts."""
+    create = KeyValue.create
+    arrivals = asyncio.Queue()
+    kept = Intake.kept
+
+    def note_arrival(*arguments):
+        kept(*arguments)
+        arrivals.put_nowait(None)
+
+    async def times_out_behind_a_backlog(*_):
+        monkeypatch.setattr(KeyValue, "create", create)
+        await site.send("2", "3")
+        for _ in range(3):
+            await arrivals.get()
+        raise nats.errors.TimeoutError
+
+    async def as_backlog_of_two(client, sid, subject, reply, data, headers):
+        if reply.startswith(b"$JS.ACK.") and reply.split(b".")[-3] == b"2":  # the consumer's second delivery
+            reply = reply.rpartition(b".")[0] + b".1"  # one more follows
+        await process(client, sid, subject, reply, data, headers)
+
+    await site.send("1")
+    process = BacklogClient._process_msg
+    monkeypatch.setattr(BacklogClient, "_process_msg", as_backlog_of_two)
+    monkeypatch.setattr(Intake, "kept", note_arrival)
+    monkeypatch.setattr(KeyValue, "create", times_out_behind_a_backlog)
+    await site.receive_one()
+    assert site.ran() == ["1"]
+    assert "Waiting for NATS" in str(site.log)
+    assert "Connection lost" not in str(site.log)
 
 
 def report_one_message(monkeypatch, *, is_sent):
