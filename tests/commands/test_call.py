@@ -6,6 +6,7 @@ import json
 import math
 import os
 import pty
+import select
 import signal
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -24,7 +25,7 @@ from tests.support.ports import CLOSED
 from tests.support.processes import Ended, background, exit_code, run_peer, start_peer
 from tests.support.schemas import faults
 from tests.support.slow_redis import slow_redis_is_no_outage as slow_redis_is_no_outage
-from tests.support.waiting import GROWING_S, PATIENCE_S
+from tests.support.waiting import GROWING_S, PATIENCE_S, until
 
 Call = Callable[..., Awaitable[Ended]]
 
@@ -237,6 +238,25 @@ async def test_an_interrupted_call_leaves_nothing_behind(
         process.send_signal(number)
         _, err = await process.communicate()
         assert (process.returncode, err) == (code, b"")
+    await _nothing_left(redis)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143), (signal.SIGHUP, 129)])
+async def test_a_signal_ends_a_call_whose_reader_has_paused(redis_url, redis, number, code, unbuffered):
+    ours, theirs = os.pipe()
+    with os.fdopen(ours, "rb") as output, os.fdopen(theirs, "wb"):
+        env = {"PYTHONUNBUFFERED": unbuffered}
+        process = await start_peer("call", "7", "x", "-r", redis_url, "--timeout", "600", env=env, stdout=theirs)
+        async with background(process), asyncio.timeout(PATIENCE_S):
+            request = json.loads((await redis.brpop(["msgbus.system.local"]))[1])
+            large = base64.b64encode(bytes(2**21)).decode()
+            await redis.lpush(request["ret"], json.dumps(response(request) | {"dat": large}))
+            await until(lambda: select.select([output], [], [], 0)[0])
+            process.send_signal(number)
+            _, err = await process.communicate()
+            assert (process.returncode, err) == (code, b"")
     await _nothing_left(redis)
 
 

@@ -9,8 +9,10 @@ import contextlib
 import os
 import sys
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import TYPE_CHECKING
 
+from rmb_peer.commands.call.blocking_output import print_unless_signalled
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
     EXIT_OK,
@@ -148,6 +150,8 @@ def main(argv: list[str]) -> int:
 
 
 async def _call(arguments: argparse.Namespace, call: "Call") -> int:
+    import asyncio
+
     from rmb_peer.sdk.client import CommandClient
 
     try:
@@ -173,8 +177,10 @@ async def _call(arguments: argparse.Namespace, call: "Call") -> int:
                 async with contextlib.aclosing(client.outcomes(calls, timeout_s=arguments.timeout)) as outcomes:
                     async for outcome in outcomes:
                         client.cancel_abandoned = False  # a closed pipe must not cancel the other destinations
-                        report.add(outcome)
+                        is_printed = print_unless_signalled(partial(report.add, outcome))
                         client.cancel_abandoned = not terminated
+                        if not is_printed:
+                            await asyncio.Future()  # until the signal's handler cancels this task
             if report.missing:
                 from rmb_peer.commands.call.timeouts import verify_causes
 
