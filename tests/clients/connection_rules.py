@@ -88,7 +88,7 @@ async def responses_survive_the_failover_of_a_primary_that_is_cut_off(bench):
         await worker.until("only 0 of 1")
         await servers.promote()
         await until(lambda: succeeded(servers.primary.client), equals=names)
-        assert bench.runs("cut") == names
+        await until(lambda: bench.runs("cut"), equals=names)
         await kill(worker)
 
 

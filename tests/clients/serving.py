@@ -94,7 +94,7 @@ async def worker_takes_one_job_per_free_handler(bench):
     await until(lambda: bench.porto.redis.llen("msgbus.work"), equals=3)
     release.touch()
     await expect_results(bench, "busy", ids)
-    assert bench.runs("busy") == ids
+    await until(lambda: bench.runs("busy"), equals=ids)
 
 
 async def stop_finishes_the_running_jobs(bench):

@@ -211,5 +211,5 @@ async def lease_outlives_a_batch_of_short_blocking_jobs(bench):
 
     await until(is_done)
     assert {json.loads(one).get("json") for one in await bench.lisbon.redis.rpop("batch", len(ids))} == set(ids)
-    assert bench.runs("batch") == sorted(ids)
+    await until(lambda: bench.runs("batch"), equals=sorted(ids))
     await kill(worker)
