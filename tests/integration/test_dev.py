@@ -108,7 +108,8 @@ async def test_examples_work_secrets_stay_secret_and_ctrl_c_ends_everything(tmp_
         assert [stat.S_IMODE(path.stat().st_mode) for path in mnemonics] == [0o600, 0o600]
         arguments = b"".join(Path(f"/proc/{pid}/cmdline").read_bytes() for pid in processes_of(folder))
         for file in mnemonics:
-            assert file.read_text().split()[0].encode() + b" " not in arguments.replace(b"\0", b" ")
+            beginning = b" ".join(file.read_bytes().split()[:3])  # one word can be there by chance: "ten" in "--listen"
+            assert beginning not in arguments.replace(b"\0", b" ")
             assert file.read_text().strip() not in json.dumps(shown)
 
         process.send_signal(signal.SIGINT)
