@@ -55,8 +55,9 @@ async def dated_facts(connection: NatsConnection, name: str) -> tuple[StreamFact
 
 
 async def check_not_recreated(connection: NatsConnection, facts: StreamFacts) -> None:
-    """Raise `StreamGone` if the stream was recreated since `facts` were queried. Later requests may have read the new
-    stream, in which the same sequences name other messages.
+    """Raise `StreamGone` if the stream was recreated since `facts` were queried.
+
+    The requests in between may then have read the new stream, in which the same sequences name other messages.
     """
     if (await stream_facts(connection, facts.name)).incarnation_ns != facts.incarnation_ns:
         raise StreamGone(f"stream {facts.name} was recreated")
