@@ -3,7 +3,7 @@
 import sys
 from types import SimpleNamespace
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 __all__ = ["__version__"]
 
 
