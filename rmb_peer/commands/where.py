@@ -5,11 +5,14 @@ It reads the Redis of one gateway, which does not have to be running.
 
 import argparse
 import sys
+from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.shared.command_line import complain, make_parser, print_table
+from rmb_peer.commands.shared.group_sites import with_members
 from rmb_peer.commands.shared.payload_text import printable
-from rmb_peer.commands.shared.request_arguments import destinations, idempotency_key
+from rmb_peer.commands.shared.request_arguments import idempotency_key, sites_or_group
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
 from rmb_peer.protocol.site_names import twin_labels
 from rmb_peer.runtime.display.error_text import without_wire_prefix
@@ -45,6 +48,7 @@ UID is the message's id, the same on both sides: what a service sees as `ref`, a
 
 --site with --key shows the durable messages to or from that site with this idempotency key: the first one, its repeats
 and its replacements. At the receiver, one that the journal no longer has is found only if it waits for its time.
+A group such as @shops stands for the sites that are its members now. Only a connected gateway can list them.
 
 Steps come from the journal (a day and 32 MiB by default) and from durable state: the outbox, pending requests and
 dead letters. The last half second before a crash may be missing from the journal.
@@ -55,7 +59,7 @@ In the list: uid, at_s, direction, twins, peers (their names), command, verdict,
 exit codes (of the newest message; with --key, of one that still waits, if any; 0 for the list):
   {EXIT_ANSWERED}  answered, or a one-way message that was delivered
   {EXIT_ENDED_BADLY}  failed: rejected, expired, or an error
-  2  wrong usage
+  2  wrong usage, or the gateway cannot list the group
   {EXIT_UNDER_WAY}  still in flight, or a durable message that waits
   {EXIT_UNKNOWN}  the message is unknown to this gateway
   {EXIT_NO_STORE}  Redis cannot be used
@@ -79,7 +83,7 @@ def build_parser() -> argparse.ArgumentParser:
         "name", metavar="UID|REF", nargs="?", help="a message's id, or the reference its sender gave it"
     )
     parser.add_argument(
-        "--site", metavar="SITE", type=destinations, help="with --key: the other site's name or twin id"
+        "--site", metavar="SITE", type=sites_or_group, help="with --key: the other site's name or twin id, or @GROUP"
     )
     parser.add_argument(
         "--key", metavar="KEY", type=idempotency_key, help="with --site: the idempotency key of a durable message"
@@ -96,7 +100,7 @@ def main(argv: list[str]) -> int:
     if arguments.site or arguments.key:
         if len(arguments.site or ()) != 1 or arguments.key is None or arguments.name is not None:
             parser.error("give either UID or REF, or --key and one --site")
-        work = _where_key
+        return with_members(PROG, arguments.redis, arguments.site, partial(_where_at, arguments))
     return with_store(PROG, arguments.redis, lambda store: work(store, arguments))
 
 
@@ -137,11 +141,15 @@ def _where(store: "StoreReader", arguments: argparse.Namespace) -> int:
     return _show(store, uids, arguments)
 
 
-def _where_key(store: "StoreReader", arguments: argparse.Namespace) -> int:
+def _where_at(arguments: argparse.Namespace, sites: Sequence[int | str]) -> int:
+    return with_store(PROG, arguments.redis, lambda store: _where_key(store, sites, arguments))
+
+
+def _where_key(store: "StoreReader", sites: Sequence[int | str], arguments: argparse.Namespace) -> int:
     from rmb_peer.commands.bulk.selection import select
     from rmb_peer.commands.shared.keyed_messages import uids_with_key
 
-    selection = select(arguments.site, None, store.site_names())
+    selection = select(sites, None, store.site_names())
     uids = uids_with_key(store, sorted(selection.sites), arguments.key)
     if not uids:
         text = f"this gateway has no record of the key {printable(arguments.key)!r} for that site"

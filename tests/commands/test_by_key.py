@@ -26,6 +26,8 @@ CANCEL = ("cancel", "--site", "lisbon", "--key", "k")
         ("cancel --site lisbon --key=", "1 to 256 bytes"),  # an unset variable must not cancel all
         ("cancel --site lisbon --key k --dry-run", "combined with --dry-run"),
         ("cancel --site lisbon --key k --scheduled", "combined with --scheduled"),
+        ("cancel --site @shops", "needs --key"),
+        ("cancel --site @shops --scheduled", "needs --key"),
         ("where --key k", "one --site"),
         ("where --site lisbon", "--key and"),
         ("where --site lisbon,porto --key k", "one --site"),
@@ -49,6 +51,13 @@ async def test_a_gateway_that_cannot_cancel_by_key_is_named(redis_url, redis):
 
     ended, _ = await asyncio.gather(run_here(main, *CANCEL, "--timeout", str(PATIENCE_S), "-r", redis_url), reject())
     assert (ended.code, "upgrade it to 0.9.0" in ended.err) == (1, True)
+
+
+@pytest.mark.parametrize("command", ["cancel", "where"])
+async def test_a_group_that_cannot_be_listed_is_not_taken_for_a_missing_message(redis_url, redis, command):
+    ended = await run_here(main, command, "--site", "@shops", "--key", "k", "-r", redis_url)
+    assert (ended.code, "name the sites of @shops" in ended.err) == (2, True)
+    assert not await redis.exists(keys.CANCELLATIONS)
 
 
 def test_the_group_of_a_message_that_has_ended_is_no_site_to_tell():

@@ -18,7 +18,7 @@ from tests.support.waiting import PATIENCE_S, until, until_slowly
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
-shared = shared_network(("-k", "ed25519"), ("-k", "ed25519", "--name", "lisbon"))
+shared = shared_network(("-k", "ed25519", "--group", "shops=lisbon,4000000"), ("-k", "ed25519", "--name", "lisbon"))
 net = tidy_network()
 
 NOW = datetime.now(UTC)
@@ -201,3 +201,15 @@ async def test_a_dead_letter_is_found_without_the_journal(app, net):
     await app.error("fails")
     await a.redis.delete(keys.JOURNAL)
     assert [verdict for _, verdict in await verdicts(a, "lisbon", app.key)] == ["failed"]
+
+
+async def test_the_commands_find_and_cancel_a_key_for_a_group(net, monkeypatch):
+    a, b = net.sites
+    monkeypatch.setattr("rmb_peer.queues.codec.cancel_messages.SITES_MAX", 1)
+    await run(a, "send", "@shops", "remind", "--key", "visit-9", "--delay", "2d", "--timeout", PATIENCE_S)
+    ((uid, _),) = await until_slowly(lambda: verdicts(b, a.twin, "visit-9"))
+    assert [found for found, _ in await verdicts(a, "@shops", "visit-9")] == [uid]
+    ended = await run(a, "cancel", "--site", "@shops", "--key", "visit-9", "--json", "--timeout", PATIENCE_S)
+    results = {one["site"]: (one["uid"], one["outcome"]) for one in map(json.loads, ended.out.splitlines())}
+    assert (results[b.twin], results.keys()) == ((uid, "removed"), {b.twin, 4000000})
+    assert (await run(a, "cancel", "--site", "@nobody", "--key", "visit-9")).code == 2

@@ -4,7 +4,7 @@ import argparse
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from rmb_peer.commands.shared.request_arguments import destinations
+from rmb_peer.commands.shared.request_arguments import destinations, sites_or_group
 
 
 class Selection(NamedTuple):
@@ -35,11 +35,10 @@ class Selection(NamedTuple):
         return f"this gateway does not know the name {names}; check it, or give the twin id" if names else None
 
 
-def add_selection_flags(parser: argparse.ArgumentParser, site_help: str) -> None:
+def add_selection_flags(parser: argparse.ArgumentParser, site_help: str, *, allows_group: bool = False) -> None:
     """Add `--site` and `--command`."""
-    parser.add_argument(
-        "--site", metavar="SITE", type=destinations, help=f"{site_help}: names or twin ids, with commas"
-    )
+    sites = sites_or_group if allows_group else destinations
+    parser.add_argument("--site", metavar="SITE", type=sites, help=f"{site_help}: names or twin ids, with commas")
     parser.add_argument("--command", metavar="COMMAND", help="only messages for this command")
 
 

@@ -12,9 +12,9 @@ from rmb_peer.queues.codec import json_fields
 
 
 def uids_with_key(store: StoreReader, sites: Sequence[str], key: str) -> list[str]:
-    """Return the uids of the messages with this key to or from one site: unfinished ones first, then the newest.
+    """Return the uids of the messages with this key to or from `sites`: unfinished ones first, then the newest.
 
-    `sites` has that site's name and its twin id in decimal, as far as they are known.
+    `sites` has each site's name and its twin id in decimal, as far as they are known.
     """
 
     async def call(*words: object) -> object:

@@ -23,7 +23,7 @@ _TWIN_ID_MAX = 2**32 - 1  # u32 (spec rmb 1)
 
 def add_request_arguments(parser: argparse.ArgumentParser, twin_help: str, command_help: str, tag_help: str) -> None:
     """Add TWIN, COMMAND, DATA, `--tag`, `--schema`, and the flags that select the gateway's Redis."""
-    parser.add_argument("twin", metavar="TWIN", type=_sites_or_group, help=twin_help)
+    parser.add_argument("twin", metavar="TWIN", type=sites_or_group, help=twin_help)
     parser.add_argument("command", metavar="COMMAND", type=command_name, help=command_help)
     parser.add_argument("data", metavar="DATA", nargs="?", help="payload, - for standard input, @FILE for a file")
     parser.add_argument("--tag", metavar="TEXT", help=tag_help)
@@ -54,7 +54,8 @@ def read_data(data: str | None) -> bytes:
     return payload
 
 
-def _sites_or_group(text: str) -> list[int | str]:
+def sites_or_group(text: str) -> list[int | str]:
+    """Parse one group such as `@shops`, or else `destinations`."""
     from rmb_peer.protocol.groups import is_marked_group
 
     return [text] if is_marked_group(text) else destinations(text)
