@@ -29,6 +29,11 @@ class KeyedMessage(NamedTuple):
     record: Record
     stored_at: tuple[str, ...]
 
+    @property
+    def timing(self) -> tuple[int, int, str]:
+        """The options that decide when it can run. The receiver does not compare them."""
+        return self.record.message.not_before_s, self.record.keep_s, self.record.ordering_key
+
     def repeats(self, first: "KeyedMessage") -> bool:
         """Return whether the receiver takes this message for a duplicate of the earlier one."""
         return not self.record.version or self.record.version == first.record.version
@@ -51,8 +56,9 @@ async def repeats_of(call: Call, uid: str, messages: Sequence[KeyedMessage]) -> 
         first = messages[0]
         repeats = list(takewhile(lambda one: one.repeats(first), messages[1:]))  # noqa: B023 - used at once
         if first.uid == uid:
-            content = await _content(call, first) if repeats else None
-            return [one for one in repeats if await _has_content(call, one, content)]
+            alike = [one for one in repeats if one.timing == first.timing]
+            content = await _content(call, first) if alike else None
+            return [one for one in alike if await _has_content(call, one, content)]
         messages = messages[1 + len(repeats) :]
     return []
 

@@ -193,6 +193,50 @@ async def test_a_correction_that_the_cancelled_message_has_kept_out_can_be_retri
     assert await jobs(hub) == ["right"]
 
 
+@pytest.mark.parametrize("replace", [False, True])
+@pytest.mark.parametrize("state", ["queued", "first delivered", "unacknowledged", "delivered"])
+@pytest.mark.parametrize(
+    "change",
+    [{"keep": 2 * KEEP_S}, {"ordering_key": "lane"}, {"one_way": {"not_before": "2020-01-01T00:00:00Z"}}],
+    ids=["keep", "ordering key", "time"],
+)
+async def test_a_message_with_other_options_runs_or_leaves_a_letter_if_the_first_is_cancelled(
+    sites, change, state, replace
+):
+    shop, hub = sites
+
+    async def send(fields):
+        request = {"cmd": "work", "dst": HUB, "json": "job", "key": "k", "keep": KEEP_S} | fields
+        request["one_way"] = fields.get("one_way", {}) | {"replace": replace}
+        await shop.redis.lpush(LOCAL_REQUESTS, json.dumps(request))
+        return (await shop.take_input())[0]
+
+    first = await send({})
+    if state == "first delivered":
+        await shop.transfer(hub)
+    await send(change)
+    if state in ("unacknowledged", "delivered"):
+        await shop.transfer(hub, loses_ack=state == "unacknowledged")
+    await shop.cancel(uid=first)
+    await settle(shop, hub)
+    assert (await jobs(hub), await endings(shop)) in ((["job"], []), ([], ["key-taken"]))
+    await shop.dead("retry", "--all")
+    await settle(shop, hub)
+    assert (await jobs(hub), await endings(shop)) == (["job"], [])
+    assert (await hub.waiting())[0]["ref"] != first
+
+
+async def test_cancelling_the_former_uid_leaves_a_retry(sites):
+    """An operator may do that so that only one of the two attempts runs."""
+    shop, hub = sites
+    uid = await shop.send("job")
+    await shop.fail_queue(102)
+    await shop.dead("retry", "--all")
+    await shop.cancel(uid=uid, dst=[HUB])
+    await settle(shop, hub)
+    assert await jobs(hub) == ["job"]
+
+
 async def test_a_key_is_cancelled_at_one_site_and_also_after_a_retry(sites):
     shop, hub = sites
     await shop.send("job", "k", dst=[HUB, 3])
