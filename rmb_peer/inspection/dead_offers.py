@@ -4,6 +4,7 @@ A command selects only letters that the problem has counted, so it is safe to ru
 letters are examined. Of those with the same advice, the newest decides the site of the offer.
 """
 
+import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -11,6 +12,7 @@ from rmb_peer.durable.endings import Ending
 from rmb_peer.inspection.dead_groups import fields_of, offer_selection, selection_text
 from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.inspection.durable_messages import failure_text
+from rmb_peer.protocol.discovery import is_command
 from rmb_peer.runtime.problems import Problem, Severity
 
 _RETRY = "Then resend {count} with `rmb-peer dead retry {selection}`"
@@ -49,6 +51,7 @@ def failure_facts(count: int, newest: Sequence[Letter], names: Mapping[int, str]
     """Return the field `failed_durable` of a status.
 
     Scripts pass its `selection` to `dead retry`, so that is always there, and selects no work that may be done.
+    They decide by `latest`, so it also selects no other command than that letter's.
 
     Args:
         count: the number of unacknowledged letters of durable messages.
@@ -63,7 +66,7 @@ def failure_facts(count: int, newest: Sequence[Letter], names: Mapping[int, str]
         "count": count,
         "latest": failure_text(fields_of(newest[0]), newest[0].reason, names),
         "latest_id": newest[0].id,
-        "selection": offer_selection("retry", newest[0].id),
+        "selection": _script_selection(newest[0], by_advice[_RETRY], names),
         "advice": [],
         "without_advice": count,
     }
@@ -78,8 +81,6 @@ def failure_facts(count: int, newest: Sequence[Letter], names: Mapping[int, str]
         amount = str(covered) if is_exact else f"{covered} or more"
         facts["advice"].append(advice.format(count=amount, selection=selections[0], id=letters[0].id))
         facts["without_advice"] -= covered
-        if advice == _RETRY:
-            facts["selection"] = selections[0]
     if any(_may_be_kept_out(letter) for letter in by_advice[_RETRY_WITH_WARNING]):
         facts["advice"].append(_AWAIT_OUTCOME)
     return facts
@@ -94,6 +95,20 @@ def failure_problem(facts: Mapping[str, Any]) -> Problem:
     sentences.append(f"To give up all that are left, run `{acknowledge}`")
     cause = f"Failed durable messages: {facts['count']}. The latest: {facts['latest']}"
     return Problem("durable_failed", Severity.WARNING, cause, ". ".join(sentences))
+
+
+def _script_selection(latest: Letter, plain: Sequence[Letter], names: Mapping[int, str]) -> str:
+    """Narrow the offer for the letters `plain`, whose retry needs no warning, to the command of the latest letter."""
+    offer = selection_text(plain[0], names, latest.id) if plain else offer_selection("retry", latest.id)
+    if offer == latest.id:  # it may be a response, which has no command
+        return f"{offer} --unacknowledged"
+    if plain and offer == plain[0].id:
+        offer += " --unacknowledged"
+    command = fields_of(latest).get("cmd")
+    if not isinstance(command, str) or not is_command(command):
+        command = ""  # no durable message has this one
+    separator = "=" if command.startswith("-") else " "  # or it would be read as a flag
+    return f"{offer} --command{separator}{shlex.quote(command)}"
 
 
 def _may_be_kept_out(letter: Letter) -> bool:

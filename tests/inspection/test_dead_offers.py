@@ -1,6 +1,7 @@
 """The commands that the problems of dead letters offer touch only what those problems count."""
 
 import json
+import shlex
 import time
 
 import pytest
@@ -53,6 +54,13 @@ class Site:
     def paste(self, text, start):
         assert self.run(*offered(text, start)[1:]) == 0
 
+    def selection(self):
+        return shlex.split(StoreReader(self.redis).status()["failed_durable"]["selection"])
+
+    def resent_by(self, selection):
+        assert self.run("dead", "retry", *selection) == 0
+        return self.resent()
+
     def resent(self):
         return [json.loads(raw)["json"] for raw in self.redis.rpop(keys.LOCAL_REQUESTS, 1000) or ()]
 
@@ -98,6 +106,72 @@ def test_each_site_gets_one_offer_that_keeps_the_order_across_commands_and_endin
     site.paste(warned, "rmb-peer dead retry")
     assert site.resent() == ["timed out"]
     assert "dead retry" not in site.remedy()
+
+
+@pytest.mark.parametrize("command", ["upload", "new order", "it's `a` $(b) *", "--all", "-x y", "größe"])
+def test_the_selection_for_scripts_has_only_the_latest_command(site, command):
+    site.fail("acknowledged", command=command)
+    site.run("dead", "acknowledge")
+    site.fail("first", "untaken", command=command)
+    site.fail("payment", command="pay")
+    site.fail("may be done", "interrupted", command=command)
+    site.fail("of 0.8.0", "", command=command)
+    site.fail("other site", site=8, command=command)
+    site.fail("latest", command=command)
+    selection = site.selection()
+    assert "resend 3 with" in site.remedy()
+    site.fail("later", command=command)
+    assert site.resent_by(selection) == ["first", "latest"]
+
+
+_RESPONSE = {"ending": "", "kind": "response", "group": keys.DEAD_RESPONSE, "raw": '{"dst":"7"}'}
+_TWO_SITES = {"raw": json.dumps({"dst": [7, 8], "cmd": "upload", "json": "two sites"})}
+
+
+@pytest.mark.parametrize("payment", [{}, {"raw": json.dumps({"dst": [7, 8], "cmd": "pay", "json": "payment"})}])
+@pytest.mark.parametrize(
+    "latest",
+    [
+        {"ending": "interrupted"},
+        {"ending": "declined"},
+        {"ending": ""},
+        {"order": "0" * 22},
+        {"kind": "record", "raw": ""},
+        {"command": None},
+        {"command": ["pay"]},
+        {"command": "pay\0"},
+        {"command": "pay\ud800"},
+    ],
+)
+def test_the_selection_has_no_other_command_if_it_lacks_the_latest_letter(site, payment, latest):
+    site.redis.hset(keys.DEAD_TOTALS, RESTORED_FIELD, 1000)
+    site.fail("payment", command="pay", **payment)
+    site.fail("latest", **{"command": "upload"} | latest)
+    selection = site.selection()
+    assert all(word.isprintable() for word in selection)
+    is_reported = "order" in latest and not payment  # the retry meets the letter from before the restore
+    assert (site.run("dead", "retry", *selection), site.resent()) == (int(is_reported), [])
+
+
+def test_the_selection_has_only_the_latest_command_among_unexamined_letters(site):
+    site.fail("payment", command="pay")
+    site.fail("upload", command="upload")
+    for _ in range(2):
+        site.fail("x" * (EXAMINED_BYTES_MAX // 2), "interrupted", command="upload")
+    assert site.resent_by(site.selection()) == ["upload"]
+
+
+@pytest.mark.parametrize("is_acknowledged", [False, True])
+@pytest.mark.parametrize("fields", [_RESPONSE, _TWO_SITES])
+def test_the_selection_of_a_single_letter_holds_until_it_is_acknowledged(site, fields, is_acknowledged):
+    payment = site.fail("payment", command="pay")
+    latest = site.fail("latest", **fields)
+    selection = site.selection()
+    if is_acknowledged:
+        site.run("dead", "acknowledge")
+    assert site.run("dead", "retry", *selection) == 0
+    left = [letter.id for letter in StoreReader(site.redis).letters()]
+    assert left == ([payment, latest] if is_acknowledged else [payment])
 
 
 def test_the_offer_with_a_warning_keeps_the_order_of_all_offered_letters(site):
