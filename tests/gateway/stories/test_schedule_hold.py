@@ -15,23 +15,27 @@ from tests.support.stepped.stories import eventually, story
 pytestmark = pytest.mark.slow
 
 
-async def schedule(lab, text):
+async def schedule(lab, text, keep=3600, **fields):
     one_way = {"not_before": datetime.fromtimestamp(time.time() + 60, UTC).isoformat()}
-    await lab.send("clinic", "remind", json=text, ret=text, keep=3600, one_way=one_way, receipt="delivered")
+    await lab.send("clinic", "remind", json=text, ret=text, keep=keep, one_way=one_way, receipt="delivered", **fields)
     await pop(lab, text)
     return (await pop(lab, text))["uid"]
+
+
+def delay_cancellations(delay_s):
+    remove = CancelSearch.remove
+
+    async def remove_slowly(*arguments):
+        await asyncio.sleep(delay_s)
+        await remove(*arguments)
+
+    CancelSearch.remove = remove_slowly  # a story has its own process
 
 
 @story
 async def test_overdue_messages_wait_for_cancellations_but_not_for_ever(network):
     lab, clinic = await sites(network, "lab", "clinic")
-    remove = CancelSearch.remove
-
-    async def remove_slowly(*arguments):
-        await asyncio.sleep(6)
-        await remove(*arguments)
-
-    CancelSearch.remove = remove_slowly  # a story has its own process
+    delay_cancellations(6)
     uid = await schedule(lab, "cancelled")
     await schedule(lab, "kept")
     await clinic.stop()
@@ -50,3 +54,17 @@ async def test_overdue_messages_wait_for_cancellations_but_not_for_ever(network)
     await clinic.start()
     assert (await pop(clinic, "msgbus.remind"))["json"] == "offline"
     await eventually(lambda: clinic.redis.exists(keys.SCHEDULE_HOLD), equals=0)
+
+
+@story
+async def test_a_cancelled_message_does_not_run_in_the_last_seconds_of_its_keep(network):
+    lab, clinic = await sites(network, "lab", "clinic")
+    delay_cancellations(2)
+    uid = await schedule(lab, "cancelled", keep=70, exp=70)
+    await schedule(lab, "kept")
+    await clinic.stop()
+    await asyncio.sleep(30)
+    await lab.redis.lpush(keys.CANCELLATIONS, json.dumps({"uid": uid}))
+    await asyncio.sleep(96)
+    await clinic.start()
+    assert (await pop(clinic, "msgbus.remind"))["json"] == "kept"
