@@ -1,15 +1,19 @@
 """Outcomes and retries after a site was closed for longer than `keep`, on the real scripts."""
 
 import asyncio
+import json
 import time
+from functools import partial
 
 import pytest
 
 from rmb_peer.durable import keys
-from rmb_peer.queues.keys import DEAD_INDEX
+from rmb_peer.durable.lanes import report_queue
+from rmb_peer.queues.keys import DEAD_INDEX, lease_list
+from rmb_peer.queues.leasing.lease_upkeep import _SOURCE as WORKER_SCRIPT
 from tests.durable.test_keys import endings, jobs
 from tests.durable.test_keys import sites as sites
-from tests.support.stepped_sites import HUB, KEEP_S, settle
+from tests.support.stepped_sites import HUB, KEEP_S, SHOP, settle
 
 pytestmark = pytest.mark.slow
 
@@ -181,3 +185,73 @@ async def test_a_retry_stays_a_dead_letter_if_the_outcome_is_lost(sites, pass_da
     assert await endings(shop) == ["unconfirmed"]
     await shop.local.outcomes.sweep(time.time() + 31 * DAY_S)
     assert not await shop.redis.exists(keys.SPARES)
+
+
+async def fail_at_hub(shop, hub, key="k"):
+    """Let a worker with a lease fail a message, so that the hub keeps a copy."""
+    uid = await shop.send("job", key)
+    await shop.transfer(hub)
+    work = partial(hub.redis.eval, WORKER_SCRIPT, 1, lease_list("w", "1", "work"))
+    response = {"ver": 1, "ref": uid, "dst": str(SHOP), "dat": "", "now": 0, "err": {"code": 7, "message": "no stock"}}
+    await work("finish", await work("take", 60), json.dumps(response))
+    await hub.take_input()
+
+
+@pytest.mark.parametrize(("away_s", "kept"), [(KEEP_S - 60, []), (KEEP_S + 60, ["second-copy"])])
+@pytest.mark.parametrize("sweeps_first", [False, True])
+async def test_only_an_acknowledgement_within_keep_deletes_the_copy(sites, pass_days, away_s, kept, sweeps_first):
+    shop, hub = sites
+    await fail_at_hub(shop, hub)
+    pass_days(away_s / DAY_S)
+    if sweeps_first:
+        await hub.local.reports.sweep(time.time())
+        assert await endings(hub) == kept
+    assert await hub.transfer(shop)
+    assert not await hub.redis.exists(keys.COPY_DEADLINES, *await hub.redis.keys(keys.FAILED_PREFIX + "*"))
+    assert (await endings(shop), await endings(hub)) == (["failed"], kept)
+
+
+async def test_a_copy_that_became_a_dead_letter_frees_its_senders_room(sites, pass_days):
+    shop, hub = sites
+    await fail_at_hub(shop, hub)
+    state = keys.STATE_PREFIX + report_queue(SHOP)
+    assert int(await hub.redis.hget(state, "failed")) > 0
+    pass_days(1)
+    assert [await hub.local.reports.sweep(time.time()) for _ in range(2)] == [1, 0]
+    assert int(await hub.redis.hget(state, "failed")) == 0
+
+
+async def test_a_deadline_whose_report_a_former_version_has_sent_leaves_no_letter(sites, pass_days):
+    shop, hub = sites
+    await fail_at_hub(shop, hub)
+    deadlines = dict(await hub.redis.zrange(keys.COPY_DEADLINES, 0, -1, withscores=True))
+    await settle(shop, hub)
+    await hub.redis.zadd(keys.COPY_DEADLINES, deadlines)
+    pass_days(1)
+    await settle(shop, hub)
+    assert (await endings(hub), await hub.redis.exists(keys.COPY_DEADLINES)) == ([], 0)
+
+
+async def test_a_report_that_a_former_version_has_queued_keeps_its_copy_too(sites, pass_days):
+    shop, hub = sites
+    await fail_at_hub(shop, hub)
+    assert await hub.redis.delete(keys.COPY_DEADLINES)
+    pass_days(1)
+    await settle(shop, hub)
+    assert await endings(hub) == ["second-copy"]
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+async def test_after_the_receivers_retry_the_sender_is_not_told_that_the_work_failed(sites, pass_days, key):
+    shop, hub = sites
+    await fail_at_hub(shop, hub, key)
+    pass_days(1)
+    await hub.local.reports.sweep(time.time())
+    await hub.dead("retry", "--all")
+    assert (await hub.start_job())["ref"]
+    await hub.durable._sender._sweep()
+    await settle(shop, hub)
+    assert (await endings(shop), await endings(hub)) == (["unconfirmed"], [])
+    assert [has_warning for _, has_warning in await shop.offers("retry")] == [True]
+    await retry(shop, hub)
+    assert await jobs(hub) == ([] if key else ["job"])

@@ -4,6 +4,21 @@
 --   then the ids of the other letters that existed
 local list, length_max, STEP_BYTES = ARGV[1], tonumber(ARGV[2]), 4 * 1024 * 1024
 local length = list ~= "" and redis.call("LLEN", list) -- a key of a wrong type fails here, before anything is removed
+
+-- Cancels the waiting report on a failed message that the receiver runs again. That report would make the sender's
+-- status offer another retry, without a warning and despite the key. `durable/keys.py` describes the Redis keys.
+local function withdraw_report(row)
+  local fields, WITHDRAWN_SCORE = {}, -1
+  for at = 1, #row[2], 2 do fields[row[2][at]] = row[2][at + 1] end
+  if fields.kind ~= "unfinished" or fields.ending ~= "second-copy" then return end
+  local uid, twin = string.match(fields.raw or "", '^{"ver":1,"ref":"([^"]*)","src":"(%d+)"')
+  if not uid then return end
+  local queued = uid .. " " .. twin .. "/reports"
+  for _, id in ipairs(redis.call("ZRANGE", "rmb:durable:index", "[" .. queued .. " ", "(" .. queued .. "!", "BYLEX")) do
+    redis.call("ZADD", "rmb:durable:deadlines", "XX", WITHDRAWN_SCORE, id)
+  end
+end
+
 local result, bytes = { 0, 0, {} }, 0
 for i = 3, #ARGV do
   local row = length and redis.call("XRANGE", DEAD, ARGV[i], ARGV[i])[1]
@@ -14,7 +29,10 @@ for i = 3, #ARGV do
       break
     end
     size = requeue(row, list)
-    if size then length, bytes = length + 1, bytes + size end
+    if size then
+      withdraw_report(row)
+      length, bytes = length + 1, bytes + size
+    end
   end
   if not size then
     table.insert(result[3], ARGV[i])
