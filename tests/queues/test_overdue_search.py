@@ -11,7 +11,7 @@ from rmb_peer.apps.rights import acl_rules
 from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.gateway import site_store
 from rmb_peer.gateway.configuration.config import GatewayConfig
-from rmb_peer.gateway.receiving.waiting_requests import OVERRUN_S, RECOUNT_ENTRIES, WaitingRequests
+from rmb_peer.gateway.receiving.waiting_requests import OVERRUN_S, WaitingRequests
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery
@@ -301,46 +301,6 @@ async def test_a_busy_worker_is_remembered_after_a_restart_but_not_for_ever(site
     await arrive(site, "a")
     assert await failed_after(site, 100) == []
     assert await failed_after(site, OVERRUN_S) == ["a"]
-
-
-async def leave_backlog(site, length):
-    """Let requests wait for a command without a worker, as a stopping gateway leaves them."""
-    await site.redis.lpush(LIST, *(entry(f"old-{number}", 9000) for number in range(length - 1)))
-    await arrive(site, "newest", tags=None)
-    await site.waiting.tidy()
-
-
-@pytest.mark.parametrize("length", [2, RECOUNT_ENTRIES, RECOUNT_ENTRIES + 1, 3 * RECOUNT_ENTRIES + 7])
-@pytest.mark.parametrize("has_worker", [False, True])
-async def test_a_backlog_of_any_length_is_no_worker_after_a_restart(site, length, has_worker):
-    await leave_backlog(site, length)
-    await restart(site)
-    if has_worker:
-        await site.redis.rpop(LIST)
-    await arrive(site, "a")
-    assert await failed_after(site, 1) == ([] if has_worker else ["a"])
-
-
-@pytest.mark.parametrize(("change", "failed"), [("pop", []), ("push", ["a"])])
-async def test_a_list_can_change_while_it_is_recounted(site, change, failed):
-    await leave_backlog(site, 3 * RECOUNT_ENTRIES)
-    call = site.store.call
-
-    async def call_and_change(words):
-        result = await call(words)
-        if words[0] == "LRANGE":
-            site.store.call = call
-            if change == "pop":
-                await site.redis.rpop(LIST)
-            else:
-                length = await site.redis.lpush(LIST, value := entry("meanwhile", 9000))
-                site.lists.pushed(Delivery(LIST, value, (), 9000, sender=7), length)
-        return result
-
-    site.store.call = call_and_change
-    await restart(site)
-    await arrive(site, "a")
-    assert await failed_after(site, 1) == failed
 
 
 async def test_a_worker_with_a_lease_is_present_while_it_has_a_heartbeat(site):

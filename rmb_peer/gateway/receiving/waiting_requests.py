@@ -20,7 +20,7 @@ from rmb_peer.queues.leasing.worker_reports import FAILING_HTTP
 from rmb_peer.queues.lists.cancel_search import mark_of, twin_of
 from rmb_peer.queues.lists.overdue_search import OverdueSearch
 from rmb_peer.queues.lists.service_lists import ServiceLists
-from rmb_peer.queues.lists.unanswered import REQUESTS_MAX, RETURN_S, Unanswered
+from rmb_peer.queues.lists.unanswered import RETURN_S, Unanswered
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.concurrency.tasks import is_set_within
@@ -35,8 +35,8 @@ TIDY_EVERY_S = 5.0
 STORED_SPARE_S = 60
 """Added to the times in `keys.BUSY`, so that a command in constant use needs one write a minute."""
 
-RECOUNT_ENTRIES = 100
-"""Number of the last run's requests that one Redis call reads from a list."""
+RECOUNTED_MAX = 100
+"""Maximum requests of the last run that are read from one list. With more, a busy worker is assumed."""
 
 UNSERVED_S = 25.0
 UNSERVED_MAX = 10
@@ -127,33 +127,17 @@ class WaitingRequests:
         self.calls.restore(self._stored_calls)
         await self._read_failing_http()
         flat = await self._store.call(("ZRANGE", keys.BUSY, 0, -1, "WITHSCORES"))
-        names = [name.decode(errors="replace") for name in flat[::2]]
-        lengths = await self._lengths(names) if names else {}  # at once, because `_pushed` counts later arrivals
-        for command, score in zip(names, map(float, flat[1::2]), strict=True):
+        for name, score in zip(flat[::2], map(float, flat[1::2]), strict=True):
+            command = name.decode(errors="replace")
             until_s = abs(score)
             if score < 0:
                 self._unheld.add(command)
-            if score >= 0 or not await self._recount(command, lengths[command], until_s):
+            if score >= 0 or (length := (await self._lengths([command]))[command]) > RECOUNTED_MAX:
                 self.unanswered.assume(command, until_s)
+            elif length:
+                for entry in await self._store.call(("LRANGE", keys.command_list(command), -length, -1)):
+                    self._count(command, entry, until_s)
             self._stored_s[command] = max(until_s, self._stored_s.get(command, 0))
-
-    async def _recount(self, command: str, length: int, until_s: float) -> bool:
-        """Count the oldest `length` entries of a command's list, and return whether none was missed.
-
-        A pop moves the other entries. Each page therefore overlaps the one before, to show that.
-        """
-        if length > REQUESTS_MAX:
-            return False
-        overlap: list[bytes] = []
-        for counted in range(0, length, RECOUNT_ENTRIES):
-            first = -min(counted + RECOUNT_ENTRIES, length)
-            page = await self._store.call(("LRANGE", keys.command_list(command), first, -max(counted, 1)))
-            if overlap and page[-1:] != overlap:
-                return False
-            for entry in page[:-1] if overlap else page:
-                self._count(command, entry, until_s)
-            overlap = page[:1]
-        return True
 
     async def check(self) -> None:
         """Store the newly used commands, and fail the requests that have waited in vain for a worker."""
