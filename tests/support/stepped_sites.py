@@ -86,7 +86,9 @@ class Site:
             store=self.store, call=call, capacity=Capacity(call), dead_letters=self.trimmer, service_lists=self.lists,
             rollbacks=SimpleNamespace(listeners=[]), backlog_filled_redis=bool, until_room=None,
         )  # fmt: skip
-        config = SimpleNamespace(durable_bytes_max=2**24, durable_share=50, redis=self.url, metered=False)
+        config = SimpleNamespace(
+            durable_bytes_max=2**24, durable_share=50, keep_copies=False, redis=self.url, metered=False
+        )
         registry = OfflineRegistry()
         self.durable = DurableMessages(
             config, endpoint, queues, None, Names(registry, {"hub": HUB}), registry, Journal(), lambda *_: True, None,

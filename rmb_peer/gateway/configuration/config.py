@@ -161,6 +161,7 @@ class GatewayConfig:
     redis_fsync: Literal["always", "everysec"] = "everysec"
     durable_bytes_max: int | None = None
     durable_share: int = 50
+    keep_copies: bool = field(default=False, kw_only=True)
     standby: bool = False
     redis_replicas: int | None = None
     follow_names: bool = field(default=False, kw_only=True)

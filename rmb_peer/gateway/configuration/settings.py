@@ -341,6 +341,12 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
             metavar="PERCENT",
         ),
         Setting(
+            "keep_copies",
+            _SWITCH,
+            "keep the copy of each delivered one-way message until it ends, and count it against --durable-bytes-max "
+            "and --durable-share (default: copies are deleted to make room, so a dead letter can lack its content)",
+        ),
+        Setting(
             "dead_bytes",
             _SIZE,
             "size limit of the dead letters (default 256 MiB, at most a sixteenth of Redis's memory, plus those from "
