@@ -74,6 +74,7 @@ _KEYS = [
     keys.LOCAL_REPLIES,
     keys.OUTBOX,
     keys.TAKES,
+    keys.UID_KEY,
 ]
 _KINDS: dict[bytes, MessageKind] = {b"q": "request", b"r": "response"}
 _LARGE_KINDS: dict[bytes, MessageKind] = {b"Q": "request", b"R": "response"}
@@ -150,11 +151,7 @@ class Dequeuer:
             _ListWatch(address, keys.LOCAL_REQUESTS, keys.TAKING_REQUESTS, b"q", answer_s_max),
             _ListWatch(address, keys.LOCAL_REPLIES, keys.TAKING_REPLIES, b"r", answer_s_max),
         )
-        source = script_source("take.lua")
-        settings = (LARGE_BYTES, keys.OUTBOX_LARGE_PREFIX)
-        self._script = Script(source, _KEYS, settings)
-        self._take_all = Script(DESPITE_FULL + source, _KEYS, settings)
-        self._take_responses = Script(DESPITE_FULL + source, [keys.PROBE, keys.PROBE, *_KEYS[2:]], settings)
+        self.keep_uid_key(b"")
         self.reserve = Reserve(call_of(store))
         self.backlog_filled_redis = False
         self._must_poll = False
@@ -168,6 +165,14 @@ class Dequeuer:
         self._outbox_is_read = False  # whether the outbox has no entry after `_last_entry`
         self._is_quiet = False  # whether any remaining item will wake a BLMOVE
         self._moved = SingleWaiterEvent()
+
+    def keep_uid_key(self, key: bytes) -> None:
+        """Make the first take after a flush store `key` again, in one step with its items. Empty stands for no key."""
+        source = script_source("take.lua")
+        settings = (LARGE_BYTES, keys.OUTBOX_LARGE_PREFIX, key)
+        self._script = Script(source, _KEYS, settings)
+        self._take_all = Script(DESPITE_FULL + source, _KEYS, settings)
+        self._take_responses = Script(DESPITE_FULL + source, [keys.PROBE, keys.PROBE, *_KEYS[2:]], settings)
 
     async def take(self, count_max: int, *, may_time_out: bool = False) -> list[TakenItem]:
         """Move local programs' requests and responses into the outbox, and return up to `count_max` of them.

@@ -23,7 +23,7 @@ class Script:
         words: the constant start of the EVALSHA command.
     """
 
-    def __init__(self, source: str, key_names: Sequence[str], settings: Sequence[str | int] = ()) -> None:
+    def __init__(self, source: str, key_names: Sequence[str], settings: Sequence[str | bytes | int] = ()) -> None:
         """Encode the constant part of the script's EVALSHA command.
 
         Args:

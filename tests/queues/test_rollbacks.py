@@ -3,17 +3,20 @@
 import asyncio
 import json
 import os
+from contextlib import AsyncExitStack
 
 import pytest
 
 from rmb_peer.gateway.sending.deadlines import Deadlines
+from rmb_peer.gateway.site_store import EmbeddedQueues
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.database.connection import connect
+from rmb_peer.queues.database.large_values import LARGE_BYTES
 from rmb_peer.queues.dequeue import entry_order
 from rmb_peer.queues.redis_queues import RedisQueues
 from tests.support.services import emptied, put_back, snapshot
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S, until
 
 FUTURE_ID = "9000000000000-0"
 
@@ -99,6 +102,32 @@ async def test_keys_that_are_written_once_return(redis, start, flushed, caplog):
     assert queues.rollbacks.count == caplog.text.count("Redis has lost data") == 1
     assert await redis.mget(keys.UID_KEY, keys.OWN_RECORD) == [key, b"record"]
     assert (await redis.hget(keys.STATUS, "twin"), await redis.hget(keys.FORMAT, "version")) == (b"7", b"1")
+
+
+@pytest.mark.parametrize("kind", [RedisQueues, EmbeddedQueues])
+@pytest.mark.parametrize("path", ["ordinary", "waiting", "large", "full", "response"])
+async def test_the_first_take_after_a_flush_restores_the_uid_key(redis, store_of_worker, kind, path):
+    """Else a gateway that is killed before its next heartbeat gives the item another uid."""
+    await redis.set(keys.UID_KEY, key := os.urandom(32))
+    queues = kind(await connect(store_of_worker), random_bytes=os.urandom)
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(queues.close)
+        await queues.uid_key()
+        await take(queues, redis, "before")
+        if path == "waiting":
+            taking = asyncio.ensure_future(queues.take(10))
+            await until(lambda: all(watch.moving for watch in queues._taker._watches))
+        await redis.flushall()
+        item = b"x" * (LARGE_BYTES if path == "large" else 1)
+        await redis.lpush(keys.LOCAL_REPLIES if path == "response" else keys.LOCAL_REQUESTS, item)
+        limit = await redis.config_get("maxmemory")
+        try:
+            if path == "full":
+                await redis.config_set("maxmemory", 1)
+            (taken,) = await asyncio.wait_for(taking if path == "waiting" else queues.take(10), PATIENCE_S)
+        finally:
+            await redis.config_set("maxmemory", limit["maxmemory"])
+        assert (taken.raw, await redis.get(keys.UID_KEY)) == (item, key)
 
 
 async def test_a_future_dated_request_times_out_after_its_lifetime(redis, start):

@@ -1,7 +1,7 @@
 -- Moves items from the two input lists into the outbox, oldest first, alternating between the lists. One call is a "take".
--- KEYS: staged requests, requests, staged replies, replies, outbox, sequence number of takes
--- ARGV: size from which an item is large, key prefix of large items, count limit, byte limit, both parts of the highest
---   outbox id that the gateway has seen, a random number;
+-- KEYS: staged requests, requests, staged replies, replies, outbox, sequence number of takes, uid key
+-- ARGV: size from which an item is large, key prefix of large items, the uid key or "", count limit, byte limit,
+--   both parts of the highest outbox id that the gateway has seen, a random number;
 --   if pipelined behind a BLMOVE also: the expected sequence number, and "q" or "r" for the list of the BLMOVE
 -- Returns: the sequence number of this take, or of the last one if nothing is moved; 1 if it stopped at a limit, else 0; then
 --   for each item: outbox id, "q" or "r" (in capitals if the item has its own key), content ("" if it was not read).
@@ -25,24 +25,26 @@ local number = redis.pcall("INCR", TAKES)
 if type(number) ~= "number" or number < 1 then -- a corrupt number causes a reread of the outbox, but loses no item
   number = 0
   redis.call("SET", TAKES, 0)
-  if ARGV[8] then return false end
-elseif ARGV[8] and number ~= tonumber(ARGV[8]) then
+  if ARGV[9] then return false end
+elseif ARGV[9] and number ~= tonumber(ARGV[9]) then
   redis.call("DECR", TAKES)
   return false
 end
+-- A flush also resets the number. Without the uid key, a restarted gateway would derive other uids for these items.
+if number <= 1 and ARGV[3] ~= "" then redis.call("SET", KEYS[7], ARGV[3], "NX") end
 
 local large_bytes, prefix = tonumber(ARGV[1]), ARGV[2]
-local count_max, bytes_max = tonumber(ARGV[3]), tonumber(ARGV[4])
+local count_max, bytes_max = tonumber(ARGV[4]), tonumber(ARGV[5])
 local taken, bytes = { number, 0 }, 0
 local source = { kind = "q", at = 0, last = 2, left = 0, each = 0, short = false }
 local other = { kind = "r", at = 2, last = 4, left = 0, each = 0, short = false }
-if ARGV[9] == "r" then source, other = other, source end
+if ARGV[10] == "r" then source, other = other, source end
 
 -- Uids and `once` are derived from outbox ids, so an id must not recur when Redis or its clock goes back. Ids therefore
 -- stay above the highest one seen, and their sequence part takes a random step.
-local time, step = redis.call("TIME"), tonumber(ARGV[7])
+local time, step = redis.call("TIME"), tonumber(ARGV[8])
 local ms, sequence = time[1] * 1000 + math.floor(time[2] / 1000), step
-if ms <= tonumber(ARGV[5]) then ms, sequence = tonumber(ARGV[5]), ARGV[6] + step end
+if ms <= tonumber(ARGV[6]) then ms, sequence = tonumber(ARGV[6]), ARGV[7] + step end
 
 local function append(kind, item)
   sequence = sequence + 1
