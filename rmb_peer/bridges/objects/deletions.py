@@ -15,7 +15,7 @@ from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.subscriber_db import HELD, IS_KEPT, IS_NO_MARKER, PENDING, WANTED
-from rmb_peer.bridges.objects.successors import Successors, find_successors
+from rmb_peer.bridges.objects.successors import Successors, expire_successors, find_successors, use_successors
 
 WINDOW_MINUTES = 60
 
@@ -73,10 +73,13 @@ class Deletions:
         minute = int(now_s // 60)
         with self._database.change() as rows:
             pending = self._pending(rows)
+            # Tools that move or restore objects omit folder markers, which must not cause or prolong a hold.
+            guarded = self._pending(rows, IS_NO_MARKER) if self.limit.amount else pending
+            expire_successors(rows, now_s)
             successors = Successors()
-            if pending and self.limit.is_percent and self.limit.amount:
-                successors = find_successors(rows, self._id, pending, self._failing)
-            loses_content = len(pending) > len(successors.stored) + len(successors.coming)
+            if guarded and self.limit.is_percent and self.limit.amount:
+                successors = find_successors(rows, self._id, guarded, self._failing)
+            loses_objects = len(guarded) > len(successors.stored) + len(successors.coming)
             rows.execute(
                 "DELETE FROM recent_deletions WHERE subscription = ? AND abs(minute - ?) > ?",  # the clock may go back
                 (self._id, minute, WINDOW_MINUTES),
@@ -88,11 +91,12 @@ class Deletions:
             ).fetchone()
             self.awaits_successors = successors.are_queued
             deleted = recent + len(pending)
-            arriving = len({pending[row] for row in successors.coming})
-            is_over = self.held or self.limit.is_exceeded(deleted, deleted + arriving + kept)
-            if loses_content and is_over and not (self.limit.amount and self._are_only_markers_pending(rows)):
+            is_over = self.held or self.limit.is_exceeded(deleted, deleted + len(successors.coming) + kept)
+            if is_over and loses_objects:
                 self._hold(rows, len(pending))
                 return
+            if is_over:
+                use_successors(rows, self._id, successors.stored.values())
             if released := len(pending) - len(successors.coming):
                 rows.execute(
                     "INSERT INTO recent_deletions VALUES (?, ?, ?)"
@@ -118,20 +122,15 @@ class Deletions:
             self._hold(rows, 0)
         return released
 
-    def _pending(self, rows: sqlite3.Connection) -> dict[int, bytes]:
+    def _pending(self, rows: sqlite3.Connection, condition: str = "1") -> dict[int, bytes]:
         """Return the content hashes of the local copies whose deletion is on hold, by row id.
 
         The publisher has deleted these objects. The copies wait until the `max-delete` limit or an operator allows
-        their deletion.
+        their deletion. `condition` is an SQL condition that selects among them.
         """
         query = "SELECT id, key, held_root FROM objects WHERE subscription = ? AND state = ? AND held_etag IS NOT NULL"
-        found = rows.execute(query, (self._id, PENDING))
+        found = rows.execute(f"{query} AND {condition}", (self._id, PENDING))
         return {row: root for row, key, root in found if self._follows_deletion(key)}
-
-    def _are_only_markers_pending(self, rows: sqlite3.Connection) -> bool:
-        """Tools that copy a bucket back omit its folder markers, which must not keep later deletions held."""
-        query = f"SELECT 1 FROM objects WHERE subscription = ? AND state = ? AND held_etag NOTNULL AND {IS_NO_MARKER}"  # noqa: S608
-        return rows.execute(query, (self._id, PENDING)).fetchone() is None
 
     def _move(self, rows: sqlite3.Connection, old: int, new: int) -> None:
         rows.execute(

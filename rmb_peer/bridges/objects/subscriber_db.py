@@ -198,6 +198,7 @@ class SubscribedBucket:
         self._bucket = wanted.remote
         self._deletes = wanted.deletes
         self._deleted_state = WANTED if wanted.delete_limit is None else PENDING
+        self._needs_successors = wanted.delete_limit is not None and wanted.delete_limit.is_percent
         self._size_indexes: dict[tuple[int, int], str] = {}
         name = author.hex() + name_after_author(wanted)
         with database.change() as rows:
@@ -209,6 +210,11 @@ class SubscribedBucket:
             rows.execute("CREATE TABLE IF NOT EXISTS runs (subscription INTEGER PRIMARY KEY, run INTEGER)")
             rows.execute(f"CREATE INDEX IF NOT EXISTS outdated ON objects (subscription) WHERE {_IS_OUTDATED}")
             rows.execute(f"CREATE INDEX IF NOT EXISTS kept ON objects (subscription) WHERE {IS_KEPT}")
+            rows.execute(
+                "CREATE TABLE IF NOT EXISTS new_objects (subscription INTEGER, key TEXT, announced_s INTEGER,"
+                " PRIMARY KEY (subscription, key)) WITHOUT ROWID"
+            )
+            rows.execute("CREATE INDEX IF NOT EXISTS new_objects_by_age ON new_objects (announced_s)")
             stored = rows.execute("SELECT run FROM runs WHERE subscription = ?", (self.id,)).fetchone()
             self.run: int = stored[0] if stored else 0
             self.repairs, self.repair_origin = repair_of(rows, name_after_author(wanted), wanted.repair)
@@ -315,6 +321,13 @@ class SubscribedBucket:
                     self._record_change(rows, change, signature, _UNCONFIRMED)
 
     def _record_change(self, rows: sqlite3.Connection, change: Change, signature: bytes, round_: int) -> None:
+        is_first_reading = round_ == 1 and self._compares
+        if self._needs_successors and not change.is_gone and not is_first_reading:  # see `successors.py`
+            rows.execute(
+                "INSERT OR REPLACE INTO new_objects SELECT :id, :key, :now_s"
+                " WHERE NOT EXISTS (SELECT 1 FROM objects WHERE subscription = :id AND key = :key AND root = :root)",
+                {"id": self.id, "key": change.key, "root": change.root, "now_s": int(time.time())},
+            )
         # An unchanged object stays stored, and a repeated deletion does not release a kept copy.
         rows.execute(
             "INSERT INTO objects (subscription, key, number, round, size, root, headers, signature, state)"  # noqa: S608

@@ -1,5 +1,6 @@
 """`max-delete` over time, and the settings of a subscription that select and store objects."""
 
+import time
 import tomllib
 from contextlib import closing
 from dataclasses import replace
@@ -15,6 +16,7 @@ from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.operations import Operations, StoppedSubscription
 from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket, open_subscribed
+from rmb_peer.bridges.objects.successors import NEW_FOR_S
 from rmb_peer.bridges.s3.headers import WriteOptions
 from tests.bridges.objects.test_subscriber_db import AUTHOR, NEW, change, wanted
 
@@ -144,6 +146,72 @@ def test_shared_content_does_not_hide_snapshots_that_are_deleted_one_by_one(data
     assert copy.receive("abc", "---") == ("abc", 0)
     assert copy.receive("ef", "--") == ("abcef", 0)
     assert copy.receive("d", "-") == ("abcef", 1)
+
+
+def with_equal_objects(database, keys, *, in_first_reading=True):
+    copy = Copy(database, "10%", "")
+    copy.notes.begin_anew(1)
+    if not in_first_reading:
+        copy.notes.note([], 0, is_all=True)
+    copy.notes.note([change(at + 1, key, b"=" * 32) for at, key in enumerate(keys)], len(keys), is_all=True)
+    copy.store()
+    return copy
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_one_new_object_is_no_successor_of_several(database, is_stored):
+    copy = with_equal_objects(database, "abc")
+    copy.receive("x", "=")
+    if is_stored:
+        copy.store()
+    assert copy.receive("abc", "---") == ("", 3)
+
+
+def test_a_successor_does_not_count_again_in_the_next_batch(database):
+    copy = with_equal_objects(database, "abc")
+    copy.receive("xa", "=-")
+    assert copy.store() == ("a", 0)
+    assert copy.receive("b", "-") == ("a", 1)
+
+
+def test_an_object_of_the_first_reading_is_no_successor_even_if_it_is_announced_again(database):
+    copy = with_equal_objects(database, "abc")
+    assert copy.receive("ca", "=-") == ("", 1)
+
+
+def test_an_old_object_is_no_successor(database):
+    copy = with_equal_objects(database, "abc", in_first_reading=False)
+    copy.deletions.review(time.time() + NEW_FOR_S + 1)
+    assert copy.receive("a", "-") == ("", 1)
+
+
+@pytest.mark.parametrize(
+    "batches",
+    [
+        pytest.param(["xyzabc"], id="at once"),
+        pytest.param(["xa", "yb", "zc"], id="one by one"),
+        pytest.param(["xy", "z", "a", "bc"], id="copies first"),
+        pytest.param(["abc", "x", "yz"], id="deletions first"),
+    ],
+)
+def test_equal_objects_can_be_renamed_twice(database, batches):
+    copy = with_equal_objects(database, "abc")
+    for keys in batches:
+        copy.receive(keys, ["-" if key in "abc" else "=" for key in keys])
+        copy.store()
+    assert copy.receive() == ("abc", 0)
+    assert copy.receive("uvwxyz", "===---") == ("abc", 0)
+    assert copy.store() == ("abcxyz", 0)
+
+
+def test_a_rename_may_omit_folder_markers(database):
+    copy = Copy(database, "10%", ["a"])
+    copy.receive(["d/"], "d")
+    copy.store()
+    with database.change() as rows:
+        rows.execute("UPDATE objects SET held_size = 0 WHERE key = 'd/'")
+    copy.receive(["x", "a", "d/"], "a--")
+    assert copy.store() == ("ad/", 0)
 
 
 def test_a_rename_counts_if_the_new_keys_are_deleted_before_they_are_stored(database):
