@@ -440,7 +440,9 @@ class Bridge:
         If saving fails, the last saved status simply becomes stale.
         """
         await end_tasks([status_task])
-        saving = asyncio.wait_for(positions.save(STATUS, json.dumps({"time_s": 0})), STATUS_EVERY_S)
+        buckets = self.settings.buckets
+        final = {"time_s": 0, "was_sync": True} if buckets and buckets.single_run else {"time_s": 0}
+        saving = asyncio.wait_for(positions.save(STATUS, json.dumps(final)), STATUS_EVERY_S)
         await asyncio.gather(saving, return_exceptions=True)
 
     def status(self, clock: Callable[[], float] = time.time) -> dict[str, Any]:

@@ -45,7 +45,7 @@ BRIDGE_NOT_RUNNING = Problem(
     "bridge_not_running",
     Severity.WARNING,
     "The settings have entries for a bridge, but none runs with them",
-    "start `rmb-peer bridge`, unless it has its own --data or you only use `bridge sync`",
+    "start `rmb-peer bridge`, unless it has its own --data",
 )
 
 

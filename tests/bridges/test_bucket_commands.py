@@ -11,6 +11,7 @@ import pytest
 
 from rmb_peer.bridges.configuration import toml_settings
 from rmb_peer.commands import bridge
+from rmb_peer.commands.bridge.stopped import is_bridge_stopped
 from tests.bridges.test_app import relay
 from tests.bridges.test_buckets import settings, settings_text
 from tests.support.bridge_programs import running
@@ -68,6 +69,7 @@ async def test_an_operator_checks_repairs_and_confirms(tmp_path, relay, capsys):
                 assert (code, result["objects"], result["repaired"]) == (0, 5, 1)
                 await becomes(store, "into", source)
 
+            assert await asyncio.to_thread(is_bridge_stopped, config)
             await store.delete("into", "a")
             await store.put("out", "b", b"new")  # only a requested listing finds these changes
             for key in "cd":
@@ -81,6 +83,10 @@ async def test_an_operator_checks_repairs_and_confirms(tmp_path, relay, capsys):
 
             code, (result,) = await command("sync")
             assert (code, result["held_deletions"]) == (3, 2)
+            assert not await asyncio.to_thread(is_bridge_stopped, config)
+            publishing = tmp_path / "publishing.toml"
+            publishing.write_text(f'{config.read_text()}\n[[bridge.publish.buckets]]\nbucket = "out"\nreaders = "*"')
+            assert await asyncio.to_thread(is_bridge_stopped, publishing)
             assert await contents(store, "into") == source | {"b": b"new"}
             assert (await command("confirm", "--bucket", "into"))[1]["confirmed"] == 2
 
@@ -94,6 +100,8 @@ async def test_an_operator_checks_repairs_and_confirms(tmp_path, relay, capsys):
                 change = {"Bucket": "into", "VersioningConfiguration": {"Status": state}}
                 await store._call(methodcaller("put_bucket_versioning", **change), "into")
                 assert await asyncio.to_thread(bridge.main, ["check", "--config", str(config)]) == 0
+                assert capsys.readouterr().err == ""
+                assert await asyncio.to_thread(bridge.main, ["check", "--setup", "--config", str(config)]) == 0
                 notes = capsys.readouterr().err
                 assert f"in the trusted setup: {inside} of 1" in notes
                 assert ("versioning is off in into" in notes) == (not inside)

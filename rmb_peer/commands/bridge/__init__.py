@@ -77,6 +77,7 @@ _ONLY_FOR = {
     "standby": ("run",),
     "dry_run": ("sync",),
     "repair": ("check",),
+    "setup": ("check",),
     "bucket": ("sync", "check", "confirm"),
     "lost": ("rewind", "skip"),
 }
@@ -143,6 +144,9 @@ def build_parser(command: str | None = None) -> argparse.ArgumentParser:
         "--dry-run", action="store_true", help="sync: list what would be fetched, replaced and deleted; change nothing"
     )
     parser.add_argument("--repair", action="store_true", help="check: fetch missing and replaced objects again")
+    parser.add_argument(
+        "--setup", action="store_true", help="check: name the entries outside the trusted setup even without a terminal"
+    )
     control.add_flags(parser)
     add_secret_flags(parser)
     add_log_flags(parser)
@@ -204,7 +208,14 @@ def _execute(arguments: argparse.Namespace, file: "BridgeFile") -> int:
 
         if arguments.what == "confirm":
             return confirm(settings, arguments.bucket, arguments.json, arguments.source)
-        return check(settings, file.identity, arguments.bucket, repair=arguments.repair, as_json=arguments.json)
+        return check(
+            settings,
+            file.identity,
+            arguments.bucket,
+            repair=arguments.repair,
+            as_json=arguments.json,
+            setup=arguments.setup,
+        )
     if arguments.what == "sync":
         from rmb_peer.commands.bridge.sync import sync
 

@@ -51,19 +51,22 @@ def confirm(settings: "BridgeSettings", bucket: str | None, as_json: bool, sourc
 
 
 def check(
-    settings: "BridgeSettings", identity: Callable[[], "Identity"], bucket: str | None, *, repair: bool, as_json: bool
-) -> int:
+    settings: "BridgeSettings", identity: Callable[[], "Identity"], bucket: str | None, *, repair: bool, as_json: bool,
+    setup: bool = False,
+) -> int:  # fmt: skip
     """Compare the local buckets with the changes received from their publishers, and return the exit code.
 
-    With `repair`, missing and overwritten objects are fetched again. Entries outside the trusted setup are named first.
+    With `repair`, missing and overwritten objects are fetched again. Entries outside the trusted setup are named first,
+    if there is nothing to compare, on a terminal, or with `setup`. Otherwise cron would send mail after each run.
 
     Raises:
         LocalError: the bucket is unknown, or the state cannot be read.
     """
     from rmb_peer.commands.bridge.trusted_setup import print_setup
 
-    asyncio.run(print_setup(settings, bucket))
     is_for_buckets = bucket or repair or (settings.buckets and settings.buckets.subscribe)
+    if setup or not is_for_buckets or sys.stderr.isatty():
+        asyncio.run(print_setup(settings, bucket))
     if not is_for_buckets and (settings.publish or settings.subscribe):
         print("[]" if as_json else "no copy was compared: this bridge has no bucket subscription")
         return EXIT_OK

@@ -29,6 +29,20 @@ def running_status(settings: "BridgeSettings") -> str | None:
     Raises:
         OtherError: the bridge's stored state cannot be read.
     """
+    return _if_fresh(_last_status(settings))
+
+
+def runs_or_has_synced(settings: "BridgeSettings") -> bool:
+    """Return whether a bridge runs with these settings, or the last one was a single run, as of `bridge sync`.
+
+    Raises:
+        OtherError: the bridge's stored state cannot be read.
+    """
+    text = _last_status(settings)
+    return text is not None and (_if_fresh(text) is not None or "was_sync" in json.loads(text))
+
+
+def _last_status(settings: "BridgeSettings") -> str | None:
     from rmb_peer.bridges.control import send_command
     from rmb_peer.bridges.state.positions import FILE, STATUS, open_positions
     from rmb_peer.protocol.errors import BadRequest, OtherError
@@ -48,12 +62,11 @@ def running_status(settings: "BridgeSettings") -> str | None:
             return await positions.load(STATUS)
 
     try:
-        text = asyncio.run(load())
+        return asyncio.run(load())
     except away() as error:
         if settings.redis is None:
             raise OtherError(f"cannot read the positions in {settings.data}: {error}") from None
         raise OtherError(redis_unreachable(settings.redis, reason_of(error))) from None
-    return _if_fresh(text)
 
 
 def _if_fresh(text: str | None) -> str | None:
