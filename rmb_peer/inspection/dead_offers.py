@@ -42,7 +42,10 @@ _WHY_NOT = {
         "an earlier message has its key, and may have run. If you have cancelled that one, retry this letter by its "
         "id: it runs only if the key is free again. Use a new key only if the receiver has not done this work"
     ),
-    Ending.SECOND_COPY: "only its sender should retry it. Purge this copy once the message has run or is given up",
+    Ending.SECOND_COPY: (
+        "only its sender should retry it. Purge this copy once the message has run or is given up. Retry it here by "
+        "its id only if its sender will not, or if the sender's retry has not run"
+    ),
 }
 _ENDED = "it needs no further run"
 
