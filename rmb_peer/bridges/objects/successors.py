@@ -1,8 +1,8 @@
 """Finds the deletions that lose nothing, because another object takes the copy's place.
 
 Such a *successor* is a new object with the same content under another key, as after a rename. It replaces one copy.
-Other content is no successor: the only object after a deleted backup may be the log of a failed one. Nor is an old
-object: among objects with equal content, the keys are the information.
+Other content is no successor: the only object after a deleted backup may be the log of a failed one. An old object
+counts only if it and one deleted copy are the only two with their content: among many, the keys are the information.
 """
 
 import sqlite3
@@ -44,7 +44,10 @@ def find_successors(
         unmatched[root].append(row)
     stored = {}
     for root, deletions in unmatched.items():
-        for key in _stored_keys(rows, subscription, root, len(deletions)):
+        found = _stored_keys(rows, subscription, root, len(deletions), _IS_NEW)
+        if not found and len(deletions) == 1 and len(old := _stored_keys(rows, subscription, root, 2, "1")) == 1:
+            found = old
+        for key in found:
             stored[deletions.pop()] = key
     query = f"SELECT id, root FROM objects WHERE subscription = ? AND state = ? AND {_IS_NEW}"  # noqa: S608
     downloads = {row: root for row, root in rows.execute(query, (subscription, WANTED)) if unmatched.get(root)}
@@ -68,10 +71,10 @@ def expire_successors(rows: sqlite3.Connection, now_s: float) -> None:
     rows.execute("DELETE FROM new_objects WHERE announced_s < ?", (now_s - NEW_FOR_S,))
 
 
-def _stored_keys(rows: sqlite3.Connection, subscription: int, root: bytes, count: int) -> list[str]:
+def _stored_keys(rows: sqlite3.Connection, subscription: int, root: bytes, count: int, condition: str) -> list[str]:
     found = rows.execute(
         "SELECT key FROM objects INDEXED BY objects_by_held_root"  # noqa: S608
-        f" WHERE held_root = ? AND subscription = ? AND state = ? AND {_IS_NEW} ORDER BY id DESC LIMIT ?",
+        f" WHERE held_root = ? AND subscription = ? AND state = ? AND {condition} ORDER BY id DESC LIMIT ?",
         (root, subscription, HELD, count),
     )
     return [key for (key,) in found]

@@ -179,7 +179,11 @@ def test_an_object_of_the_first_reading_is_no_successor_even_if_it_is_announced_
     assert copy.receive("ca", "=-") == ("", 1)
 
 
-def test_an_old_object_is_no_successor(database):
+def test_the_only_other_object_with_a_content_is_its_successor_at_any_age(database):
+    assert with_equal_objects(database, "ab").receive("a", "-") == ("a", 0)
+
+
+def test_one_of_several_old_objects_is_no_successor(database):
     copy = with_equal_objects(database, "abc", in_first_reading=False)
     copy.deletions.review(time.time() + NEW_FOR_S + 1)
     assert copy.receive("a", "-") == ("", 1)
