@@ -299,8 +299,9 @@ def _retry(store: "StoreReader", arguments: argparse.Namespace) -> int:
             complain(PROG, f"{name} was not retried: {printable(reason)}")
 
     retry = Retry(store, arguments.timeout if arguments.all else 0.0, on_stay)
+    is_named = not arguments.all
     for letter in _chosen(store, arguments, missing, "reading"):
-        retry.add(letter, any_sender=arguments.any_sender, restored=arguments.restored or not arguments.all)
+        retry.add(letter, any_sender=arguments.any_sender, restored=arguments.restored or is_named, is_named=is_named)
     code = _report(store, arguments, "retried", retry.ids() if arguments.dry_run else retry.run(), len(retry))
     if stayed > COMPLAINTS_MAX:
         complain(PROG, f"{stayed} letters were not retried, and remain dead letters")

@@ -17,6 +17,7 @@ from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.database.retrying_store import RetryingStore
 
 UNTOLD = "its sender may have a dead letter too, so retry only one"
+_LATE = "its sender gets a dead letter too when it learns of the failure, so retry only one"
 _LAST = "its sender no longer has the content, so retry it here"
 
 
@@ -43,8 +44,10 @@ def settle_copy(change: Change, outcome: Outcome) -> None:
     change.do("call", "ZREM", keys.COPY_DEADLINES, str(outcome.id))
     if outcome.is_last_copy:
         _release(change, outcome.id, outcome.record, _LAST)
-    elif outcome.error is not None or time.time() > keep_end_s(outcome.id, outcome.record):
+    elif outcome.error is not None:
         _release(change, outcome.id, outcome.record, UNTOLD)
+    elif time.time() > keep_end_s(outcome.id, outcome.record):
+        _release(change, outcome.id, outcome.record, _LATE)
     else:
         _release(change, outcome.id, outcome.record, None)
 
@@ -57,7 +60,7 @@ async def overdue_copies(queue: DurableQueue, now_s: float, count_max: int) -> l
     for report, record in zip(reports, await queue.records(reports), strict=True):
         change = Change(report.uid, "call", "ZREM", keys.COPY_DEADLINES, str(report))
         if record is not None:  # versions up to 0.9.0 remove a report without its deadline
-            _release(change, report, record, UNTOLD)
+            _release(change, report, record, _LATE)
         changes.append(change)
     return changes
 
@@ -81,6 +84,7 @@ def bury_copy(change: Change, key: str, report: Message, advice: str, freed_key:
     ending = reported_ending(report)
     failure = with_warning(f"failed with error {report.error_code}: {report.error_text[:1000]}", ending)
     reason = f"{failure}; {advice}"
-    rule = Ending.SECOND_COPY.value if advice == UNTOLD else ending.value
-    change.do("bury_failed", key, reason, report.uid, rule.label, freed_key)
+    rule = ending.value if advice == _LAST else Ending.SECOND_COPY.value
+    mark = ("late", 1) if advice == _LATE else ()
+    change.do("bury_failed", key, reason, report.uid, rule.label, freed_key, *mark)
     change.dead_bytes += len(reason)  # the trimmer measures the rest

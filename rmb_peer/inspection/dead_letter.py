@@ -21,6 +21,7 @@ class Letter:
         kind, reason, raw, uid, list_name: see `queues.DeadLetter`.
         order: for a durable message, digits that sort like the order in which it was accepted; else empty.
         group, ending_label: its fields `group` and `ending`; empty if it lacks them.
+        is_late_copy: it is the receiver's copy of a failure that its sender did not acknowledge within `keep`.
     """
 
     id: str
@@ -33,6 +34,7 @@ class Letter:
     order: str = field(default="", kw_only=True)
     group: str = field(default="", kw_only=True)
     ending_label: str = field(default="", kw_only=True)
+    is_late_copy: bool = field(default=False, kw_only=True)
 
     @property
     def is_failure(self) -> bool:

@@ -39,8 +39,9 @@ _WHY_NOT = {
     Ending.DECLINED: "the receiver has cancelled it. Ask its operator before you retry it by its id",
     Ending.GIVEN_UP: "the receiver has cancelled it after a handler had it. Ask its operator whether the work is done",
     Ending.KEY_TAKEN: (
-        "an earlier message has its key, and may have run. If you have cancelled that one, retry this letter by its "
-        "id: it runs only if the key is free again. Use a new key only if the receiver has not done this work"
+        "an earlier message has its key, and may have run. If you have cancelled that one, and this one should "
+        "still run, retry this letter by its id: it runs only if the key is free again. Use a new key only if the "
+        "receiver has not done this work"
     ),
     Ending.SECOND_COPY: (
         "only its sender should retry it. Purge this copy once the message has run or is given up. Retry it here by "

@@ -247,7 +247,7 @@ async def test_after_the_receivers_retry_the_sender_is_not_told_that_the_work_fa
     await fail_at_hub(shop, hub, key)
     pass_days(1)
     await hub.local.reports.sweep(time.time())
-    await hub.dead("retry", "--all")
+    await hub.dead("retry", *await hub.letters())
     assert (await hub.start_job())["ref"]
     await hub.durable._sender._sweep()
     await settle(shop, hub)
@@ -255,3 +255,15 @@ async def test_after_the_receivers_retry_the_sender_is_not_told_that_the_work_fa
     assert [has_warning for _, has_warning in await shop.offers("retry")] == [True]
     await retry(shop, hub)
     assert await jobs(hub) == ([] if key else ["job"])
+
+
+@pytest.mark.parametrize("sweeps_first", [False, True])
+async def test_retrying_all_letters_at_both_sites_runs_a_late_failure_once(sites, pass_days, sweeps_first):
+    shop, hub = sites
+    await fail_at_hub(shop, hub)
+    pass_days(1)
+    await hub.local.reports.sweep(time.time() if sweeps_first else 0)
+    await hub.transfer(shop)
+    assert await hub.dead("retry", "--all") == []
+    await retry(shop, hub)
+    assert (await jobs(hub), await endings(hub)) == (["job"], ["second-copy"])
