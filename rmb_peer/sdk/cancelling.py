@@ -1,9 +1,12 @@
-"""Cancellation of a request by its uid or key, through the list `msgbus.system.cancel`."""
+"""Cancellation of a request by its uid or key, through `msgbus.system.cancel` or in order with the sends."""
 
 import time
 import uuid
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import replace
+
+import orjson
 
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues import keys
@@ -11,6 +14,7 @@ from rmb_peer.queues.codec.cancel_messages import CancelResult as CancelResult
 from rmb_peer.queues.codec.cancel_messages import cancel_json, parse_cancellation, read_confirmation
 from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX, is_key
 from rmb_peer.queues.codec.messages import MalformedMessage
+from rmb_peer.queues.codec.program_side import ordered_cancellation_json
 from rmb_peer.sdk.calls import check_timeout
 from rmb_peer.sdk.durable import NOT_SUPPORTED
 from rmb_peer.sdk.errors import GatewayError, StoreUnavailable
@@ -32,6 +36,7 @@ NOT_TAKEN = (
 )
 
 _NO_KEYS = "nothing was cancelled: the local gateway cannot cancel by key; upgrade it to 0.9.0, or give the uid"
+_NO_ORDER = "nothing was cancelled: the local gateway cannot cancel in order; upgrade it to 0.10.0"
 _POP_S_MIN = 0.01  # BRPOP takes a shorter timeout for none
 _LATE_S = LIFETIME_S_MAX + 60
 
@@ -54,6 +59,14 @@ def checked_cancellation(
     return entry
 
 
+def check_in_order(uid: str | None, key: str | None, sites: Sequence[int | str], command: str | None) -> str:
+    """Return the key of a cancellation with `in_order`. Raises `ValueError` if its arguments are invalid."""
+    if key is None:
+        raise ValueError("to cancel in order, give a key instead of a uid")
+    checked_cancellation(uid, key, sites, command)
+    return key
+
+
 async def cancel_request(
     url: str,
     address: StoreAddress,
@@ -71,34 +84,104 @@ async def cancel_request(
     check_timeout(timeout_s)
     confirm = REPLY_LIST_PREFIX + uuid.uuid4().hex
     entry = checked_cancellation(uid, key, sites, command, confirm)
-    results: dict[int | str | None, CancelResult] = {}
-    redis = StoreClient(address, answer_s_max=timeout_s + ANSWER_S_MAX)
-    end_s = time.monotonic() + timeout_s
-    try:
+    progress = _Progress()
+    async with _confirmations(url, address, timeout_s) as redis:
+        end_s = time.monotonic() + timeout_s
         await call_despite_full(call_of(redis), "LPUSH", keys.CANCELLATIONS, entry)  # it frees memory
-        while not _is_complete(results) and (left_s := end_s - time.monotonic()) > 0:
-            popped = await redis.call(("BRPOP", confirm, max(left_s, _POP_S_MIN)))
-            for result in read_confirmation(popped[1]) if popped else ():
-                if result.site not in results or results[result.site].outcome == "sent":
-                    results[result.site] = result
-        if not _is_complete(results):  # a late confirmation must not leave a list behind
-            with exceptions.suppress_away():
-                await redis.call(("SET", confirm, keys.CALLER_GONE, "EX", _LATE_S))
+        await _collect(redis, confirm, progress, end_s)
+    results = progress.results(uid, timeout_s)
+    if key is not None and any(result.outcome == "invalid" for result in results):
+        raise GatewayError(_NO_KEYS, code=NOT_SUPPORTED)
+    return results
+
+
+async def cancel_in_order(
+    url: str,
+    address: StoreAddress,
+    push: Callable[[bytes], Awaitable[None]],
+    key: str,
+    sites: Sequence[int | str],
+    timeout_s: float,
+) -> list[CancelResult]:
+    """Cancel a key through the gateway's input list, and return one result per site.
+
+    `push` must not repeat an entry that Redis may have stored: the repeat could cancel a later message.
+    """
+    confirm = REPLY_LIST_PREFIX + uuid.uuid4().hex
+    distinct = list(dict.fromkeys(sites))
+    progress = _OrderedProgress(len(distinct))
+    end_s = time.monotonic() + timeout_s
+    await push(ordered_cancellation_json(key, distinct, confirm))
+    async with _confirmations(url, address, timeout_s) as redis:
+        await _collect(redis, confirm, progress, end_s)
+    return progress.results(None, timeout_s)
+
+
+class _Progress:
+    """The results of a cancellation so far. The first entry of its `confirm` list has one for each site."""
+
+    def __init__(self, expected: int = 1) -> None:
+        self._expected = expected
+        self._results: dict[object, CancelResult] = {}
+
+    def record(self, entry: bytes) -> None:
+        for result in read_confirmation(entry):
+            subject = self._subject(result)
+            if subject not in self._results or self._results[subject].outcome == "sent":
+                self._results[subject] = result
+
+    def is_complete(self) -> bool:
+        return len(self._results) >= self._expected and all(one.outcome != "sent" for one in self._results.values())
+
+    def results(self, uid: str | None, timeout_s: float) -> list[CancelResult]:
+        """Return the results at the end of the wait. What is still open then is "unconfirmed"."""
+        silent = (
+            f"no response within {timeout_s:g} s: the site is offline or overloaded, or does not support cancellation; "
+            "an offline site gets the cancellation when it returns"
+        )
+        results = [
+            replace(result, outcome="unconfirmed", detail=silent) if result.outcome == "sent" else result
+            for result in self._results.values()
+        ]
+        if len(results) < self._expected:
+            results.append(CancelResult(uid, None, "unconfirmed", NOT_TAKEN))
+        return results
+
+    def _subject(self, result: CancelResult) -> object:
+        """Return what a result shares with the one that completes it."""
+        return result.site
+
+
+class _OrderedProgress(_Progress):
+    """The results of a cancellation in the input list. Each site has its own entries, and a rejection is an error."""
+
+    def record(self, entry: bytes) -> None:
+        if "results" not in orjson.loads(entry):  # the arguments are valid, so the gateway lacks this request
+            raise GatewayError(_NO_ORDER, code=NOT_SUPPORTED)
+        super().record(entry)
+
+    def _subject(self, result: CancelResult) -> object:
+        """A site that is listed by its name and its id has two results. One without a uid has no sequel."""
+        return (result.site, result.uid or len(self._results))
+
+
+@asynccontextmanager
+async def _confirmations(url: str, address: StoreAddress, timeout_s: float) -> AsyncIterator[StoreClient]:
+    """Provide a connection that can block for `timeout_s`, and turn its errors into `StoreUnavailable`."""
+    redis = StoreClient(address, answer_s_max=timeout_s + ANSWER_S_MAX)
+    try:
+        yield redis
     except exceptions.away() as error:
         raise StoreUnavailable(public_url(url), reason_of(error)) from None
     finally:
         await redis.close()
-    if key is not None and any(result.outcome == "invalid" for result in results.values()):
-        raise GatewayError(_NO_KEYS, code=NOT_SUPPORTED)
-    silent = (
-        f"no response within {timeout_s:g} s: the site is offline or overloaded, or does not support cancellation; "
-        "an offline site gets the cancellation when it returns"
-    )
-    return [
-        replace(result, outcome="unconfirmed", detail=silent) if result.outcome == "sent" else result
-        for result in results.values()
-    ] or [CancelResult(uid, None, "unconfirmed", NOT_TAKEN)]
 
 
-def _is_complete(results: dict[int | str | None, CancelResult]) -> bool:
-    return bool(results) and all(result.outcome != "sent" for result in results.values())
+async def _collect(redis: StoreClient, confirm: str, progress: _Progress, end_s: float) -> None:
+    """Read the list `confirm` until all results are final, or until the monotonic time `end_s`."""
+    while not progress.is_complete() and (left_s := end_s - time.monotonic()) > 0:
+        if popped := await redis.call(("BRPOP", confirm, max(left_s, _POP_S_MIN))):
+            progress.record(popped[1])
+    if not progress.is_complete():  # a late confirmation must not leave a list behind
+        with exceptions.suppress_away():
+            await redis.call(("SET", confirm, keys.CALLER_GONE, "EX", _LATE_S))

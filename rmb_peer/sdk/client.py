@@ -33,7 +33,7 @@ from rmb_peer.queues.codec.program_side import UnreadableAnswer, read_answer
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk import forks
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome, check_timeout, request_entry
-from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT, CancelResult, cancel_request
+from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT, CancelResult, cancel_in_order, cancel_request, check_in_order
 from rmb_peer.sdk.discovery import PEERS_EXTRA_S, list_commands, list_members, list_peers
 from rmb_peer.sdk.durable import NOT_SUPPORTED, UNCONFIRMED, DurableMessage, Receipt
 from rmb_peer.sdk.errors import CallError, NoAnswer, StoreUnavailable
@@ -171,6 +171,7 @@ class Client(Caller):
         sites: Sequence[int | str] = (),
         command: str | None = None,
         timeout_s: float = CANCEL_S_DEFAULT,
+        in_order: bool = False,
     ) -> list[CancelResult]:
         """Cancel a request that was sent through this gateway, and return what happened at each destination.
 
@@ -183,13 +184,18 @@ class Client(Caller):
                 longer waits for a response, as after a timeout.
             command: the request's command, which is needed in the same cases as `sites`.
             timeout_s: how long to wait for the sites to confirm. The cancellation stays in effect after that.
+            in_order: with `key`: take effect after this client's earlier sends, even those without a receipt yet, and
+                before its later ones. A later message with the key runs, and its handler sees the key with a suffix.
 
         Raises:
-            GatewayError: the local gateway is too old to cancel by key.
+            GatewayError: the local gateway is too old to cancel by key, or in order.
             StoreUnavailable: Redis is unavailable.
             ValueError: an argument is invalid.
         """
-        waited_s = await self._wait_for_start(check_timeout(timeout_s))
+        check_timeout(timeout_s)
+        if in_order:
+            return await self._loop_client().cancel_in_order(check_in_order(uid, key, sites, command), sites, timeout_s)
+        waited_s = await self._wait_for_start(timeout_s)
         left_s = time_left_s(timeout_s, waited_s)
         return await cancel_request(self._url, self._address, uid, sites, command, left_s, key=key)
 
@@ -354,6 +360,7 @@ class _LoopClient(BaseLoopClient):
         self._take_back_s = take_back_s
         self._cancels_abandoned = cancels_abandoned
         self._url = url
+        self._address = address
         self._redis = store_client(address.with_silence_limit(), waits)
         self._clock = GatewayClock()
         self._timeouts = TimeoutExplainer(self._redis)
@@ -421,6 +428,15 @@ class _LoopClient(BaseLoopClient):
         if isinstance(outcome, Receipt):
             return outcome
         raise outcome or message.overdue(timeout_s)
+
+    async def cancel_in_order(self, key: str, sites: Sequence[int | str], timeout_s: float) -> list[CancelResult]:
+        """Push a cancellation exactly like a send. An earlier `await` could let a later send overtake it."""
+
+        async def push_entry(entry: bytes) -> None:
+            self._start_reader()  # it closes the connection at the end
+            await push(self._redis, self._url, self._clock, lambda *_: [entry], timeout_s)
+
+        return await cancel_in_order(self._url, self._address, push_entry, key, sites, timeout_s)
 
     def parts(self, call: Call, timeout_s: float) -> AsyncGenerator[Answer, None]:
         self._start_reader()  # it cancels the open streams at the end

@@ -181,6 +181,7 @@ class Caller(ABC):
         traceparent: str | None = None,
         not_before: datetime | None = None,
         replace: bool = False,
+        supersede: bool = False,
     ) -> Receipt:
         """Send a durable one-way message, which waits for an offline site (docs/guides/durable-messages.md).
 
@@ -197,6 +198,8 @@ class Caller(ABC):
             ordering_key: the message keeps its order only with those that have the same one, and waits only for them.
             not_before: a time with a zone, within `keep_s`. The message travels at once, and waits at the site until
                 the site's clock has reached this time.
+            supersede: cancel the earlier messages with this key, and run even if one of them has run. Only an exact
+                repeat of the last version is a duplicate. The handler sees the key with a suffix for each version.
             replace: take the place of the waiting message with this key and command, if there is one. If a worker has
                 had that, this message fails with error 409 after "accepted", and becomes a dead letter.
             wait: the stage to wait for; see `Receipt`.
@@ -211,7 +214,14 @@ class Caller(ABC):
         """
         call = Call(twin, command, payload, tag=tag, traceparent=traceparent)
         message = DurableMessage(
-            call, keep_s=keep_s, key=key, wait=wait, ordering_key=ordering_key, not_before=not_before, replace=replace
+            call,
+            keep_s=keep_s,
+            key=key,
+            wait=wait,
+            ordering_key=ordering_key,
+            not_before=not_before,
+            replace=replace,
+            supersede=supersede,
         )
         return await self.send_message(message, timeout_s=timeout_s)
 

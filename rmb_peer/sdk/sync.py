@@ -137,6 +137,7 @@ class SyncClient:
         traceparent: str | None = None,
         not_before: datetime | None = None,
         replace: bool = False,
+        supersede: bool = False,
     ) -> Receipt:
         """Send a durable one-way message and block until its receipt. Arguments and errors are as in `Client.send`."""
         return self._wait(
@@ -152,6 +153,7 @@ class SyncClient:
                 ordering_key=ordering_key,
                 not_before=not_before,
                 replace=replace,
+                supersede=supersede,
                 traceparent=traceparent,
             ),
             timeout_s,
@@ -187,10 +189,14 @@ class SyncClient:
         sites: Sequence[int | str] = (),
         command: str | None = None,
         timeout_s: float = CANCEL_S_DEFAULT,
+        in_order: bool = False,
     ) -> list[CancelResult]:
         """Cancel a request, and block until its sites confirm that. Arguments and errors are as in `Client.cancel`."""
         return self._wait(
-            lambda _: self._client.cancel(uid, key=key, sites=sites, command=command, timeout_s=timeout_s), timeout_s
+            lambda _: self._client.cancel(
+                uid, key=key, sites=sites, command=command, timeout_s=timeout_s, in_order=in_order
+            ),
+            timeout_s,
         )
 
     def peers(self, *, after: int = 0, limit: int = PEERS_DEFAULT, timeout_s: float = PROBE_S_DEFAULT) -> PeerPage:

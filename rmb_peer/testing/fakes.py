@@ -10,7 +10,7 @@ from typing import cast
 
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome, check_timeout
-from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT, CancelResult, checked_cancellation
+from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT, CancelResult, check_in_order, checked_cancellation
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.durable import DurableMessage, Receipt
 from rmb_peer.sdk.errors import NOT_FOUND, CallError, NoAnswer, ServiceError, call_error
@@ -104,11 +104,12 @@ class FakeClient(Caller):
         sites: Sequence[int | str] = (),
         command: str | None = None,
         timeout_s: float = CANCEL_S_DEFAULT,
+        in_order: bool = False,
     ) -> list[CancelResult]:
         """Cancel a message of `send`, like `Client.cancel`."""
         check_timeout(timeout_s)
         self._check_like_gateway()
-        checked_cancellation(uid, key, sites, command)
+        (check_in_order if in_order else checked_cancellation)(uid, key, sites, command)
         if uid is not None:
             results = [self._sent.cancel_uid(uid)]
         else:

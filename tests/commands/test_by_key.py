@@ -21,6 +21,10 @@ CANCEL = ("cancel", "--site", "lisbon", "--key", "k")
     ("line", "advice"),
     [
         ("send lisbon remind --replace", "give its key"),
+        ("send lisbon remind --supersede", "give its key"),
+        ("send lisbon remind --key k --supersede --replace", "not allowed with"),
+        ("cancel u-1 --in-order", "needs --site and --key"),
+        ("cancel --site lisbon --in-order", "needs --site and --key"),  # it must not cancel all
         ("cancel --key k", "needs --site"),
         ("cancel u-1 --site lisbon --key k", "no UID"),
         ("cancel --site lisbon --key=", "1 to 256 bytes"),  # an unset variable must not cancel all

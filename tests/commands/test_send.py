@@ -75,9 +75,11 @@ def test_the_time_in_the_help_is_within_the_default_keep() -> None:
 @pytest.mark.parametrize(
     ("flags", "is_duplicate", "ending"),
     [
-        ("", False, "only if its key is new: an earlier message keeps its time, unless you replace it"),
+        ("", False, "only if its key is new: an earlier message keeps its time, unless you supersede it"),
         ("--wait delivered", False, "scheduled for 2030-01-02T06:00:00+00:00"),
-        ("--wait delivered", True, "that message keeps its time; to change the time, add --replace"),
+        ("--supersede", False, "scheduled for 2030-01-02T06:00:00+00:00"),
+        ("--supersede --wait delivered", True, "so this one was not delivered again"),
+        ("--wait delivered", True, "that message keeps its time; to change the time, add --supersede"),
         ("--replace", False, "unless a worker has had the message that it replaces"),
         ("--replace --wait delivered", False, "scheduled for 2030-01-02T06:00:00+00:00"),
     ],
@@ -88,6 +90,7 @@ async def test_a_time_is_claimed_only_if_it_is_set(redis_url, redis, flags, is_d
         ended = await _send(redis_url, "--key", "k", "--at", "2030-01-02T06:00Z", *flags.split())
     assert ended.err.strip().endswith(ending)
     assert seen[0]["one_way"].get("replace", False) == ("--replace" in flags)
+    assert seen[0]["one_way"].get("supersede", False) == ("--supersede" in flags)
     assert faults("local_request", seen[0]) == []
 
 
@@ -98,6 +101,15 @@ async def test_a_gateway_that_cannot_replace_is_named(redis_url: str, redis: Red
         ended = await _send(redis_url, "--key", "k", "--replace")
     assert ended.code == 1
     assert "was not sent: the local gateway cannot replace messages; upgrade it to 0.9.0" in ended.err
+
+
+async def test_a_gateway_that_cannot_supersede_is_named(redis_url: str, redis: Redis) -> None:
+    text = 'malformed request: as an object, `one_way` must have "not_before", "replace" or both, and no other key'
+    error = {"code": 400, "message": text}
+    async with scripted_gateway(redis, lambda request: [response(request, source="", err=error)]):
+        ended = await _send(redis_url, "--key", "k", "--supersede")
+    assert ended.code == 1
+    assert "was not sent: the local gateway cannot supersede messages; upgrade it to 0.10.0" in ended.err
 
 
 async def test_a_delay_counts_from_now(redis_url: str, redis: Redis) -> None:

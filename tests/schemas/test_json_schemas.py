@@ -24,6 +24,7 @@ from tests.support.vectors import identity_of
 NAMES = {"local_request", "incoming_request", "outgoing_response", "incoming_response", "error", "registry_record"}
 NAMES |= {"topic_publication", "topic_subscription", "topic_message", "ordered_request", "ordered_message"}
 NAMES |= {"short_request", "short_response", "durable_request", "cancellation", "cancel_confirmation"}
+NAMES |= {"ordered_cancellation"}
 NAMES |= {"stream_credit"}
 
 
