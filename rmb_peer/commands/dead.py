@@ -4,7 +4,7 @@ import argparse
 import base64
 import re
 import sys
-from itertools import chain, islice
+from itertools import chain, filterfalse, islice
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.bulk.selection import add_selection_flags, selection_of
@@ -137,6 +137,9 @@ def build_parser() -> argparse.ArgumentParser:
             action.add_argument("--any-sender", action="store_true", help="also requests of removed or unshared sites")
             action.add_argument(
                 "--restored", action="store_true", help="with --all: also messages from before a restore"
+            )
+            action.add_argument(
+                "--skip-outdated", action="store_true", help="no message whose later replacement got error 409"
             )
             action.add_argument(
                 "--timeout",
@@ -288,6 +291,7 @@ def _show(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 def _retry(store: "StoreReader", arguments: argparse.Namespace) -> int:
     from rmb_peer.commands.bulk.retry import Retry
+    from rmb_peer.inspection.dead_versions import RejectedReplacements
 
     missing: list[str] = []
     stayed = 0
@@ -300,7 +304,8 @@ def _retry(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
     retry = Retry(store, arguments.timeout if arguments.all else 0.0, on_stay)
     is_named = not arguments.all
-    for letter in _chosen(store, arguments, missing, "reading"):
+    replacements = RejectedReplacements(store.letters() if arguments.skip_outdated else (), store.site_names())
+    for letter in filterfalse(replacements.outdates, _chosen(store, arguments, missing, "reading")):
         retry.add(letter, any_sender=arguments.any_sender, restored=arguments.restored or is_named, is_named=is_named)
     code = _report(store, arguments, "retried", retry.ids() if arguments.dry_run else retry.run(), len(retry))
     if stayed > COMPLAINTS_MAX:

@@ -50,6 +50,11 @@ class Letter:
             return Ending.SECOND_COPY if self.kind == "received" else Ending.UNCONFIRMED
         return Ending.UNCONFIRMED if self.is_failure and self.kind == "unfinished" else None
 
+    @property
+    def place(self) -> str:
+        """Its `order`, or else digits that sort it behind the messages that were accepted before it was stored."""
+        return self.order or f"{int(self.at_s):010}{'9' * 12}"
+
     def follows(self, entry: str) -> bool:
         """Return whether it was stored after the letter with the id `entry`. Every letter follows an empty id."""
         return _numbers(self.id) > _numbers(entry)

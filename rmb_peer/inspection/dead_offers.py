@@ -2,6 +2,7 @@
 
 A command selects only letters that the problem has counted, so it is safe to run later, or twice. Only the newest
 letters are examined. Of those with the same advice, the newest decides the site of the offer.
+If a range could include an outdated letter, it has the flag that skips those.
 """
 
 import shlex
@@ -11,6 +12,7 @@ from typing import Any
 from rmb_peer.durable.endings import Ending
 from rmb_peer.inspection.dead_groups import fields_of, offer_selection, selection_text
 from rmb_peer.inspection.dead_letter import Letter
+from rmb_peer.inspection.dead_versions import SKIP_OUTDATED, RejectedReplacements
 from rmb_peer.inspection.durable_messages import failure_text
 from rmb_peer.protocol.discovery import is_command
 from rmb_peer.runtime.problems import Problem, Severity
@@ -35,6 +37,10 @@ _NO_RETRY = "No retry is offered for {count} (letter {id}): "
 
 _NO_CONTENT = "the content is not stored here. Unless the reason names a site that has it, its program must resend it"
 _RESTORED = "it is from before a restore, and may have run since the backup. Check that, and retry it by its id"
+_OUTDATED = (
+    "it is outdated, because a later replacement for it got error 409. Have its program send the current version with "
+    "`supersede`, which also deletes both letters"
+)
 _WHY_NOT = {
     Ending.DECLINED: "the receiver has cancelled it. Ask its operator before you retry it by its id",
     Ending.GIVEN_UP: "the receiver has cancelled it after a handler had it. Ask its operator whether the work is done",
@@ -51,7 +57,9 @@ _WHY_NOT = {
 _ENDED = "it needs no further run"
 
 
-def failure_facts(count: int, newest: Sequence[Letter], names: Mapping[int, str], restored_s: int) -> dict[str, Any]:
+def failure_facts(
+    count: int, newest: Sequence[Letter], names: Mapping[int, str], restored_s: int, acknowledged: Sequence[Letter] = ()
+) -> dict[str, Any]:
     """Return the field `failed_durable` of a status.
 
     Scripts pass its `selection` to `dead retry`, so that is always there, and selects no work that may be done.
@@ -62,15 +70,18 @@ def failure_facts(count: int, newest: Sequence[Letter], names: Mapping[int, str]
         newest: at least one of them, the newest first.
         names: the site names, by twin id.
         restored_s: the time of the latest restore, or 0.
+        acknowledged: the newest acknowledged letters. A replacement can fail long before its original does.
     """
+    replacements = RejectedReplacements([*newest, *acknowledged], names)
+    may_have_outdated = len(newest) < count or any(map(replacements.outdates, newest))
     by_advice: dict[str, list[Letter]] = {_RETRY: [], _RETRY_WITH_WARNING: []}
     for letter in newest:
-        by_advice.setdefault(_advice(letter, restored_s), []).append(letter)
+        by_advice.setdefault(_advice(letter, restored_s, replacements), []).append(letter)
     facts: dict[str, Any] = {
         "count": count,
         "latest": failure_text(fields_of(newest[0]), newest[0].reason, names),
         "latest_id": newest[0].id,
-        "selection": _script_selection(newest[0], by_advice[_RETRY], names),
+        "selection": _narrowed(_script_selection(newest[0], by_advice[_RETRY], names), may_have_outdated),
         "advice": [],
         "without_advice": count,
     }
@@ -83,7 +94,8 @@ def failure_facts(count: int, newest: Sequence[Letter], names: Mapping[int, str]
         covered = len(letters) if advice.startswith(_NO_RETRY) else selections.count(selections[0])
         is_exact = len(newest) == count or selections[0] == letters[0].id
         amount = str(covered) if is_exact else f"{covered} or more"
-        facts["advice"].append(advice.format(count=amount, selection=selections[0], id=letters[0].id))
+        selection = _narrowed(selections[0], may_have_outdated)
+        facts["advice"].append(advice.format(count=amount, selection=selection, id=letters[0].id))
         facts["without_advice"] -= covered
     if any(_may_be_kept_out(letter) for letter in by_advice[_RETRY_WITH_WARNING]):
         facts["advice"].append(_AWAIT_OUTCOME)
@@ -115,18 +127,25 @@ def _script_selection(latest: Letter, plain: Sequence[Letter], names: Mapping[in
     return f"{offer} --command{separator}{shlex.quote(command)}"
 
 
+def _narrowed(selection: str, may_have_outdated: bool) -> str:
+    """Keep a range from including outdated letters. A selection by id names a letter that was examined."""
+    return f"{selection} {SKIP_OUTDATED}" if may_have_outdated and selection.startswith("--all") else selection
+
+
 def _may_be_kept_out(letter: Letter) -> bool:
     """Return whether a letter's own earlier attempt may have the key that its retry checks."""
     return letter.ending is Ending.UNCONFIRMED and "key" in fields_of(letter)
 
 
-def _advice(letter: Letter, restored_s: int) -> str:
+def _advice(letter: Letter, restored_s: int, replacements: RejectedReplacements) -> str:
     """Return the template of the advice on a letter."""
     ending = letter.ending
     if ending is not None and ending.value.offer is None:
         return _NO_RETRY + _WHY_NOT.get(ending, _ENDED)
     if letter.goes_back_to is None:
         return _NO_RETRY + _NO_CONTENT
+    if replacements.outdates(letter):
+        return _NO_RETRY + _OUTDATED
     if letter.predates(restored_s):
         return _NO_RETRY + _RESTORED
     return _RETRY if ending is None or ending.value.offer == "retry" else _RETRY_WITH_WARNING

@@ -327,6 +327,71 @@ def test_a_retry_reports_the_letter_whose_key_is_taken_and_moves_the_others(site
     assert "idempotency key" in store.retry(store.letter(taken))
 
 
+def version(payload, second, site=7, command="order", **fields):
+    """The fields of a letter whose message was accepted in this second."""
+    raw = json.dumps({"dst": [site], "cmd": command, "json": payload, **fields})
+    return {"payload": payload, "raw": raw, "order": f"{1_760_000_000 + second}{0:012}"}
+
+
+_REPLACEMENT = version("Tuesday", 5, key="visit", one_way={"replace": True}) | {"ending": "key-taken"}
+
+
+def _resent_by_offers(site, for_scripts):
+    if for_scripts:
+        return site.resent_by(site.selection())
+    site.paste(site.remedy().split("Warning")[-1], "rmb-peer dead retry")
+    return site.resent()
+
+
+@pytest.mark.parametrize("for_scripts", [False, True])
+@pytest.mark.parametrize("ending", ["failed", "interrupted"])
+@pytest.mark.parametrize("replacement", ["last", "first", "acknowledged"])
+def test_no_offer_includes_a_message_whose_replacement_came_too_late(site, replacement, ending, for_scripts):
+    site.redis.hset(keys.NAMES, 7, "north")
+    if replacement != "last":
+        site.fail(**_REPLACEMENT)
+    if replacement == "acknowledged":
+        site.run("dead", "acknowledge")
+    site.fail(**version("before", 1, key="other"))
+    outdated = site.fail(ending=ending, **version("Monday", 2, "north", former_key="visit"))
+    site.fail(**version("after", 3))
+    if replacement == "last":
+        site.fail(**_REPLACEMENT)
+    assert "resend 2 with" in site.remedy()
+    assert f"No retry is offered for 1 (letter {outdated}): it is outdated" in site.remedy()
+    assert _resent_by_offers(site, for_scripts) == ["before", "after"]
+    assert "dead retry" not in site.remedy()
+    assert site.resent_by(site.selection()) == []
+    assert site.resent_by(["--all", "--ending", ending]) == ["Monday"]
+
+
+@pytest.mark.parametrize("for_scripts", [False, True])
+def test_no_offer_includes_an_outdated_letter_that_was_not_examined(site, for_scripts):
+    site.fail(**version("Monday", 1, former_key="visit"))
+    site.fail(**_REPLACEMENT)
+    for number in range(EXAMINED_MAX):
+        site.fail(number)
+    assert _resent_by_offers(site, for_scripts) == list(range(EXAMINED_MAX))
+
+
+@pytest.mark.parametrize(
+    ("second", "letter", "later"),
+    [
+        (1, {"site": 8}, {}),
+        (1, {"command": "pay"}, {}),
+        (1, {"former_key": "other"}, {}),
+        (9, {}, {}),
+        (1, {}, {"ending": "declined"}),
+        (1, {}, version("a repeat", 5, key="visit", one_way=True)),
+    ],
+)
+def test_only_a_later_replacement_with_error_409_outdates_a_letter(site, second, letter, later):
+    site.fail(**version("Monday", second, **{"former_key": "visit"} | letter))
+    site.fail(**_REPLACEMENT | later)
+    assert "outdated" not in site.remedy()
+    assert site.resent_by(["--all", "--ending", "failed", "--skip-outdated"]) == ["Monday"]
+
+
 def test_paused_cancellations_are_shown_but_are_no_problem(site, capsys):
     reader = StoreReader(site.redis)
     site.redis.rpush(keys.PAUSED_CANCELLATIONS, "{}", "{}")
