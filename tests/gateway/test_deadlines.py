@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from rmb_peer.gateway.receiving.inbound import EXPIRED_AT_RELAY
+from rmb_peer.gateway.receiving.inbound import EXPIRED_AT_RELAY, Inbound
 from rmb_peer.gateway.sending import deadlines
 from rmb_peer.gateway.sending.deadlines import GRACE_S, Deadlines
 from rmb_peer.gateway.sending.pending import TEXT_CHARS_MAX
@@ -144,6 +144,20 @@ async def test_a_copy_that_expired_at_a_relay_is_left_to_the_deadline() -> None:
         await relay.deliver(a.twin.id, expired)
         await a.until(lambda: a.endpoint.counts["one of several copies has expired at a relay: the deadline names it"])
         assert not a.database.entries("my-ret")
+
+
+async def test_a_request_to_a_partner_that_expired_at_a_relay_gets_504(monkeypatch: pytest.MonkeyPatch) -> None:
+    guests: set[int] = set()
+    monkeypatch.setattr(Inbound, "_guests", property(lambda _: guests, lambda *_: None), raising=False)
+    async with scripted_relay() as relay, two_nodes(relay.url) as (a, b):
+        guests.add(b.twin.id)
+        relay.swallow = lambda envelope: True
+        a.request(b.twin.id)
+        await relay.until(lambda: len(relay.received) == 1)
+        await relay.deliver(a.twin.id, relay_error(relay.received[0].uid, EXPIRED_AT_RELAY, int(time.time()), None))
+        await a.until(lambda: any("expired at a relay" in text for text in a.endpoint.counts))
+        await Deadlines(a.queues, lambda: time.time() + 3600).sweep()
+        assert (await a.popped("my-ret"))["err"]["code"] == 504
 
 
 async def test_an_answer_after_the_error_is_dropped() -> None:

@@ -85,7 +85,8 @@ EXPIRED_AT_RELAY = "message has expired"
 """The error text that relays send for an envelope that expired in a mailbox (spec rmb 6.8).
 
 It does not say which destination is meant. For a request with several destinations the gateway therefore drops it, and
-reports a timeout for each destination that does not respond.
+reports a timeout for each destination that does not respond. It does the same for a partner's site, where the text
+usually means that the partner's relay is down.
 """
 
 _Record = PendingRequest | DamagedRecord | None
@@ -392,9 +393,13 @@ class Inbound:
             self._drop("answer from a twin that was not asked", arrival)
             return None
         is_error = arrival.kind == "error"
-        if twin == 0 and len(waiting.destinations) > 1 and envelope.error.message == EXPIRED_AT_RELAY:
-            self._drop("one of several copies has expired at a relay: the deadline names it", arrival)
-            return None
+        if twin == 0 and envelope.error.message == EXPIRED_AT_RELAY:
+            if len(waiting.destinations) > 1:
+                self._drop("one of several copies has expired at a relay: the deadline names it", arrival)
+                return None
+            if any(destination in self._guests for destination in waiting.destinations):
+                self._drop("a request to a partner has expired at a relay: the deadline reports it", arrival)
+                return None
         if is_error and envelope.error.code in STALE_RECORD_CODES:
             self._endpoint.renew_record(twin)
         if twin in self._guests:
