@@ -11,6 +11,7 @@ from rmb_peer.runtime.configuration.quantities import read_integer
 from rmb_peer.runtime.configuration.settings import flag_type
 
 if TYPE_CHECKING:
+    from rmb_peer.inspection.queue_summary import Queue
     from rmb_peer.inspection.store_reader import StoreReader
 
 PROG = "rmb-peer queues"
@@ -22,7 +23,8 @@ examples:
   rmb-peer queues --limit 1000 > /dev/null || echo "a queue is long"
 
 service: requests queued for a service, aged from when they were sent. answers: reply lists that programs named in
-`ret`; one without a reader is not deleted. The gateway never trims a list; at 10,000 entries it returns error 429.
+`ret`, summed up in one line; --json lists each. The gateway's --unread-age deletes those without a reader.
+The gateway never trims a list; at 10,000 entries it returns error 429.
 Durable messages (`rmb-peer send`) are listed by the site for which they wait, with the reason. Requests
 that wait for a retry are listed by command, with the time and the last error of the next one. Scheduled
 messages are listed with their times: by command, or by the site that has stored them. --limit ignores them.
@@ -89,6 +91,19 @@ async def _requeue(arguments: argparse.Namespace) -> int:
     return EXIT_FAILED
 
 
+def _summed_up(queues: list["Queue"]) -> list["Queue"]:
+    """Replace several reply lists by one row, which names the longest."""
+    from dataclasses import replace
+
+    replies = [queue for queue in queues if queue.what == "answers"]
+    if len(replies) < 2:
+        return queues
+    longest = max(replies, key=lambda queue: queue.entries)
+    name = f"{len(replies)} reply lists (longest: {longest.name})"
+    total = replace(longest, name=name, entries=sum(queue.entries for queue in replies))
+    return [*(queue for queue in queues if queue.what != "answers"), total]
+
+
 def _queues(store: "StoreReader", arguments: argparse.Namespace) -> int:
     from dataclasses import asdict
 
@@ -106,7 +121,7 @@ def _queues(store: "StoreReader", arguments: argparse.Namespace) -> int:
         retries = [queue for queue in queues if isinstance(queue, RetryQueue)]
         scheduled = [queue for queue in queues if isinstance(queue, ScheduledQueue)]
         others = [queue for queue in queues if not isinstance(queue, DurableQueue | RetryQueue | ScheduledQueue)]
-        rows = [(printable(q.name), q.what, str(q.entries), span_text(q.oldest_s)) for q in others]
+        rows = [(printable(q.name), q.what, str(q.entries), span_text(q.oldest_s)) for q in _summed_up(others)]
         print_table(("queue", "what", "entries", "oldest"), rows, numbers={2, 3})
         if durable:
             print()

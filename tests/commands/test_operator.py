@@ -309,6 +309,17 @@ async def test_purging(redis: Redis, redis_url: str, capsys: pytest.CaptureFixtu
     assert await run(dead.main, "purge", "-r", redis_url) == 2
 
 
+async def test_queues_sums_up_reply_lists(redis: Redis, redis_url: str, capsys: pytest.CaptureFixture[str]) -> None:
+    client: Any = redis
+    for name in ("ret.1", "ret.2", "ret.2", "ret.3"):
+        await client.lpush(name, b"x")
+    assert await run(queues.main, "--limit", "2", "-r", redis_url) == 0
+    (row,) = [line for line in capsys.readouterr().out.splitlines() if "ret." in line]
+    assert " ".join(row.split()).startswith("3 reply lists (longest: ret.2) answers 4")
+    assert await run(queues.main, "--json", "-r", redis_url) == 0
+    assert {"ret.1", "ret.2", "ret.3"} < {json.loads(line)["name"] for line in capsys.readouterr().out.splitlines()}
+
+
 async def test_queues_with_their_age(redis: Redis, redis_url: str, capsys: pytest.CaptureFixture[str]) -> None:
     """Service lists by the oldest request in them; noise has no age; --limit makes an exit code of it."""
     client: Any = redis
