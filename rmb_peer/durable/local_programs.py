@@ -44,6 +44,7 @@ class LocalPrograms:
         until_room: Callable[[], Awaitable[None]] | None = None,
         allowed_as: Callable[[int, str], Sequence[str]] = lambda _twin, _command: (),
         redis_sync: RedisSync | None = None,
+        unread_age_s: int = 0,
     ) -> None:
         """Create the parts. `on_buried` is called with the bytes of new dead letters; see also `Outcomes`."""
         self._quota = quota
@@ -64,7 +65,9 @@ class LocalPrograms:
             receipts=self.receipts,
         )
         self.reports = Reports(self.queue, quota, writer, names, message_bytes_max, allowed_as=allowed_as)
-        self.outcomes = Outcomes(self.queue, writer, names, journal, on_report=on_report, until_room=until_room)
+        self.outcomes = Outcomes(
+            self.queue, writer, names, journal, on_report=on_report, until_room=until_room, unread_age_s=unread_age_s
+        )
 
     async def conclude(self, outcomes: Sequence[Outcome]) -> None:
         """Remove messages from their queues, and report their outcomes."""

@@ -70,6 +70,7 @@ class Site:
         self.store = RetryingStore(client)
         self.marks = CancelMarks()
         self.at_relay = []
+        self.unread_age = 0
         self.restart()
 
     def restart(self):
@@ -87,7 +88,12 @@ class Site:
             rollbacks=SimpleNamespace(listeners=[]), backlog_filled_redis=bool, until_room=None,
         )  # fmt: skip
         config = SimpleNamespace(
-            durable_bytes_max=2**24, durable_share=50, keep_copies=False, redis=self.url, metered=False
+            durable_bytes_max=2**24,
+            durable_share=50,
+            keep_copies=False,
+            redis=self.url,
+            metered=False,
+            unread_age=self.unread_age,
         )
         registry = OfflineRegistry()
         self.durable = DurableMessages(

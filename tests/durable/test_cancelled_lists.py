@@ -1,0 +1,97 @@
+"""The lifetime of a reply list that error 499 creates, on the real scripts."""
+
+import json
+import os
+
+import pytest
+
+from rmb_peer.durable.outcomes import CANCELLED_LIST_S
+from rmb_peer.queues.base import Delivery
+from rmb_peer.queues.codec.messages import local_error
+from rmb_peer.queues.database.connection import connect
+from rmb_peer.queues.redis_queues import RedisQueues
+from tests.support.stepped_sites import HUB, in_seconds, settle, stepped_sites
+
+
+@pytest.fixture
+async def sites(store_of_worker):
+    async with stepped_sites(store_of_worker) as made:
+        yield made
+
+
+async def codes(shop):
+    return [(json.loads(entry)["err"] or {}).get("code") for entry in await shop.redis.lrange("ret", 0, -1)]
+
+
+async def cancel_after_reading(shop):
+    await shop.send("old", "visit")
+    await shop.redis.delete("ret")
+    await shop.cancel(key="visit", dst=[HUB])
+
+
+@pytest.mark.parametrize("unread_age", [0, 600])
+@pytest.mark.parametrize("is_delivered", [False, True])
+async def test_the_list_of_a_cancelled_message_expires(sites, is_delivered, unread_age):
+    shop, hub = sites
+    shop.unread_age = unread_age
+    shop.restart()
+    await shop.send("old", "visit")
+    if is_delivered:
+        await settle(shop, hub)
+    await shop.redis.delete("ret")
+    await shop.cancel(key="visit", dst=[HUB])
+    assert await codes(shop) == [499]
+    assert await shop.redis.ttl("ret") == pytest.approx(unread_age or CANCELLED_LIST_S, abs=300)
+
+
+async def test_the_list_of_a_replaced_message_expires(sites):
+    shop, hub = sites
+    await shop.send("old", "visit", not_before=in_seconds(600))
+    await settle(shop, hub)
+    await shop.send("new", "visit", not_before=in_seconds(900), replace=True)
+    await shop.cancel()
+    await hub.read_cancellations(shop)
+    await shop.transfer(hub)
+    await shop.redis.delete("ret")
+    await settle(shop, hub)
+    assert await codes(shop) == [499]
+    assert await shop.redis.ttl("ret") > 0
+
+
+async def test_a_list_with_an_earlier_entry_stays(sites):
+    shop, _ = sites
+    await shop.send("old", "visit")
+    await shop.cancel(key="visit", dst=[HUB])
+    assert await codes(shop) == [499, None]
+    assert await shop.redis.ttl("ret") == -1
+
+
+async def test_a_list_with_a_later_receipt_stays(sites):
+    shop, _ = sites
+    await cancel_after_reading(shop)
+    await shop.send("other")
+    assert await codes(shop) == [None, 499]
+    assert await shop.redis.ttl("ret") == -1
+
+
+async def test_a_list_with_the_later_error_of_a_call_stays(sites):
+    shop, _ = sites
+    await cancel_after_reading(shop)
+    queues = RedisQueues(await connect(shop.url), random_bytes=os.urandom)
+    try:
+        await queues.conclude([Delivery("ret", local_error("call", 504, "no response"), (), 0)], (), ())
+    finally:
+        await queues.close()
+    assert await codes(shop) == [504, 499]
+    assert await shop.redis.ttl("ret") == -1
+
+
+async def test_the_list_of_a_handlers_own_499_stays(sites):
+    shop, hub = sites
+    await shop.send("job")
+    await settle(shop, hub)
+    await shop.redis.delete("ret")
+    await hub.respond(await hub.start_job(), 499)
+    await settle(shop, hub)
+    assert await codes(shop) == [499]
+    assert await shop.redis.ttl("ret") == -1
