@@ -8,13 +8,15 @@ from typing import NamedTuple
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.changes import Change
 from rmb_peer.durable.endings import Ending
+from rmb_peer.durable.generations import SiteKey
 from rmb_peer.durable.local_messages import destination_of, journal_key, optional, reply_entry, request_entry, wants
 from rmb_peer.durable.quota import Allowance
+from rmb_peer.durable.superseding import Superseding
 from rmb_peer.durable.wire import command_of
 from rmb_peer.protocol.errors import BadRequest, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Record
 from rmb_peer.queues.base import DeadLetter
-from rmb_peer.queues.codec.cancel_messages import acceptance_json
+from rmb_peer.queues.codec.cancel_messages import CancelOutcome, CancelResult, acceptance_json, confirmation_json
 
 QUEUE_FULL = 429
 
@@ -29,6 +31,7 @@ class Acceptance(NamedTuple):
         routes: each destination's queue, or why it has none.
         accounts: whom each queue stands for.
         exempts_one_way: see `Quota`.
+        site_key: returns a key at a site, from the site, its queue and the key.
     """
 
     routes: Mapping[int | str, str | RmbError]
@@ -36,10 +39,23 @@ class Acceptance(NamedTuple):
     allowance: Allowance
     new_id: Callable[[str, str], MessageId]
     exempts_one_way: bool
+    superseding: Superseding
+    site_key: Callable[[int | str, str, bytes], SiteKey]
 
-    def add(self, change: Change, record: Record, stored: bytes, sites: Sites) -> None:
-        """Queue a valid message for each site that exists and has room. `stored` is the serialised record."""
-        change.do("hold", stored)
+    def cancel(self, change: Change, key: bytes, sites: Sites, confirm: str | None) -> None:
+        """Cancel a key's messages at each site that exists. The list `confirm` gets one entry for each site."""
+        for site in sites:
+            if isinstance(route := self.routes[site], RmbError):
+                confirm_failure(change, confirm, site, "unknown", route)
+            else:
+                self.superseding.cancel(change, self.site_key(site, route, key), confirm)
+
+    def add(self, change: Change, record: Record, stored: bytes, sites: Sites, *, supersedes: bool) -> None:
+        """Queue a valid message for each site that exists and has room. `stored` is the serialised record.
+
+        One that `supersedes` cancels the earlier messages with its key even if it has no room: they are outdated.
+        """
+        held = b""
         stretch = math.inf if record.message.one_way and len(sites) == 1 and self.exempts_one_way else 1.0
         served: set[str] = set()  # a twin that is named twice gets one message
         for site in _address_each(record, sites):
@@ -48,11 +64,30 @@ class Acceptance(NamedTuple):
                 _reject(change, record, route.code, str(route))
             elif route not in served:
                 served.add(route)
-                if self._charge(change, record, route, len(stored), stretch):
+                has_key = self._number(change, record, site, route, supersedes=supersedes)
+                if has_key and self._charge(change, record, route, len(stored), stretch):
+                    its_own = record.SerializeToString() if record.has_generation else stored
+                    if its_own is not held:
+                        held = its_own
+                        change.do("hold", held)
                     self._enqueue(change, record, route)
             elif record.expected:  # which has counted it
                 error = BadRequest.code, f"{record.group} lists this site twice; it gets one message"
                 change.tell(record.reply_to, reply_entry(record, error=error))
+
+    def _number(self, change: Change, record: Record, site: int | str, route: str, *, supersedes: bool) -> bool:
+        """Give a message the key of its generation, if any, or else reject it. Return whether it may be queued."""
+        if not supersedes and not (self.superseding.generations and record.message.key):
+            return True
+        site_key = self.site_key(site, route, record.message.key)
+        if not supersedes:
+            self.superseding.join(change, site_key, record)
+        elif why := self.superseding.supersede(change, site_key, record):
+            _reject(change, record, QUEUE_FULL, f"not accepted for {record.destination}: {why}")
+            return False
+        record.message.key = self.superseding.generations.current(site_key)
+        record.has_generation = bool(self.superseding.generations.of(site_key).number)
+        return True
 
     def _charge(self, change: Change, record: Record, route: str, size_bytes: int, stretch: float) -> bool:
         """Count a message against the quotas, or else reject it. Return whether it fits."""
@@ -90,6 +125,13 @@ def refuse(change: Change, record: Record, raw: bytes, sites: Sites, problem: Rm
     change.note("refused", ref=optional(record, "reference"), code=problem.code, why=str(problem))
 
 
+def confirm_failure(
+    change: Change, confirm: str | None, site: int | str, outcome: CancelOutcome, error: RmbError
+) -> None:
+    """Report why a cancellation in the request list has no effect at a site."""
+    change.tell(confirm or "", confirmation_json([CancelResult(None, site, outcome, str(error))]))
+
+
 def _place_entry(record: Record, route: str) -> bytes:
     """A retried replacement names no command, and so ends no dead letters: they may be of later messages."""
     message = record.message
@@ -107,8 +149,11 @@ def _mark_letter(change: Change, record: Record) -> None:
 
 
 def _address_each(record: Record, sites: Sites) -> Iterator[int | str]:
-    """Yield each site, after addressing `record` to it."""
+    """Yield each site, after addressing `record` to it. Each site has its own generation of the key."""
+    key = record.message.key
     for site, member in sites.items():
+        record.message.key = key
+        record.has_generation = False
         record.destination = str(site)
         record.member = member
         yield site

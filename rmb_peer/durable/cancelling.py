@@ -5,14 +5,15 @@ A site that may have a message is told before the message ends here, so a crash 
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.accounts import LOOKUP_S_MAX
 from rmb_peer.durable.backlog import find_ids
-from rmb_peer.durable.endings import ending_named
+from rmb_peer.durable.endings import Ending, ending_named
 from rmb_peer.durable.engine import Durable
+from rmb_peer.durable.generations import Generations, SiteKey
 from rmb_peer.durable.key_search import (
     Candidates,
     KeyedMessage,
@@ -20,16 +21,17 @@ from rmb_peer.durable.key_search import (
     read_messages,
     repeats_of,
     search_queues,
+    uid_that_ran,
 )
 from rmb_peer.durable.keyed_letters import KeyedLetter, KeyedLetters
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.durable.local_messages import key_of
 from rmb_peer.durable.queue import DurableQueue, placeholder
-from rmb_peer.durable.wire import command_of
+from rmb_peer.durable.wire import KEEP_S_MAX, command_of
 from rmb_peer.protocol.cancellation import CANCELLED_TEXT, REPLACED_TEXT, CancelRequest, ReplacedRequest
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
-from rmb_peer.queues.codec.cancel_messages import Cancellation, CancelResult
+from rmb_peer.queues.codec.cancel_messages import HAS_RUN, Cancellation, CancelResult
 from rmb_peer.registry.errors import UnknownName
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
@@ -47,13 +49,17 @@ KEYS_AT_ONCE = 16
 
 @dataclass(slots=True)
 class _Job:
-    """One site of an entry with a key. `at` is the entry's place in its batch."""
+    """One site of an entry with a key. `at` is the entry's place in its batch.
+
+    `has_result` is set once an unfinished message, or a letter of one that may have run, has decided the result.
+    """
 
     at: int
     entry: Cancellation
     site: int | str
     key: bytes
     result: CancelResult
+    has_result: bool = False
 
 
 class Canceller:
@@ -92,12 +98,7 @@ class Canceller:
         if not sites:
             return {}
         misses = dict(zip(sites, await asyncio.gather(*map(self._look_up, sites)), strict=True))
-        jobs = [
-            _Job(at, entry, self._resolved(str(site)), entry.key.encode(), misses[site])
-            for at, entry in enumerate(self._batch)
-            if entry.key
-            for site in entry.sites
-        ]
+        jobs = await self._jobs(misses)
         by_site: defaultdict[int | str, dict[bytes, list[_Job]]] = defaultdict(dict)
         for job in jobs:
             by_site[job.site].setdefault(job.key, []).append(job)
@@ -108,6 +109,11 @@ class Canceller:
             async with TaskGroup() as tasks:
                 for key, its_jobs in by_key.items():
                     tasks.create_task(self._run_in_order(its_jobs, aliases, candidates[key]))
+        await self._letters.refresh()  # a message may have failed meanwhile
+        async with TaskGroup() as tasks:
+            for by_key in by_site.values():
+                for its_jobs in by_key.values():
+                    tasks.create_task(self._cancel_ended([job for job in its_jobs if not job.entry.accepted]))
         results = defaultdict(list)
         for job in jobs:
             results[job.at].append(job.result)
@@ -117,6 +123,7 @@ class Canceller:
         """Let later cancellations reach the messages whose acceptance is in this batch."""
         if self._accepted_at:
             await self._queue.call("DEL", *(keys.NEWER_PREFIX + uid for uid in self._accepted_at))
+            self._durable.open_cancellations.note_progress()
 
     async def _look_up(self, site: int | str) -> CancelResult:
         """Resolve a name, since its messages may have gone to a group or id. Return the result if none is found."""
@@ -130,35 +137,66 @@ class Canceller:
             return CancelResult(None, site, "unconfirmed", "its name cannot be looked up now: cancel by its twin id")
         return CancelResult(None, self._resolved(str(site)), "unknown")
 
+    async def _jobs(self, misses: Mapping[int | str, CancelResult]) -> list[_Job]:
+        """Return the batch's jobs. A key that a program has written stands for its current generation."""
+        found = []
+        for at, entry in enumerate(self._batch):
+            for site in entry.sites if entry.key else ():
+                job = _Job(at, entry, self._resolved(str(site)), (entry.key or "").encode(), misses[site])
+                found.append((job, None if entry.is_exact else SiteKey.of(self._names, site, job.site, job.key)))
+        generations = await Generations.read(self._queue.call, (site_key for _, site_key in found if site_key))
+        for job, site_key in found:
+            if site_key is not None:
+                job.key = generations.current(site_key)
+        return [job for job, _ in found]
+
     async def _run_in_order(self, jobs: Sequence[_Job], aliases: Collection[str], candidates: Candidates) -> None:
         async with self._slots:
             for job in jobs:
                 messages = await read_messages(self._queue.call, aliases, job.key, candidates)
-                letters = [
-                    one
-                    for one in self._letters.with_key(job.key)
-                    if self._resolved(one.site) == job.site and await self._precedes(one.uid, job.at)
-                ]
-                await (self._remove_originals if job.entry.accepted else self._cancel_all)(job, messages, letters)
+                await (self._remove_originals if job.entry.accepted else self._cancel_all)(job, messages)
 
-    async def _cancel_all(self, job: _Job, messages: Sequence[KeyedMessage], letters: Sequence[KeyedLetter]) -> None:
+    async def _cancel_all(self, job: _Job, messages: Sequence[KeyedMessage]) -> None:
         """Cancel what had the job's key when it was made. The result is that of the first message."""
-        for letter in letters:
-            if await self._letters.delete(letter, CANCELLED_TEXT) and job.result.outcome != "finished":
-                was_in_time = ending_named(letter.ending).value.work == "not run"
-                job.result = CancelResult(letter.uid, job.site, "removed" if was_in_time else "finished", _LETTER)
         earlier = [one for one in messages if await self._precedes(one.uid, job.at)]
         for one in reversed(earlier):
             job.result = await self._cancel(job.site, one.record, job.entry.confirm if one is earlier[0] else None)
+            job.has_result = True
 
-    async def _remove_originals(
-        self, job: _Job, messages: Sequence[KeyedMessage], letters: Sequence[KeyedLetter]
-    ) -> None:
+    async def _cancel_ended(self, jobs: Sequence[_Job]) -> None:
+        """Delete a key's dead letters. They, or else its stored outcome, give the result if no message was open."""
+        async with self._slots:
+            for job in jobs:
+                for letter in await self._letters_of(job):
+                    await self._cancel_letter(job, letter)
+                wants_result = job.entry.confirm and job.result.outcome == "unknown"
+                if wants_result and (uid := await uid_that_ran(self._queue.call, job.site, job.key)):
+                    job.result = CancelResult(uid, job.site, "finished", HAS_RUN)
+
+    async def _cancel_letter(self, job: _Job, letter: KeyedLetter) -> None:
+        """Delete a dead letter. The message of an `unconfirmed` one may still wait at its site, which is told first."""
+        ending = ending_named(letter.ending)
+        was_in_time = ending.value.work == "not run"
+        result = CancelResult(letter.uid, job.site, "removed" if was_in_time else "finished", _LETTER)
+        if ending is Ending.UNCONFIRMED and await self._letters.exists(letter):
+            confirm = None if job.has_result else job.entry.confirm
+            await self._tell(CancelRequest(letter.uid, letter.command), job.site, KEEP_S_MAX, confirm)
+            result = CancelResult(letter.uid, job.site, "sent")
+        if await self._letters.delete(letter, CANCELLED_TEXT) and not job.has_result:
+            job.result = result
+            job.has_result = not was_in_time
+
+    async def _letters_of(self, job: _Job) -> list[KeyedLetter]:
+        """Return the dead letters that had the job's key when it was made."""
+        letters = [one for one in self._letters.with_key(job.key) if self._resolved(one.site) == job.site]
+        return [one for one in letters if await self._precedes(one.uid, job.at)]
+
+    async def _remove_originals(self, job: _Job, messages: Sequence[KeyedMessage]) -> None:
         """Keep the messages that a new one replaces from running before it arrives, or after a retry.
 
         The receiver replaces a message by itself, so the order of this and the delivery does not matter.
         """
-        for letter in letters:
+        for letter in await self._letters_of(job):
             if letter.checks_key and letter.command == job.entry.command:
                 await self._letters.delete(letter, REPLACED_TEXT)
         index = next((index for index, one in enumerate(messages) if one.uid == job.entry.accepted), 0)

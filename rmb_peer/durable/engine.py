@@ -89,6 +89,7 @@ class Durable:
         shared.guests = endpoint.gate.guests.ids
         shared.source = endpoint.who.twin_id
         self.rejected_cancellations = RejectedCancellations(queue.store, self._link, journal)
+        self.open_cancellations = shared.open_cancellations
         self._sender = Sender(
             shared,
             resolve,
@@ -96,7 +97,7 @@ class Durable:
             guests=endpoint.guests,
             readdressing=readdressing,
             names=names,
-            before_transfer=self.rejected_cancellations.repeat,
+            before_transfer=self._repeat_cancellations,
         )
         on_fetch = partial(waiting_reports, shared)
         self.receiver = Receiver(
@@ -164,6 +165,10 @@ class Durable:
         if not ids or ((record := (await self._queue.records(ids[:1]))[0]) and record.message.kind != Message.REQUEST):
             return []
         return await self._sender.fail(ids, CANCELLED, REPLACED_TEXT if is_replaced else CANCELLED_TEXT)
+
+    async def _repeat_cancellations(self, twin: int, name: str) -> None:
+        for site, uid in await self.rejected_cancellations.repeat(twin, name):
+            self.open_cancellations.discard(site, uid)
 
     async def _ids(self, uid: str, sites: Collection[str] | None) -> list[MessageId]:
         return [one for one in await find_ids(self._queue.call, uid) if sites is None or one.site in sites]

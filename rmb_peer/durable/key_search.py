@@ -5,8 +5,11 @@ One search reads a site's queues in short steps, for many keys.
 """
 
 from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import suppress
 from itertools import takewhile
 from typing import NamedTuple
+
+from google.protobuf.message import DecodeError
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.backlog import Call
@@ -14,10 +17,14 @@ from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.local_messages import key_of
 from rmb_peer.durable.queue import lua_source, parse_record
 from rmb_peer.durable.wire import command_of, content_digest, key_digest
+from rmb_peer.protocol.cancellation import CANCELLED
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 
 Candidates = dict[int, bytes]
 """The ids of the queued messages that may have a key, by their order."""
+
+UNKNOWN_OUTCOME = "unknown"
+"""The `reference` of a key's outcome that the sender has made up, because no report came."""
 
 _PAGE = lua_source("key_search.lua")
 
@@ -48,6 +55,16 @@ class KeyedMessage(NamedTuple):
 def key_name(site: int | str, key: bytes) -> str:
     """Return the name under which the sender keeps the repeats and the outcome of a key."""
     return f"key {site} {key_digest(key).hex()}"
+
+
+async def uid_that_ran(call: Call, site: int | str, key: bytes) -> str | None:
+    """Return the uid of a key's last message, if its receiver has reported that a worker has had it."""
+    with suppress(DecodeError):
+        outcome = Record.FromString(await call("GET", keys.SPARE_PREFIX + key_name(site, key)) or b"")
+        is_reported = outcome.HasField("message") and outcome.reference != UNKNOWN_OUTCOME
+        if is_reported and outcome.message.error_code != CANCELLED and not outcome.message.untaken:
+            return outcome.message.uid
+    return None
 
 
 async def repeats_of(call: Call, uid: str, messages: Sequence[KeyedMessage]) -> list[KeyedMessage]:

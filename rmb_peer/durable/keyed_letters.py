@@ -56,6 +56,10 @@ class KeyedLetters:
         """Return the letters with this key as of the last `refresh`. Some may be gone."""
         return self._by_key.get(key, ())
 
+    async def exists(self, letter: KeyedLetter) -> bool:
+        """Return whether a letter has not been retried or deleted."""
+        return bool(await self._store.call(("XRANGE", DEAD, letter.id, letter.id)))
+
     async def delete(self, letter: KeyedLetter, reason: str) -> bool:
         """Delete a letter, and return whether it still existed."""
         _, _, _, *deleted = await self._store.run(self._purge, (letter.id,))

@@ -13,14 +13,13 @@ import orjson
 from rmb_peer.durable import keys
 from rmb_peer.durable.changes import Change
 from rmb_peer.durable.endings import Ending, ending_after_delivery, reported_ending, with_warning
-from rmb_peer.durable.key_search import key_name
+from rmb_peer.durable.key_search import UNKNOWN_OUTCOME, key_name
 from rmb_peer.durable.local_messages import failure_report, outcome_life_s
 from rmb_peer.durable.wire import key_digest
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.base import DeadLetter
 
-UNKNOWN = "unknown"
-"""The `reference` of a key's outcome that the sender has made up, because no report came."""
+UNKNOWN = UNKNOWN_OUTCOME
 
 UNCLAIMED = "late"
 """The `reference` of a key's outcome that a retry may inherit."""

@@ -11,7 +11,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from rmb_peer.durable.link import Link
-from rmb_peer.durable.transfer import TRANSIENT_CODES
+from rmb_peer.durable.wire import TRANSIENT_CODES
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, read_cancel_request, read_outcome
 from rmb_peer.protocol.errors import BadRequest, RmbError
@@ -26,6 +26,13 @@ AT_ONCE = 256
 RETRY_S = 1.0
 STALL_S_MAX = 10.0
 """Seconds between attempts that all fail, and seconds of such attempts after which the messages no longer wait."""
+
+
+def has_decided(result: bytes | RmbError) -> bool:
+    """Return whether a site has processed a cancellation, or would reject every repeat of it."""
+    if not isinstance(result, RmbError):
+        return True
+    return isinstance(result, ErrorAnswer) and not result.from_relay and result.code not in TRANSIENT_CODES
 
 
 class _Rejected(NamedTuple):
@@ -57,9 +64,14 @@ class RejectedCancellations:
         if rejected.pop(uid, None) and not rejected:
             del self._by_site[site]
 
-    async def repeat(self, twin: int, name: str) -> None:
-        """Send a twin that is online the cancellations for its id and for `name`, and wait while they make progress."""
-        for site in {str(twin), name} & self._by_site.keys():
+    async def repeat(self, twin: int, name: str) -> list[tuple[str, str]]:
+        """Send a twin that is online the cancellations for its id and for `name`, and wait while they make progress.
+
+        Return the site and uid of each that has ended.
+        """
+        sites = {str(twin), name} & self._by_site.keys()
+        before = [(site, uid) for site in sites for uid in self._by_site[site]]
+        for site in sites:
             with suppress(TimeoutError):
                 async with asyncio.timeout(STALL_S_MAX) as stall:
                     while first := list(islice(self._by_site.get(site, {}).items(), AT_ONCE)):
@@ -67,6 +79,7 @@ class RejectedCancellations:
                             stall.reschedule(asyncio.get_running_loop().time() + STALL_S_MAX)
                         else:
                             await asyncio.sleep(RETRY_S)
+        return [(site, uid) for site, uid in before if uid not in self._by_site.get(site, ())]
 
     async def _send(self, twin: int, site: str, uid: str, rejected: _Rejected) -> bool:
         """Return whether the twin has decided. After a lasting error, the list's next round ends the cancellation."""
@@ -74,7 +87,7 @@ class RejectedCancellations:
         if not isinstance(result, RmbError):
             self._journal.note(uid, "cancel-result", twin=site, outcome=read_outcome(result) or "unconfirmed")
             await self._store.call(("LREM", PAUSED_CANCELLATIONS, 1, rejected.entry))
-        elif not isinstance(result, ErrorAnswer) or result.from_relay or result.code in TRANSIENT_CODES:
+        elif not has_decided(result):
             return False
         self.discard(site, uid)
         return True

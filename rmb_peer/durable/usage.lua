@@ -1,6 +1,7 @@
 -- Measures the queues of the destinations in ARGV (`quota.py`); it follows `queue.lua`.
 -- Returns for each: the messages and bytes in its queue and its queues for ordering keys; those of all queues; the name,
---   key and `shared` field of each queue for ordering keys; the bytes of its copies, and of all spare values
+--   key and `shared` field of each queue for ordering keys; the bytes of its copies, and of all spare values; the
+--   number of its generations, and of all
 local rows, all_count = {}, redis.call("ZCARD", DEADLINES)
 for i, destination in ipairs(ARGV) do
   local count, lanes = redis.call("ZCARD", DURABLE .. "queue:" .. destination), {}
@@ -10,9 +11,11 @@ for i, destination in ipairs(ARGV) do
     count, bytes = count + redis.call("ZCARD", DURABLE .. "queue:" .. queue), bytes + (state[1] or 0)
     if state[2] then lanes[#lanes + 1] = { queue, state[2], state[3] or "" } end
   end
-  local all_bytes, copies, spare = unpack(redis.call("HMGET", TOTALS, "bytes", "spare:" .. destination, "spare"))
+  local all_bytes, copies, spare, generations, all_generations = unpack(redis.call(
+    "HMGET", TOTALS, "bytes", "spare:" .. destination, "spare", "generations:" .. destination, "generations"))
   spare = tonumber(spare or 0)
   copies = math.min(tonumber(copies or 0), spare) -- an older release updates only the total
-  rows[i] = { count, bytes, all_count, tonumber(all_bytes or 0), lanes, copies, spare }
+  rows[i] = { count, bytes, all_count, tonumber(all_bytes or 0), lanes, copies, spare,
+    tonumber(generations or 0), tonumber(all_generations or 0) }
 end
 return rows

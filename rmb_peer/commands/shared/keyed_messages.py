@@ -3,6 +3,8 @@
 import asyncio
 from collections.abc import Sequence
 
+from rmb_peer.durable.backlog import Call
+from rmb_peer.durable.generations import Generations, SiteKey
 from rmb_peer.durable.key_search import messages_with_key
 from rmb_peer.durable.wire import key_digest
 from rmb_peer.inspection.retries import waiting_retries
@@ -14,19 +16,27 @@ from rmb_peer.queues.codec import json_fields
 def uids_with_key(store: StoreReader, sites: Sequence[str], key: str) -> list[str]:
     """Return the uids of the messages with this key to or from `sites`: unfinished ones first, then the newest.
 
-    `sites` has each site's name and its twin id in decimal, as far as they are known.
+    `sites` has each site's name and its twin id in decimal, as far as they are known. The messages of the key's
+    current generation precede those without a generation.
     """
 
     async def call(*words: object) -> object:
         return store.call(*words)
 
+    site_keys = [SiteKey((site,), key.encode()) for site in sites]
+    generations = asyncio.run(Generations.read(call, site_keys))
+    used_keys = [*sorted({generations.current(one).decode() for one in site_keys} - {key}), key]
+    return list(dict.fromkeys(uid for one in used_keys for uid in _uids(store, call, sites, one)))
+
+
+def _uids(store: StoreReader, call: Call, sites: Sequence[str], key: str) -> list[str]:
     sent = [one.uid for one in asyncio.run(messages_with_key(call, sites, key.encode()))]
     received = [one.uid for one in waiting_retries(store) if one.key == key and one.source in sites]
     events = store.journal([key_digest(key.encode()).hex()])
     noted = [one.uid for one in events if str(one.fields.get("twin") or one.fields.get("source")) in sites]
     letters = [one for one in store.letters() if one.uid and _matches(one, sites, key)]
     letters.sort(key=lambda one: one.at_s, reverse=True)
-    return list(dict.fromkeys([*reversed(sent), *received, *noted, *(one.uid for one in letters)]))
+    return [*reversed(sent), *received, *noted, *(one.uid for one in letters)]
 
 
 def _matches(letter: Letter, sites: Sequence[str], key: str) -> bool:

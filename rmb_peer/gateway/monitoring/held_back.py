@@ -1,6 +1,6 @@
-"""The problems of senders and destinations that have reached their quota. No I/O."""
+"""The problems of senders and destinations that have reached their quota, or process no cancellations. No I/O."""
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 
 from rmb_peer.protocol.site_names import names_a_site
@@ -54,7 +54,7 @@ def destination_problems(
 ) -> Iterator[Problem]:
     """Yield the destinations, by twin id or name, for which new durable messages are rejected, or soon will be."""
     for destination in dict.fromkeys((*destinations, *nearly_full)):
-        site = (destination.isdecimal() and name_of(int(destination))) or destination
+        site = _label(destination, name_of)
         if destination not in destinations:
             cause = f"Durable messages for site {site} use over 70 % of its quota; beyond it, new ones are rejected"
             remedy = "start that site and its workers, or see --durable-share, --durable-bytes-max and the free disk"
@@ -68,3 +68,19 @@ def destination_problems(
             f"To delete all unsent messages without dead letters, run `rmb-peer cancel --site {argument}`"
         )
         yield Problem("destination_held_back", Severity.WARNING, cause, remedy, site)
+
+
+def cancellation_problems(overdue: Mapping[str, Sequence[str]], name_of: NameOf) -> Iterator[Problem]:
+    """Yield a problem for each of the first sites with cancellations that messages have stopped waiting for."""
+    for destination, uids in sorted(overdue.items())[:LISTED_MAX]:
+        site = _label(destination, name_of)
+        cause = f"Site {site} has not processed {len(uids)} cancellations, so superseded messages may still run there"
+        remedy = (
+            "the gateway keeps repeating them, so this ends by itself if that site is only busy or offline. "
+            f"`rmb-peer where {uids[0]}` shows the attempts. If it lasts, ask that site's operator"
+        )
+        yield Problem("cancellation_waiting", Severity.WARNING, cause, remedy, site)
+
+
+def _label(destination: str, name_of: NameOf) -> str:
+    return (destination.isdecimal() and name_of(int(destination))) or destination

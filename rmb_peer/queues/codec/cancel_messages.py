@@ -9,16 +9,18 @@ import orjson
 from rmb_peer.protocol.cancellation import RemoteOutcome, check_optional_command, check_uid
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.site_names import names_a_site
-from rmb_peer.queues import keys
 from rmb_peer.queues.codec import json_fields
 from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX, is_key
-from rmb_peer.queues.codec.messages import MalformedMessage
+from rmb_peer.queues.codec.messages import MalformedMessage, confirm_list
 
 ENTRY_BYTES_MAX = 16 * 1024
 """Maximum size of one entry in `msgbus.system.cancel`."""
 
 SITES_MAX = 100
 """Maximum number of sites in the `dst` of one entry."""
+
+HAS_RUN = "the last message with this key has already run"
+"""The `detail` of the outcome `finished`, if a key has no unfinished message and no dead letter."""
 
 CancelOutcome = RemoteOutcome | Literal["finished", "unknown", "sent", "unconfirmed", "invalid", "open"]
 
@@ -59,6 +61,7 @@ class Cancellation(NamedTuple):
         is_dry_run: only report the uid of the request at `reply_address`.
         key: the idempotency key of the durable messages for `sites`.
         accepted: the uid of a durable message that was accepted at this point. With `key`, it is a replacement.
+        is_exact: the gateway has written `key`, so it does not stand for its current generation.
     """
 
     uid: str | None
@@ -69,6 +72,7 @@ class Cancellation(NamedTuple):
     is_dry_run: bool = False
     key: str | None = None
     accepted: str | None = None
+    is_exact: bool = False
 
 
 def cancel_json(
@@ -91,6 +95,12 @@ def acceptance_json(uid: str, **replacement: object) -> bytes:
     return orjson.dumps({"accepted": uid, **replacement})
 
 
+def generation_end_json(key: str, destination: str, confirm: str | None) -> bytes:
+    """Serialise the entry that cancels one generation of a key. Version 0.9.0 processes it correctly too."""
+    site = int(destination) if destination.isdecimal() else destination
+    return orjson.dumps({"key": key, "dst": [site], "confirm": confirm, "exact": True})
+
+
 def parse_cancellation(raw: bytes) -> Cancellation:
     """Parse an entry of `msgbus.system.cancel`.
 
@@ -102,7 +112,7 @@ def parse_cancellation(raw: bytes) -> Cancellation:
         if len(raw) > ENTRY_BYTES_MAX:
             raise BadRequest(f"longer than {ENTRY_BYTES_MAX} bytes")
         fields = json_fields.object_of(raw)
-        confirm = _confirm_list(fields)
+        confirm = confirm_list(fields)
         is_dry_run = fields.get("dry_run") is True
         if fields.get("uid") is not None:
             if is_dry_run:
@@ -129,7 +139,8 @@ def _by_key(fields: dict[str, Any], confirm: str | None) -> Cancellation:
     if fields.get("dry_run"):
         raise BadRequest("`dry_run` needs `ref` and `ret` instead of `key`")
     command = json_fields.optional_text(fields, "cmd")
-    return Cancellation(None, None, confirm, sites, command, key=fields["key"], accepted=accepted)
+    is_exact = accepted is not None or fields.get("exact") is True
+    return Cancellation(None, None, confirm, sites, command, key=fields["key"], accepted=accepted, is_exact=is_exact)
 
 
 def confirmation_json(results: Sequence[CancelResult]) -> bytes:
@@ -141,13 +152,6 @@ def read_confirmation(raw: bytes) -> list[CancelResult]:
     """Parse an entry that the gateway pushed to a `confirm` list."""
     results = orjson.loads(raw)["results"]
     return [CancelResult(result["uid"], result["site"], result["outcome"], result["detail"]) for result in results]
-
-
-def _confirm_list(fields: dict[str, Any]) -> str | None:
-    name = json_fields.optional_text(fields, "confirm")
-    if name is not None and name.startswith((keys.OWN_PREFIX, keys.SYSTEM_PREFIX)):
-        raise BadRequest("`confirm` must not name a queue of the gateway itself")
-    return name
 
 
 def _sites(fields: dict[str, Any]) -> tuple[int | str, ...]:

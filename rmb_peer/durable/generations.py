@@ -1,0 +1,106 @@
+"""Numbers the keys of an application that supersedes messages, or cancels them in order with its sends.
+
+Each such request cancels the current *generation* of its key, and begins the next. From then on, messages with that key
+carry a suffix, as in `visit-7#3f9a1c22d07b54e6`. That is an ordinary key for the queues, dead letters and receivers of
+every version. A suffix depends only on the requests so far, so it recurs if Redis loses one that is then repeated.
+"""
+
+import hashlib
+from collections.abc import Iterable
+from typing import NamedTuple, Self
+
+from rmb_peer.durable import keys
+from rmb_peer.durable.backlog import Call
+from rmb_peer.durable.wire import key_digest
+from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX
+from rmb_peer.registry.site_names import SiteNames
+
+_HASH_BYTES = 8
+_SUFFIX_CHARS = 1 + 2 * _HASH_BYTES
+
+
+class SiteKey(NamedTuple):
+    """A program's key at one site.
+
+    Attributes:
+        destinations: the twin ids and names under which its generation may be stored. The first is today's.
+    """
+
+    destinations: tuple[str, ...]
+    key: bytes
+
+    @classmethod
+    def of(cls, names: SiteNames, site: int | str, destination: int | str, key: bytes) -> Self:
+        """Return the key at `site`, as its program wrote it, whose messages now go to `destination`.
+
+        Messages wait under a name until it is resolved, and follow it from one holder to the next.
+        """
+        name = site if isinstance(site, str) else names.peek_name(site)
+        others = (name, *sorted(names.holders(name))) if name else ()
+        return cls(tuple(dict.fromkeys(map(str, (destination, *others)))), key)
+
+    @property
+    def fields(self) -> list[bytes]:
+        """Its fields in `keys.GENERATIONS`, one for each destination."""
+        digest = key_digest(self.key)
+        return [b"%b %b" % (destination.encode(), digest) for destination in self.destinations]
+
+
+class Generation(NamedTuple):
+    """One generation of a key. Its stored form is both attributes, one after the other.
+
+    Attributes:
+        number: the bytes of its suffix; empty before the first generation.
+        version: a hash of the content that its messages have; empty if they differ, or if a cancellation has begun it.
+    """
+
+    number: bytes = b""
+    version: bytes = b""
+
+    def key_for(self, key: bytes) -> bytes:
+        """Return the key that its messages carry. A long key loses its end, which the suffix still depends on."""
+        if not self.number:
+            return key
+        start = key[: KEY_BYTES_MAX - _SUFFIX_CHARS].decode(errors="ignore")
+        return f"{start}#{self.number.hex()}".encode()
+
+    def has_version(self, content: bytes) -> bool:
+        """Return whether all its messages have the content with this hash."""
+        return self.version == content[:_HASH_BYTES]
+
+    def next(self, key: bytes, content: bytes = b"") -> "Generation":
+        """Return the generation that follows, for a message whose content has this hash, or for a cancellation."""
+        number = hashlib.blake2b(key_digest(key) + self.number + content, digest_size=_HASH_BYTES).digest()
+        return Generation(number, content[:_HASH_BYTES])
+
+
+class Generations:
+    """The current generations of some keys."""
+
+    def __init__(self, stored: dict[bytes, bytes]) -> None:
+        self._stored = stored
+
+    @classmethod
+    async def read(cls, call: Call, wanted: Iterable[SiteKey]) -> Self:
+        """Read the generations of these keys."""
+        fields = list({field for one in wanted for field in one.fields})
+        values = await call("HMGET", keys.GENERATIONS, *fields) if fields else ()
+        return cls({field: value for field, value in zip(fields, values, strict=True) if value})
+
+    def __bool__(self) -> bool:
+        return bool(self._stored)
+
+    def of(self, site_key: SiteKey) -> Generation:
+        """Return the current generation of a key."""
+        value = next(filter(None, map(self._stored.get, site_key.fields)), b"")
+        return Generation(value[:_HASH_BYTES], value[_HASH_BYTES:])
+
+    def current(self, site_key: SiteKey) -> bytes:
+        """Return the key that messages carry now."""
+        return self.of(site_key).key_for(site_key.key)
+
+    def put(self, site_key: SiteKey, generation: Generation) -> tuple[bytes, bytes]:
+        """Make a generation the current one. Return the field and value that the caller must store."""
+        field = site_key.fields[0]
+        self._stored[field] = b"".join(generation)
+        return field, self._stored[field]

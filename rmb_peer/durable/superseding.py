@@ -1,0 +1,59 @@
+"""Adds the generation of its key to the change that accepts a request (`generations.py`). No I/O."""
+
+import time
+from typing import NamedTuple
+
+from rmb_peer.durable.changes import Change
+from rmb_peer.durable.generations import Generation, Generations, SiteKey
+from rmb_peer.durable.quota import Allowance
+from rmb_peer.durable.wire import KEEP_S_MAX, content_digest
+from rmb_peer.protocol.pb.durable_pb2 import Record
+from rmb_peer.queues.codec.cancel_messages import generation_end_json
+
+
+class Superseding(NamedTuple):
+    """The generations of one batch of requests, and the quota for new ones."""
+
+    generations: Generations
+    allowance: Allowance
+
+    def cancel(self, change: Change, site_key: SiteKey, confirm: str | None) -> None:
+        """Cancel the messages that were accepted with a key so far, and let a later one run.
+
+        Without room for a generation, this is a plain cancellation: rejecting it would let those messages run.
+        """
+        self._begin(change, site_key, b"", 0, confirm)
+
+    def supersede(self, change: Change, site_key: SiteKey, record: Record) -> str | None:
+        """Cancel a key's earlier messages, unless this one repeats them. Return why a new generation has no room."""
+        content = _content(record)
+        generation = self.generations.of(site_key)
+        if not generation.has_version(content):
+            return self._begin(change, site_key, content, record.keep_s, None)
+        self._keep(change, site_key, generation, record.keep_s)
+        return None
+
+    def join(self, change: Change, site_key: SiteKey, record: Record) -> None:
+        """Add a plain message or a replacement to its key's generation, if there is one."""
+        generation = self.generations.of(site_key)
+        if generation.number:
+            is_repeat = generation.has_version(_content(record))
+            self._keep(change, site_key, generation if is_repeat else Generation(generation.number), record.keep_s)
+
+    def _begin(self, change: Change, site_key: SiteKey, content: bytes, keep_s: int, confirm: str | None) -> str | None:
+        ended = self.generations.of(site_key)
+        destination = site_key.destinations[0]
+        change.do("cancel", generation_end_json(ended.key_for(site_key.key).decode(), destination, confirm))
+        why = None if ended.number else self.allowance.take_generation(destination)
+        if why is None:
+            self._keep(change, site_key, ended.next(site_key.key, content), keep_s)
+        return why
+
+    def _keep(self, change: Change, site_key: SiteKey, generation: Generation, keep_s: int) -> None:
+        """Store a generation for as long as its message can wait, run and have an outcome."""
+        until_s = int(time.time()) + 2 * keep_s + KEEP_S_MAX
+        change.do("keep_generation", *self.generations.put(site_key, generation), until_s)
+
+
+def _content(record: Record) -> bytes:
+    return content_digest(record.message, record.message.command)
