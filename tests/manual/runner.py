@@ -93,7 +93,7 @@ REPEATED = r"(px|bridge|order|rmb-peer|rmb-relay) status|topic peers"
 """These report a failure until the programs that were just started have found each other and reported it."""
 
 LISTS = {
-    "msgbus.system.local": ("local_request", "short_request", "durable_request"),
+    "msgbus.system.local": ("local_request", "short_request", "durable_request", "ordered_cancellation"),
     "msgbus.system.subscribe": ("topic_subscription",),
     "msgbus.system.publish": ("topic_publication",),
     "msgbus.system.cancel": ("cancellation",),

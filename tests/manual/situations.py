@@ -510,9 +510,10 @@ async def the_hub_fails_its_first_attempt(reader, code):
 async def a_message_has_the_key(reader, code):
     await reader.bring_up("lisbon")
     options = "--delay 1d --wait delivered" if "cancel" in code else "--wait finished"
-    await reader.run(f"rmb-peer send lisbon echo 7 --key {code.split()[-1]} {options}")
+    key = code.partition("--key ")[2].split()[0]
+    await reader.run(f"rmb-peer send lisbon echo 7 --key {key} {options}")
     if "cancel" not in code:
-        await journal_has_the_end(reader, f"--site lisbon --key {code.split()[-1]}")
+        await journal_has_the_end(reader, f"--site lisbon --key {key}")
 
 
 @before(r"dead .*--site lisbon", source="rmb-peer dead")
