@@ -60,12 +60,12 @@ class FakeClient(Caller):
         call = message._call
         request = replace(self._request(call, message._keep_s), one_way=True, key=message._keys.get("key"))
         sent = SentMessage(call.twins[0], request, message.not_before, message.replace)
-        if not (self._like_gateway or message.replace):
+        if not (self._like_gateway or message.replace or message.supersede):
             await self._finish(sent, timeout_s)
             return Receipt(request.uid, "finished")
         self._check_like_gateway()
         try:
-            first = self._sent.add(sent, message._keep_s)
+            first = self._sent.add(sent, message._keep_s, supersedes=message.supersede)
         except ServiceError as error:
             raise _error(sent.site, error.code, error.text, is_local=True) from None
         differs = first.request.payload != request.payload
@@ -109,8 +109,11 @@ class FakeClient(Caller):
         """Cancel a message of `send`, like `Client.cancel`."""
         check_timeout(timeout_s)
         self._check_like_gateway()
-        (check_in_order if in_order else checked_cancellation)(uid, key, sites, command)
-        if uid is not None:
+        checked_cancellation(uid, key, sites, command)
+        if in_order:
+            key = check_in_order(uid, key, sites, command)
+            results = [self._sent.cancel_in_order(site, key) for site in dict.fromkeys(sites)]
+        elif uid is not None:
             results = [self._sent.cancel_uid(uid)]
         else:
             results = [self._sent.cancel_key(site, key) for site in dict.fromkeys(sites)]

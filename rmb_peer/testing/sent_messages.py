@@ -1,11 +1,15 @@
-"""What two gateways would know of a fake client's durable messages: keys, times, replacements and cancellations."""
+"""What two gateways would know of a fake client's durable messages: keys, times, versions and cancellations."""
 
 import asyncio
 import math
+import secrets
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
+from typing import NamedTuple
 
+from rmb_peer.queues.codec.cancel_messages import HAS_RUN
+from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX
 from rmb_peer.sdk.calls import Outcome
 from rmb_peer.sdk.cancelling import CancelResult
 from rmb_peer.sdk.errors import BAD_REQUEST, ServiceError
@@ -38,20 +42,31 @@ class SentMessage:
         return 0 if self.not_before is None else self.not_before.timestamp()
 
 
+class _Generation(NamedTuple):
+    """The key that messages carry at present, and their version if `supersede` has set it and they all have it.
+
+    The gateway's `durable/generations.py` needs protobuf, which rmb-peer-client does not install.
+    """
+
+    key: str
+    version: bytes = b""
+
+
 class SentMessages:
     """The messages of one fake client. A key never expires."""
 
     def __init__(self) -> None:
         self._by_uid: dict[str, SentMessage] = {}  # the uid of a repeat leads to the first message
         self._by_key: dict[tuple[int | str, str | None], SentMessage] = {}
+        self._generations: dict[tuple[int | str, str | None], _Generation] = {}  # by the key without a suffix
 
     def waiting(self) -> list[SentMessage]:
         """Return the messages that no handler has had, in the order in which they would run."""
         distinct = dict.fromkeys(self._by_uid.values())
         return sorted((one for one in distinct if one.run is None), key=lambda one: one.due_s)
 
-    def add(self, message: SentMessage, keep_s: int) -> SentMessage:
-        """Store a message and return it, or return the earlier one that it repeats.
+    def add(self, message: SentMessage, keep_s: int, *, supersedes: bool = False) -> SentMessage:
+        """Store a message under its key's present suffix and return it, or return the earlier one that it repeats.
 
         Raises:
             ServiceError: a gateway would reject it: the sender's with code 400, or the receiver's with 409.
@@ -59,6 +74,8 @@ class SentMessages:
         ahead_s = math.ceil(message.due_s - time.time())
         if ahead_s > keep_s:
             raise ServiceError(BAD_REQUEST, f"`not_before` is {ahead_s} s ahead, but `keep` ends in {keep_s} s")
+        if (key := message.request.key) is not None:
+            message.request = replace(message.request, key=self._key_for(message, key, supersedes))
         request = message.request
         holder = self._by_key.get((message.site, request.key), message)
         if holder.request.command != request.command:
@@ -86,10 +103,37 @@ class SentMessages:
 
     def cancel_key(self, site: int | str, key: str | None) -> CancelResult:
         """Cancel the unfinished message with this key, and its repeats."""
-        message = self._by_key.get((site, key))
-        if message is None or _has_ended(message):
+        message = self._by_key.get((site, key and self._generation(site, key).key))
+        if message is None or (message.run is not None and message.run.cancelled()):
             return CancelResult(None, site, "unknown")
+        if _has_ended(message):
+            return CancelResult(message.request.uid, site, "finished", HAS_RUN)
         return self._cancel(message)
+
+    def cancel_in_order(self, site: int | str, key: str) -> CancelResult:
+        """Cancel like `cancel_key`, and let any later message with this key run."""
+        return self._begin_generation(site, key, b"")
+
+    def _generation(self, site: int | str, key: str) -> _Generation:
+        return self._generations.get((site, key), _Generation(key))
+
+    def _key_for(self, message: SentMessage, key: str, supersedes: bool) -> str:
+        """Let a new message begin or join a generation, and return the key that it carries."""
+        generation = self._generation(message.site, key)
+        version = _version_of(message)
+        if version != generation.version and supersedes:
+            self._begin_generation(message.site, key, version)
+        elif version != generation.version:
+            self._generations[message.site, key] = _Generation(generation.key)
+        return self._generation(message.site, key).key
+
+    def _begin_generation(self, site: int | str, key: str, version: bytes) -> CancelResult:
+        """Give a key a new suffix, and return the result of cancelling the message with the previous one."""
+        result = self.cancel_key(site, key)
+        suffix = "#" + secrets.token_hex(8)
+        start = key.encode()[: KEY_BYTES_MAX - len(suffix)].decode(errors="ignore")
+        self._generations[site, key] = _Generation(start + suffix, version)
+        return result
 
     def _cancel(self, message: SentMessage) -> CancelResult:
         if message.run is None:
@@ -101,6 +145,10 @@ class SentMessages:
     def _remove(self, message: SentMessage) -> None:
         self._by_uid = {uid: one for uid, one in self._by_uid.items() if one is not message}
         self._by_key.pop((message.site, message.request.key), None)
+
+
+def _version_of(message: SentMessage) -> bytes:
+    return f"{math.ceil(message.due_s)} {message.request.command}\0".encode() + message.request.payload
 
 
 def _is_same_replacement(first: SentMessage, second: SentMessage) -> bool:

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import uuid
 from datetime import UTC, datetime, timedelta
 
@@ -10,6 +11,7 @@ import pytest_asyncio
 
 from rmb_peer.cli import main
 from rmb_peer.queues import keys
+from rmb_peer.queues.codec.cancel_messages import HAS_RUN
 from rmb_peer.sdk import CallError, Client, GatewayError, RemoteError, Service, ServiceError
 from rmb_peer.testing.fakes import FakeClient
 from tests.support.processes import run_here
@@ -31,6 +33,7 @@ class App:
     def __init__(self, net, kind):
         self.key = uuid.uuid4().hex
         self.ran = []
+        self.keys_seen = []
         self.service = Service(net.sites[1].store.url)
         self.service.add("remind", self._remind)
         self.client = FakeClient(self.service, like_gateway=True) if kind == "fake" else Client(net.sites[0].store.url)
@@ -38,6 +41,7 @@ class App:
 
     async def _remind(self, request):
         self.ran.append(request.json())
+        self.keys_seen.append(request.key)
         if request.json() == "fails":
             raise ServiceError(422, "no such patient")
         if request.json() == "hangs":
@@ -52,9 +56,9 @@ class App:
             await self.send(*arguments, **options)
         return type(raised.value), raised.value.code
 
-    async def cancel(self, uid=None):
+    async def cancel(self, uid=None, **options):
         target = {"uid": uid} if uid else {"key": self.key, "sites": ["lisbon"]}
-        (result,) = await self.client.cancel(**target, timeout_s=PATIENCE_S)
+        (result,) = await self.client.cancel(**target, **options, timeout_s=PATIENCE_S)
         return result
 
     async def waiting(self):
@@ -98,7 +102,7 @@ async def test_after_the_run_it_is_too_late(app):
     first = await app.send("first")
     result = await app.cancel()  # now, because a failed replacement leaves a dead letter, which a fake lacks
     assert await app.error("moved", 1, replace=True) == (GatewayError, 409)
-    assert (result.uid, type(result.site), result.outcome) == (None, int, "unknown")
+    assert (result.uid, type(result.site), result.outcome, result.detail) == (first.uid, int, "finished", HAS_RUN)
     assert (await app.cancel(first.uid)).outcome == "unknown"
     assert (app.ran, await app.waiting()) == (["first"], [])
 
@@ -143,6 +147,80 @@ async def test_only_a_cancellation_stops_a_running_handler_and_its_key_stays_tak
     assert await first == (GatewayError, 499)
     assert await app.error("moved", 1, replace=True) == (GatewayError, 409)
     assert app.ran == ["hangs"]
+
+
+@pytest.mark.parametrize("padding", [0, 112])
+async def test_each_version_runs_once_and_has_its_own_suffix(app, padding):
+    app.key += "é" * padding  # up to the longest key, which loses its end
+    for day in ("Monday", "Tuesday", "Monday"):
+        assert not (await app.send(day, supersede=True)).duplicate
+        assert (await app.send(day, supersede=True)).duplicate
+    assert (await app.send("plain")).duplicate
+    assert not (await app.send("Monday", supersede=True)).duplicate  # it no longer repeats the last request
+    assert app.ran == ["Monday", "Tuesday", "Monday", "Monday"]
+    assert all(re.fullmatch(app.key[:135] + "#[0-9a-f]{16}", key) for key in app.keys_seen)
+    assert len(set(app.keys_seen)) == 4
+
+
+@pytest.mark.parametrize("in_order", [False, True])
+async def test_a_superseded_message_ends_and_its_successor_can_be_cancelled(app, in_order):
+    await app.send("first", 2)
+    moved = await app.send("moved", 3, supersede=True)
+    assert await app.error("too far", 14, supersede=True) == (GatewayError, 400)
+    await until_slowly(app.waiting, equals=[3])
+    result = await app.cancel(in_order=in_order)
+    assert (result.uid, result.outcome) == (moved.uid, "removed")
+    assert (app.ran, await app.waiting()) == ([], [])
+    assert not (await app.send("moved", 3, supersede=True)).duplicate
+    assert await app.waiting() == [3]
+
+
+async def test_superseding_stops_a_running_handler(app):
+    first = asyncio.create_task(app.error("hangs"))
+    await until(lambda: app.ran)
+    await app.send("moved", supersede=True)
+    assert await first == (GatewayError, 499)
+    assert app.ran == ["hangs", "moved"]
+
+
+async def test_after_a_cancellation_in_order_an_equal_message_runs(app):
+    first = await app.send("same")
+    result = await app.cancel(in_order=True)
+    assert (result.uid, result.outcome, result.detail) == (first.uid, "finished", HAS_RUN)
+    assert (await app.cancel(in_order=True)).outcome == "unknown"
+    assert not (await app.send("same")).duplicate
+    assert app.ran == ["same", "same"]
+    assert [key == app.key for key in app.keys_seen] == [True, False]
+
+
+async def test_requests_that_are_not_awaited_take_effect_in_their_order(app):
+    before = app.send("before", 1, supersede=True, wait="accepted")
+    _, result, _ = await asyncio.gather(before, app.cancel(in_order=True), app.send("after", 2))
+    assert result.outcome == "removed"
+    assert await app.waiting() == [2]
+
+
+@only_real
+async def test_a_site_that_is_listed_by_name_and_id_gets_two_results(app, net):
+    await app.send("first", 2)
+    sites = ["lisbon", net.sites[1].twin, "nowhere"]
+    results = await app.client.cancel(key=app.key, sites=sites, in_order=True, timeout_s=PATIENCE_S)
+    assert sorted(one.outcome for one in results) == ["removed", "unknown", "unknown"]
+
+
+@only_real
+async def test_the_commands_supersede_and_cancel_in_order(app, net):
+    a = net.sites[0]
+    shared_flags = ("--key", app.key, "--timeout", PATIENCE_S)
+    send = ("send", "lisbon", "remind", "7", "--supersede", *shared_flags)
+    cancel = ("cancel", "--site", "lisbon", *shared_flags)
+    await run(a, *send, "--wait", "finished")
+    for flags, code in (((), 4), (("--in-order",), 1)):
+        ended = await run(a, *cancel, *flags)
+        assert (ended.code, f"finished: {HAS_RUN}" in ended.out.decode()) == (code, True)
+    await run(a, *send, "--delay", "2d")
+    assert [(await run(a, *cancel, "--in-order")).code for _ in range(2)] == [0, 4]
+    assert (app.ran, await app.waiting()) == ([7], [])
 
 
 @only_real

@@ -58,4 +58,6 @@ def test_by_default_every_message_runs_at_once():
             client.send("porto", "remind", days, key="k", not_before=datetime.now(UTC) + timedelta(days=days))
         with pytest.raises(ValueError, match="like_gateway"):
             client.cancel(key="k", sites=["porto"])
+        with pytest.raises(ValueError, match="like_gateway"):
+            client.send("porto", "remind", 2, key="k", supersede=True)
     assert seen == [1, 14]
