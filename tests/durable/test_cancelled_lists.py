@@ -2,6 +2,7 @@
 
 import json
 import os
+import time
 
 import pytest
 
@@ -44,16 +45,17 @@ async def test_the_list_of_a_cancelled_message_expires(sites, is_delivered, unre
     assert await shop.redis.ttl("ret") == pytest.approx(unread_age or CANCELLED_LIST_S, abs=300)
 
 
-async def test_the_list_of_a_replaced_message_expires(sites):
+@pytest.mark.parametrize("option", ["replace", "supersede"])
+async def test_the_list_of_a_moved_message_expires(sites, option):
     shop, hub = sites
     await shop.send("old", "visit", not_before=in_seconds(600))
     await settle(shop, hub)
-    await shop.send("new", "visit", not_before=in_seconds(900), replace=True)
+    await shop.send("new", "visit", not_before=in_seconds(900), **{option: True})
+    await shop.redis.delete("ret")
     await shop.cancel()
     await hub.read_cancellations(shop)
-    await shop.transfer(hub)
-    await shop.redis.delete("ret")
-    await settle(shop, hub)
+    await hub.local.reports.sweep(time.time())
+    await hub.transfer(shop)
     assert await codes(shop) == [499]
     assert await shop.redis.ttl("ret") > 0
 
