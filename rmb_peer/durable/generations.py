@@ -6,6 +6,7 @@ every version. A suffix depends only on the requests so far, so it recurs if Red
 """
 
 import hashlib
+import re
 from collections.abc import Iterable
 from typing import NamedTuple, Self
 
@@ -17,6 +18,16 @@ from rmb_peer.registry.site_names import SiteNames
 
 _HASH_BYTES = 8
 _SUFFIX_CHARS = 1 + 2 * _HASH_BYTES
+
+
+def kept_start(key: bytes) -> str:
+    """Return the part of a program's key that its generations have before their suffix."""
+    return key[: KEY_BYTES_MAX - _SUFFIX_CHARS].decode(errors="ignore")
+
+
+def without_suffix(key: str) -> str | None:
+    """Return the `kept_start` in a key that looks like a generation's, as a program's own can too; else `None`."""
+    return key[:-_SUFFIX_CHARS] if re.fullmatch(f"#[0-9a-f]{{{2 * _HASH_BYTES}}}", key[-_SUFFIX_CHARS:]) else None
 
 
 class SiteKey(NamedTuple):
@@ -61,8 +72,7 @@ class Generation(NamedTuple):
         """Return the key that its messages carry. A long key loses its end, which the suffix still depends on."""
         if not self.number:
             return key
-        start = key[: KEY_BYTES_MAX - _SUFFIX_CHARS].decode(errors="ignore")
-        return f"{start}#{self.number.hex()}".encode()
+        return f"{kept_start(key)}#{self.number.hex()}".encode()
 
     def has_version(self, content: bytes) -> bool:
         """Return whether all its messages have the content with this hash."""
