@@ -5,17 +5,14 @@ One search reads a site's queues in short steps, for many keys.
 """
 
 from collections.abc import AsyncIterator, Collection, Sequence
-from contextlib import suppress
 from itertools import takewhile
 from typing import NamedTuple
-
-from google.protobuf.message import DecodeError
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.backlog import Call
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.local_messages import key_of
-from rmb_peer.durable.queue import lua_source, parse_record
+from rmb_peer.durable.queue import lua_source, parse_any_record, parse_record
 from rmb_peer.durable.wire import command_of, content_digest, key_digest
 from rmb_peer.protocol.cancellation import CANCELLED
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
@@ -59,12 +56,11 @@ def key_name(site: int | str, key: bytes) -> str:
 
 async def uid_that_ran(call: Call, site: int | str, key: bytes) -> str | None:
     """Return the uid of a key's last message, if its receiver has reported that a worker has had it."""
-    with suppress(DecodeError):
-        outcome = Record.FromString(await call("GET", keys.SPARE_PREFIX + key_name(site, key)) or b"")
-        is_reported = outcome.HasField("message") and outcome.reference != UNKNOWN_OUTCOME
-        if is_reported and outcome.message.error_code != CANCELLED and not outcome.message.untaken:
-            return outcome.message.uid
-    return None
+    outcome = parse_any_record(await call("GET", keys.SPARE_PREFIX + key_name(site, key)))
+    if outcome is None or outcome.reference == UNKNOWN_OUTCOME:
+        return None
+    report = outcome.message
+    return None if report.error_code == CANCELLED or report.untaken else report.uid
 
 
 async def repeats_of(call: Call, uid: str, messages: Sequence[KeyedMessage]) -> list[KeyedMessage]:

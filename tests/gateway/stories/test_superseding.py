@@ -1,0 +1,80 @@
+"""A superseding message follows the cancellation of its predecessor, but does not wait for ever."""
+
+import asyncio
+import json
+
+import pytest
+
+from relay.store.keys import mailbox_key
+from rmb_peer.durable.keys import DESTINATIONS
+from rmb_peer.gateway.builtin_commands import cancel_command
+from rmb_peer.gateway.features import cancellations
+from rmb_peer.protocol.address import Address
+from rmb_peer.queues import keys
+from tests.gateway.stories.steps import WEEK_S, comes, healthy, pop, sites
+from tests.gateway.stories.test_repeated_cancellations import later, prices
+from tests.support.stepped.stories import eventually, story
+
+pytestmark = pytest.mark.slow
+
+
+async def supersede(hq, job, **one_way):
+    await hq.send("shop", "price", json=job, key="k", keep=WEEK_S, one_way={"supersede": True, **one_way})
+
+
+async def schedule_old(network):
+    hq, shop = await sites(network, "hq", "shop")
+    await supersede(hq, "old", not_before=later())
+    await eventually(lambda: shop.redis.zcard(keys.LATER), equals=1)
+    await eventually(lambda: hq.redis.exists(DESTINATIONS), equals=0)
+    return hq, shop
+
+
+@story
+async def test_a_cancellation_that_was_lost_is_repeated_before_the_new_message(network):
+    hq, shop = await schedule_old(network)
+    await shop.stop()
+    await supersede(hq, "new")
+    await asyncio.sleep(5)
+    assert await network.primary.now.redis.xtrim(mailbox_key(Address(shop.twin)), 0, approximate=False)
+    await shop.start()
+    await eventually(lambda: prices(shop), equals=["new"])
+    assert not await shop.redis.exists(keys.LATER)
+
+
+@story
+async def test_a_site_that_rejects_cancellations_delays_only_superseding_messages(network):
+    hq, shop = await schedule_old(network)
+    cancel_command.WAITING_MAX = 0  # a story has its own process
+    await supersede(hq, "new")
+    await hq.send("shop", "price", json="plain", keep=WEEK_S, one_way=True, ordering_key="other")
+    await asyncio.sleep(5)
+    assert await prices(shop) == ["plain"]
+    await eventually(lambda: prices(shop), equals=["new", "plain"])
+    assert (await comes(hq, "cancellation_waiting")).subject == "shop"
+    cancel_command.WAITING_MAX = 1
+    await asyncio.sleep(cancellations.PAUSE_S)
+    await eventually(lambda: shop.redis.zcard(keys.LATER), equals=0)
+    await healthy(hq)
+
+
+@story
+async def test_a_message_that_is_cancelled_while_it_waits_is_not_sent(network):
+    hq, shop = await schedule_old(network)
+    cancel_command.WAITING_MAX = 0
+    await supersede(hq, "new")
+    await asyncio.sleep(3)
+    await hq.redis.lpush(keys.LOCAL_REQUESTS, json.dumps({"dst": "shop", "cancel": "k"}))
+    await hq.send("shop", "price", json="plain", keep=WEEK_S, one_way=True)
+    await eventually(lambda: prices(shop), equals=["plain"])
+
+
+@story
+async def test_a_cancellation_has_a_result_for_each_site_also_for_an_unknown_one(network):
+    hq, shop = await schedule_old(network)
+    request = {"dst": ["shop", "shpo"], "cancel": "k", "confirm": "results"}
+    await hq.redis.lpush(keys.LOCAL_REQUESTS, json.dumps(request))
+    outcomes = [one["outcome"] for _ in range(3) for one in (await pop(hq, "results"))["results"]]
+    assert sorted(outcomes) == ["removed", "sent", "unknown"]
+    assert not await shop.redis.exists(keys.LATER)
+    await healthy(hq)
