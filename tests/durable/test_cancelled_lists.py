@@ -60,6 +60,15 @@ async def test_the_list_of_a_moved_message_expires(sites, option):
     assert await shop.redis.ttl("ret") > 0
 
 
+async def test_the_list_of_a_message_for_several_sites_expires(sites):
+    shop, _ = sites
+    await shop.send("old", "visit", dst=[7, 8])
+    await shop.redis.delete("ret")
+    await shop.cancel(key="visit", dst=[7, 8])
+    assert await codes(shop) == [499, 499]
+    assert await shop.redis.ttl("ret") > 0
+
+
 async def test_a_list_with_an_earlier_entry_stays(sites):
     shop, _ = sites
     await shop.send("old", "visit")
