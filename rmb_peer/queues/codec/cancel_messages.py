@@ -41,7 +41,7 @@ class CancelResult:
             "unconfirmed": the site could not be told, or does not support cancellation.
             "invalid": the entry in `msgbus.system.cancel` was malformed.
             "open": only in a dry run: the local gateway waits for its response.
-        detail: the reason for "unconfirmed" or "invalid".
+        detail: an explanation for people, such as the reason for "unconfirmed" or "invalid".
     """
 
     uid: str | None

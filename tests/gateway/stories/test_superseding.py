@@ -6,7 +6,7 @@ import json
 import pytest
 
 from relay.store.keys import mailbox_key
-from rmb_peer.durable.keys import DESTINATIONS
+from rmb_peer.durable.keys import DESTINATIONS, RECEIVERS
 from rmb_peer.gateway.builtin_commands import cancel_command
 from rmb_peer.gateway.features import cancellations
 from rmb_peer.protocol.address import Address
@@ -33,10 +33,11 @@ async def schedule_old(network):
 @story
 async def test_a_cancellation_that_was_lost_is_repeated_before_the_new_message(network):
     hq, shop = await schedule_old(network)
+    (twin,) = await hq.redis.zrange(RECEIVERS, 0, -1)
     await shop.stop()
     await supersede(hq, "new")
     await asyncio.sleep(5)
-    assert await network.primary.now.redis.xtrim(mailbox_key(Address(shop.twin)), 0, approximate=False)
+    assert await network.primary.now.redis.xtrim(mailbox_key(Address(int(twin))), 0, approximate=False)
     await shop.start()
     await eventually(lambda: prices(shop), equals=["new"])
     assert not await shop.redis.exists(keys.LATER)
