@@ -12,6 +12,9 @@ const noScheduling = "malformed request: `one_way` must be true or false"
 // noReplacing is how a gateway of 0.8.0 rejects a replacement.
 const noReplacing = "malformed request: as an object, `one_way` must have \"not_before\" and no other key"
 
+// noSuperseding is how a gateway of 0.9.0 rejects a superseding message.
+const noSuperseding = "malformed request: as an object, `one_way` must have \"not_before\", \"replace\" or both, and no other key"
+
 // Outcome is the result or the error of one site.
 type Outcome struct {
 	Site   string
@@ -94,7 +97,7 @@ func (c *Client) Send(ctx context.Context, site, command string, payload any, op
 		return Receipt{}, err
 	}
 	for _, one := range responses {
-		if one.Err != nil && (one.Err.Message == noScheduling || one.Err.Message == noReplacing) {
+		if one.Err != nil && (one.Err.Message == noScheduling || one.Err.Message == noReplacing || one.Err.Message == noSuperseding) {
 			return Receipt{}, tooOldFor(options)
 		}
 		if one.Err != nil && len(responses) > 1 {
@@ -109,6 +112,9 @@ func tooOldFor(options *SendOptions) *Error {
 	lack := "schedule messages; upgrade it to 0.8.0"
 	if options != nil && options.Replace {
 		lack = "replace messages; upgrade it to 0.9.0"
+	}
+	if options != nil && options.Supersede {
+		lack = "supersede messages; upgrade it to 0.10.0"
 	}
 	return &Error{Code: codeOldGateway, Message: "the message was not sent: the local gateway cannot " + lack}
 }

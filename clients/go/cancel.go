@@ -14,7 +14,9 @@ const (
 	defaultCancelTimeout = 5 * time.Second
 	firstPollPause       = 5 * time.Millisecond
 	// noKeys is how a gateway before 0.9.0 rejects a key.
-	noKeys       = "malformed cancellation: give the request's `uid`, or its `ref` and `ret`"
+	noKeys = "malformed cancellation: give the request's `uid`, or its `ref` and `ret`"
+	// noOrder is how a gateway before 0.10.0 begins to reject a cancellation among the requests.
+	noOrder      = "malformed request: `json` is missing"
 	notTakenText = "the local gateway has not confirmed the cancellation in time; it stays queued"
 	silentText   = "the site has not responded in time; an offline site gets the cancellation when it returns"
 )
@@ -23,6 +25,12 @@ const (
 type CancelOptions struct {
 	// Timeout limits the wait for the sites to confirm, as the context does. The default is 5 seconds.
 	Timeout time.Duration
+	// InOrder makes CancelKey cancel exactly the messages that were sent before it. A later one with the key runs.
+	InOrder bool
+}
+
+func (o *CancelOptions) isInOrder() bool {
+	return o != nil && o.InOrder
 }
 
 // CancelResult says what a cancellation did at one site. A field that is not known is empty.
@@ -39,7 +47,7 @@ type CancelResult struct {
 
 // Cancel cancels the message with a Receipt's UID, and returns one result for each of its sites.
 func (c *Client) Cancel(ctx context.Context, uid string, options *CancelOptions) ([]CancelResult, error) {
-	target, err := uidTarget(uid)
+	target, err := uidTarget(uid, options)
 	if err != nil {
 		return nil, err
 	}
@@ -59,7 +67,10 @@ func (c *Client) CancelKey(ctx context.Context, site, key string, options *Cance
 	return results[0], nil
 }
 
-func uidTarget(uid string) (message, error) {
+func uidTarget(uid string, options *CancelOptions) (message, error) {
+	if options.isInOrder() {
+		return nil, invalid("InOrder needs a key: use CancelKey")
+	}
 	if uid == "" {
 		return nil, invalid("Cancel needs the UID from a Receipt")
 	}
@@ -88,7 +99,16 @@ func (c *Client) cancelSent(ctx context.Context, target message, options *Cancel
 	defer release()
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return cancellation{c.outbox, newReplyList()}.run(ctx, target)
+	one := cancellation{c.outbox, newReplyList()}
+	push := one.pushDirectly
+	if options.isInOrder() {
+		c.start()
+		push = one.pushInOrder
+	}
+	if err := push(ctx, target); err != nil {
+		return nil, err
+	}
+	return one.results(ctx, target)
 }
 
 // cancellation polls a list of its own, because confirmations have no ref.
@@ -97,16 +117,28 @@ type cancellation struct {
 	confirmList string
 }
 
-func (c cancellation) run(ctx context.Context, target message) ([]CancelResult, error) {
+func (c cancellation) pushDirectly(ctx context.Context, target message) error {
 	if err := c.awaitGateway(ctx); err != nil {
-		return nil, err
+		return err
 	}
 	target["confirm"] = c.confirmList
 	if _, err := c.write(ctx, cancelList, []any{target.encode()}); err != nil {
 		failure := unavailable(err)
 		failure.MayHaveRun = true
-		return nil, failure
+		return failure
 	}
+	return nil
+}
+
+// pushInOrder takes the path of the client's messages, which pushes an entry at most once.
+func (c cancellation) pushInOrder(ctx context.Context, target message) error {
+	fields := message{"dst": target["dst"], "cancel": target["key"], "confirm": c.confirmList, "ret": c.confirmList}
+	deadline, _ := ctx.Deadline()
+	_, err := c.push(ctx, &request{fields: fields, isDurable: true, expires: deadline})
+	return err
+}
+
+func (c cancellation) results(ctx context.Context, target message) ([]CancelResult, error) {
 	results := c.collect(ctx)
 	c.deleteList(c.confirmList)
 	if ctx.Err() == context.Canceled && !isComplete(results) {
@@ -166,12 +198,16 @@ func latestResults(entries []string) (results []CancelResult) {
 
 func resultsIn(entry string) (results []CancelResult) {
 	var confirmation struct {
+		Err     *ServiceError // of a rejected request
 		Results []struct {
 			CancelResult
 			NameOrID *json.RawMessage `json:"site"`
 		}
 	}
 	_ = json.Unmarshal([]byte(entry), &confirmation) // an entry that cannot be decoded confirms nothing
+	if confirmation.Err != nil {
+		return []CancelResult{{Outcome: "invalid", Detail: confirmation.Err.Message}}
+	}
 	for _, one := range confirmation.Results {
 		if one.NameOrID != nil {
 			one.Site = strings.Trim(string(*one.NameOrID), `"`)
@@ -195,6 +231,8 @@ func finalResults(results []CancelResult) ([]CancelResult, error) {
 		switch {
 		case result.Detail == noKeys:
 			return nil, &Error{Code: codeOldGateway, Message: "nothing was cancelled: the local gateway cannot cancel by key; upgrade it to 0.9.0"}
+		case strings.HasPrefix(result.Detail, noOrder):
+			return nil, &Error{Code: codeOldGateway, Message: "nothing was cancelled: the local gateway cannot cancel in order; upgrade it to 0.10.0"}
 		case result.Outcome == "invalid":
 			return nil, invalid(result.Detail)
 		case result.Outcome == "sent":

@@ -49,10 +49,7 @@ func (c *Client) exchange(ctx context.Context, r *request) ([]response, error) {
 	if c.open.Err() != nil {
 		return nil, interrupted(c.open, false)
 	}
-	c.started.Do(func() {
-		go c.outbox.run(c.open)
-		go c.inbox.run(c.open)
-	})
+	c.start()
 	ctx, release := endAfter(ctx, c.open, 0)
 	defer release()
 	ctx, cancel := context.WithDeadline(ctx, r.expires.Add(r.grace))
@@ -61,6 +58,13 @@ func (c *Client) exchange(ctx context.Context, r *request) ([]response, error) {
 	complete := c.inbox.expect(r.ref)
 	err := c.pushAndWait(ctx, r, complete)
 	return c.inbox.collect(r.ref), err
+}
+
+func (c *Client) start() {
+	c.started.Do(func() {
+		go c.outbox.run(c.open)
+		go c.inbox.run(c.open)
+	})
 }
 
 func (c *Client) pushAndWait(ctx context.Context, r *request, complete <-chan struct{}) error {

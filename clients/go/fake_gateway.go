@@ -3,6 +3,7 @@ package rmb
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"sort"
 	"sync"
 	"time"
@@ -11,6 +12,7 @@ import (
 const (
 	codeKeyTaken = 409
 	keepMax      = 30 * 24 * time.Hour
+	hasRunText   = "the last message with this key has already run"
 )
 
 // Canceller is a Caller that can also cancel, as a *Client and a *FakeGateway can.
@@ -25,9 +27,12 @@ var _, _ Canceller = (*Client)(nil), (*FakeGateway)(nil)
 // FakeGateway is a Fake that treats keys, times, replacements and cancellations as gateways do. A key never expires.
 type FakeGateway struct {
 	Fake
-	mutex sync.Mutex // guards sent, and the state of its messages
-	sent  []*sentMessage
+	mutex       sync.Mutex // guards the fields below, and the state of the messages
+	sent        []*sentMessage
+	generations map[siteAndKey]int
 }
+
+type siteAndKey struct{ site, key string }
 
 type sentMessage struct {
 	SendOptions
@@ -67,8 +72,8 @@ func (g *FakeGateway) RunScheduled(ctx context.Context, until time.Time) error {
 }
 
 // Cancel removes a waiting message. The UID of a repeat leaves the first message.
-func (g *FakeGateway) Cancel(_ context.Context, uid string, _ *CancelOptions) ([]CancelResult, error) {
-	if _, err := uidTarget(uid); err != nil {
+func (g *FakeGateway) Cancel(_ context.Context, uid string, options *CancelOptions) ([]CancelResult, error) {
+	if _, err := uidTarget(uid, options); err != nil {
 		return nil, err
 	}
 	g.mutex.Lock()
@@ -82,16 +87,39 @@ func (g *FakeGateway) Cancel(_ context.Context, uid string, _ *CancelOptions) ([
 }
 
 // CancelKey removes the waiting message with this key.
-func (g *FakeGateway) CancelKey(_ context.Context, site, key string, _ *CancelOptions) (CancelResult, error) {
+func (g *FakeGateway) CancelKey(_ context.Context, site, key string, options *CancelOptions) (CancelResult, error) {
 	if _, err := keyTarget(site, key); err != nil {
 		return CancelResult{}, err
 	}
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
-	if first := g.holderOf(site, key); first != nil && first.isWaiting {
-		return first.cancel(), nil
+	result := g.cancelHolder(site, key)
+	if options.isInOrder() {
+		g.beginGeneration(site, key)
 	}
-	return CancelResult{Site: site, Outcome: "unknown"}, nil
+	return result, nil
+}
+
+func (g *FakeGateway) cancelHolder(site, key string) CancelResult {
+	switch holder := g.holderOf(site, key); {
+	case holder == nil:
+		return CancelResult{Site: site, Outcome: "unknown"}
+	case holder.isWaiting:
+		return holder.cancel()
+	default:
+		return CancelResult{holder.ref, site, "finished", hasRunText}
+	}
+}
+
+// beginGeneration removes the key's waiting message, and frees the key.
+func (g *FakeGateway) beginGeneration(site, key string) {
+	if holder := g.holderOf(site, key); holder != nil {
+		holder.cancel()
+	}
+	if g.generations == nil {
+		g.generations = map[siteAndKey]int{}
+	}
+	g.generations[siteAndKey{site, key}]++
 }
 
 // add lets a message wait, unless it is a repeat. It fails if the receiver would reject it.
@@ -99,6 +127,12 @@ func (g *FakeGateway) add(one *sentMessage) error {
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
 	one.first = one
+	if one.Supersede && !one.repeatsVersion(g.holderOf(one.site, one.Key)) {
+		g.beginGeneration(one.site, one.Key)
+	}
+	if generation := g.generations[siteAndKey{one.site, one.Key}]; generation > 0 {
+		one.fields["key"] = fmt.Sprintf("%s#%016x", one.Key, generation)
+	}
 	switch first := g.holderOf(one.site, one.Key); {
 	case first == nil:
 	case first.command != one.command:
@@ -160,13 +194,22 @@ func newSentMessage(ctx context.Context, site, command string, payload any, opti
 		return nil, invalid("NotBefore must be within Keep, and Keep within 30 days")
 	case options.Replace && options.Key == "":
 		return nil, invalid("a replacement needs a key")
+	case options.Supersede && (options.Replace || options.Key == ""):
+		return nil, invalid("Supersede needs a key, and excludes Replace")
 	}
 	return &sentMessage{SendOptions: *options, request: durable, site: site, command: command, payload: sent.Payload}, nil
 }
 
 func (m *sentMessage) repeats(first *sentMessage) bool {
-	isSame := bytes.Equal(first.payload.Data, m.payload.Data) && first.NotBefore.Equal(m.NotBefore)
-	return !m.Replace || first.Replace && isSame
+	return !m.Replace || first.Replace && m.equals(first)
+}
+
+func (m *sentMessage) repeatsVersion(last *sentMessage) bool {
+	return last != nil && last.Supersede && m.equals(last)
+}
+
+func (m *sentMessage) equals(other *sentMessage) bool {
+	return m.command == other.command && bytes.Equal(m.payload.Data, other.payload.Data) && m.NotBefore.Equal(other.NotBefore)
 }
 
 func (m *sentMessage) cancel() CancelResult {

@@ -45,6 +45,8 @@ type SendOptions struct {
 	// Replace puts the message in the place of the waiting one with its Key.
 	// If that one has started, this one becomes a dead letter.
 	Replace bool
+	// Supersede cancels the earlier messages with its Key. This one runs even if one of them has. It excludes Replace.
+	Supersede bool
 }
 
 // request is a message for a site or a group.
@@ -157,6 +159,9 @@ func (o *SendOptions) oneWay() any {
 	if o.Replace {
 		fields["replace"] = true
 	}
+	if o.Supersede {
+		fields["supersede"] = true
+	}
 	if len(fields) == 0 {
 		return true
 	}
@@ -165,7 +170,9 @@ func (o *SendOptions) oneWay() any {
 
 // encode returns the entry to push, given the gateway's time.
 func (r *request) encode(replyList string, now int64) []byte {
-	r.fields["ret"] = replyList
+	if r.fields["ret"] == nil {
+		r.fields["ret"] = replyList
+	}
 	r.fields["now"] = now
 	if !r.isDurable {
 		r.fields["exp"] = seconds(time.Until(r.expires))

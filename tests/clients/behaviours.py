@@ -1,6 +1,6 @@
 """The table of behaviours that every library has. Those that end a program come late, which saves starts."""
 
-from tests.clients import calling, connecting, connection_rules, moving, serving, stopping, urls, values
+from tests.clients import calling, connecting, connection_rules, moving, serving, stopping, superseding, urls, values
 
 BEHAVIOURS = (
     # call
@@ -23,6 +23,12 @@ BEHAVIOURS = (
     moving.waiting_message_is_replaced_or_cancelled,
     moving.fake_treats_messages_as_the_gateways_do,
     moving.cancellation_reports_each_site_and_an_older_gateway,
+    # supersede, and cancel in order
+    superseding.last_word_for_a_key_wins,
+    superseding.fake_lets_the_last_word_win,
+    superseding.cancellation_keeps_its_place_among_unawaited_sends,
+    superseding.older_gateway_gives_the_advice_to_upgrade,
+    superseding.cancellation_in_order_stays_queued_once,
     # errors
     calling.unknown_site_has_not_run,
     calling.missing_worker_has_not_run,

@@ -15,7 +15,7 @@ NO_KEYS = "malformed cancellation: give the request's `uid`, or its `ref` and `r
 NO_REPLACING = 'malformed request: as an object, `one_way` must have "not_before" and no other key'
 
 
-async def _send(bench, payload, key, in_s=None, **fields):
+async def send_keyed(bench, payload, key, in_s=None, **fields):
     if in_s is not None:
         fields["not_before"] = time_in(in_s).isoformat()
     receipt = await bench.ask("send", json=payload, key=key, keep=7200, **fields)
@@ -23,7 +23,7 @@ async def _send(bench, payload, key, in_s=None, **fields):
     return receipt["uid"]
 
 
-async def _cancel(bench, **fields):
+async def cancel_one(bench, **fields):
     outcome = await bench.ask("cancel", **fields)
     assert "results" in outcome
     [result] = outcome["results"]
@@ -32,26 +32,26 @@ async def _cancel(bench, **fields):
 
 async def _move_and_cancel(bench, expect_run):
     """`expect_run` checks the payload of the next message that a handler gets."""
-    first = await _send(bench, "first", "by-uid", 3600)
-    repeat = await _send(bench, "repeat", "by-uid")
-    keyed = await _send(bench, "keyed", "by-key", 3600)
-    await _send(bench, "original", "moved", 3600)
-    await _send(bench, "postponed", "moved", 5400, replace=True)
+    first = await send_keyed(bench, "first", "by-uid", 3600)
+    repeat = await send_keyed(bench, "repeat", "by-uid")
+    keyed = await send_keyed(bench, "keyed", "by-key", 3600)
+    await send_keyed(bench, "original", "moved", 3600)
+    await send_keyed(bench, "postponed", "moved", 5400, replace=True)
     for _ in range(2):
-        await _send(bench, "brought forward", "moved", replace=True)
+        await send_keyed(bench, "brought forward", "moved", replace=True)
     await expect_run("brought forward")
-    assert await _cancel(bench, uid=repeat) == (repeat, "unconfirmed")
-    assert await _cancel(bench, uid=first) == (first, "removed")
-    assert await _cancel(bench, key="by-key") == (keyed, "removed")
-    assert await _cancel(bench, key="unused") == (None, "unknown")
+    assert await cancel_one(bench, uid=repeat) == (repeat, "unconfirmed")
+    assert await cancel_one(bench, uid=first) == (first, "removed")
+    assert await cancel_one(bench, key="by-key") == (keyed, "removed")
+    assert await cancel_one(bench, key="unused") == (None, "unknown")
     for key in ("by-uid", "by-key"):
-        await _send(bench, "its key is free", key)
+        await send_keyed(bench, "its key is free", key)
         await expect_run("its key is free")
     assert "key" in (await bench.ask("send", json=1, replace=True))["error"]["message"]
     assert "error" in await bench.ask("cancel", site="@shops", key="moved")
 
 
-async def _wait_for_deliveries(bench):
+async def wait_for_deliveries(bench):
     """Return when the sender knows of each earlier delivery, and so which messages were repeats."""
     receipts = bench.new_path().name
     message = {"cmd": "marker", "dst": "porto", "json": 0, "keep": 7200, "one_way": True}
@@ -64,7 +64,7 @@ async def waiting_message_is_replaced_or_cancelled(bench):
         request = await bench.request()
         assert request["json"] == payload
         await bench.respond(request)
-        await _wait_for_deliveries(bench)
+        await wait_for_deliveries(bench)
 
     await _move_and_cancel(bench, expect_run)
 
@@ -81,7 +81,7 @@ async def fake_treats_messages_as_the_gateways_do(bench):
     assert failure(await bench.ask("send", command="other", json=1, key="moved"))[0] == 409
     assert failure(await bench.ask("send", json=1, not_before=time_in(14 * 86400).isoformat())) == (400, False)
     for site, in_s in (("porto", 6000), ("faro", 2000), ("braga", 1000)):
-        await _send(bench, site, "shared", in_s, site=site)
+        await send_keyed(bench, site, "shared", in_s, site=site)
     await expect_run("braga", "faro", in_s=3000)
     await expect_run("porto", in_s=7200)
 

@@ -3,6 +3,7 @@ import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { briefly, type Connection } from "./connection.js";
 import { inRange, isPermanent, RmbError, unavailable } from "./errors.js";
+import type { Response } from "./receiver.js";
 
 export const CANCELLATIONS = "msgbus.system.cancel";
 
@@ -10,12 +11,19 @@ const FIRST_PAUSE_MS = 5;
 const PAUSE_MS_MAX = 200;
 /** How a gateway before 0.9.0 rejects a key. */
 const NO_KEYS = "malformed cancellation: give the request's `uid`, or its `ref` and `ret`";
+/** How a gateway before 0.10.0 begins to reject a cancellation among the requests. */
+const NO_ORDER = "malformed request: `json` is missing";
 const NOT_TAKEN = "the local gateway has not confirmed the cancellation in time; it stays queued";
 const SILENT = "the site has not responded in time; an offline site gets the cancellation when it returns";
 
 export interface CancelOptions {
   /** How long to wait for the sites to confirm. The default is 5. */
   timeoutSeconds?: number;
+}
+
+export interface CancelKeyOptions extends CancelOptions {
+  /** Cancel exactly the messages that this client has sent before, awaited or not. A later one with the key runs. */
+  inOrder?: boolean;
 }
 
 /** What a cancellation did at one site. */
@@ -29,7 +37,15 @@ export interface CancelResult {
   detail: string | null;
 }
 
-export type Target = { uid: string } | { key: string; dst: [string | number] };
+export interface KeyTarget {
+  key: string;
+  dst: [string | number];
+}
+
+export type Target = { uid: string } | KeyTarget;
+
+/** Pushes an entry behind the client's earlier requests, at most once. */
+type Enqueue = (text: string, deadline: number) => Promise<void>;
 
 type Confirmed = CancelResult | (Omit<CancelResult, "outcome"> & ({ outcome: "sent" } | { outcome: "invalid" }));
 
@@ -45,10 +61,20 @@ export class Cancellation {
   async run(target: Target): Promise<CancelResult[]> {
     await this.#waitForGateway();
     await this.#push(JSON.stringify({ ...target, confirm: this.#confirm }));
+    return this.#results("uid" in target ? target.uid : null);
+  }
+
+  /** Calls `enqueue` before its first `await`, so that no later send comes first. */
+  async runInOrder({ key, dst }: KeyTarget, enqueue: Enqueue): Promise<CancelResult[]> {
+    await enqueue(JSON.stringify({ dst, cancel: key, confirm: this.#confirm, ret: this.#confirm }), this.#deadline);
+    return this.#results(null);
+  }
+
+  async #results(uid: string | null): Promise<CancelResult[]> {
     const results = await this.#collect();
     await briefly(this.connection.command("del", this.#confirm));
     if (results.length) return results.map(finalResult);
-    return [{ uid: "uid" in target ? target.uid : null, site: null, outcome: "unconfirmed", detail: NOT_TAKEN }];
+    return [{ uid, site: null, outcome: "unconfirmed", detail: NOT_TAKEN }];
   }
 
   /** This also replaces a dead connection before the push. */
@@ -97,13 +123,18 @@ export class Cancellation {
 function latestResults(entries: Buffer[]): Confirmed[] {
   const bySite = new Map<Confirmed["site"], Confirmed>();
   for (const entry of entries.reverse()) {
-    const { results } = JSON.parse(entry.toString()) as { results: Confirmed[] };
-    for (const result of results) {
+    for (const result of resultsIn(entry)) {
       const earlier = bySite.get(result.site);
       if (!earlier || earlier.outcome === "sent") bySite.set(result.site, result);
     }
   }
   return [...bySite.values()];
+}
+
+/** An entry is a confirmation, or the error of a rejected request. */
+function resultsIn(entry: Buffer): Confirmed[] {
+  const { results, err } = JSON.parse(entry.toString()) as { results: Confirmed[]; err?: Response["err"] };
+  return err ? [{ uid: null, site: null, outcome: "invalid", detail: err.message }] : results;
 }
 
 function isComplete(results: Confirmed[]): boolean {
@@ -113,6 +144,9 @@ function isComplete(results: Confirmed[]): boolean {
 function finalResult(result: Confirmed): CancelResult {
   if (result.outcome === "sent") return { ...result, outcome: "unconfirmed", detail: SILENT };
   if (result.outcome !== "invalid") return result;
+  if (result.detail?.startsWith(NO_ORDER)) {
+    throw new RmbError(501, "nothing was cancelled: the local gateway cannot cancel in order; upgrade it to 0.10.0");
+  }
   if (result.detail !== NO_KEYS) throw new RmbError(400, result.detail!);
   throw new RmbError(501, "nothing was cancelled: the local gateway cannot cancel by key; upgrade it to 0.9.0");
 }

@@ -1,6 +1,6 @@
 import { setMaxListeners } from "node:events";
 import { types } from "node:util";
-import type { CancelOptions, CancelResult, Target } from "./cancelling.js";
+import type { CancelKeyOptions, CancelOptions, CancelResult, KeyTarget, Target } from "./cancelling.js";
 import { inRange, RmbError } from "./errors.js";
 import { Exchanges, isGroup, type WaitOptions } from "./exchanges.js";
 import { recogniseAcrossBundles } from "./marks.js";
@@ -12,8 +12,10 @@ import { serverOf } from "./server.js";
 const NO_SCHEDULING = "malformed request: `one_way` must be true or false";
 /** How a gateway of 0.8.0 rejects a replacement. */
 const NO_REPLACING = 'malformed request: as an object, `one_way` must have "not_before" and no other key';
+/** How a gateway of 0.9.0 rejects a superseding message. */
+const NO_SUPERSEDING = 'malformed request: as an object, `one_way` must have "not_before", "replace" or both, and no other key';
 
-const SEND_OPTIONS: (keyof SendOptions)[] = ["keepSeconds", "key", "orderingKey", "notBefore", "replace", "timeoutSeconds", "signal", "traceparent"];
+const SEND_OPTIONS: (keyof SendOptions)[] = ["keepSeconds", "key", "orderingKey", "notBefore", "replace", "supersede", "timeoutSeconds", "signal", "traceparent"];
 /** The options that get no warning, or no further one. OpenTelemetry injects the last two beside `traceparent`. */
 const quietOptions = new Set([...SEND_OPTIONS, "tracestate", "baggage"]);
 
@@ -42,6 +44,8 @@ export interface SendOptions extends WaitOptions {
   notBefore?: Date;
   /** The message takes the place of the waiting one with its `key`. If that one has started, this one becomes a dead letter. */
   replace?: boolean;
+  /** The message cancels the earlier ones with its `key`, and runs even if one of them has. It excludes `replace`. */
+  supersede?: boolean;
 }
 
 export type Outcome<T> = { site: Site; result: T; error?: undefined } | { site: Site; result?: undefined; error: RmbError };
@@ -96,6 +100,9 @@ export class Client {
     const failed = receipts.filter((receipt) => receipt.err);
     if (!failed.length) return { uid: receipts[0].uid!, stage: "accepted" };
     const error = errorOf(failed[0]);
+    if (options.supersede && [NO_SCHEDULING, NO_REPLACING, NO_SUPERSEDING].includes(error.message)) {
+      throw new RmbError(501, "the message was not sent: the local gateway cannot supersede messages; upgrade it to 0.10.0");
+    }
     if (options.replace && [NO_SCHEDULING, NO_REPLACING].includes(error.message)) {
       throw new RmbError(501, "the message was not sent: the local gateway cannot replace messages; upgrade it to 0.9.0");
     }
@@ -108,12 +115,13 @@ export class Client {
 
   /** Cancels the message with a receipt's uid. Resolves to one result for each of its sites. */
   async cancel(uid: string, options: CancelOptions = {}): Promise<CancelResult[]> {
-    return this.#exchanges.cancel(uidTarget(uid), options);
+    return this.#exchanges.cancel(uidTarget(uid, options), options);
   }
 
   /** Cancels the messages to a site that have this key and no outcome yet. */
-  async cancelKey(site: Site, key: string, options: CancelOptions = {}): Promise<CancelResult> {
-    const [result] = await this.#exchanges.cancel(keyTarget(site, key), options);
+  async cancelKey(site: Site, key: string, options: CancelKeyOptions = {}): Promise<CancelResult> {
+    const target = keyTarget(site, key);
+    const [result] = await (options.inOrder ? this.#exchanges.cancelInOrder(target, options) : this.#exchanges.cancel(target, options));
     return result;
   }
 
@@ -147,18 +155,20 @@ function warnOfUnknown(options: SendOptions): void {
   }
 }
 
-function oneWay({ notBefore, replace }: SendOptions): true | { not_before?: string; replace?: true } {
-  if (notBefore == null) return replace ? { replace } : true;
+function oneWay({ notBefore, replace, supersede }: SendOptions): true | { not_before?: string; replace?: true; supersede?: true } {
+  const flags = { replace: replace || undefined, supersede: supersede || undefined };
+  if (notBefore == null) return replace || supersede ? flags : true;
   if (!types.isDate(notBefore) || Number.isNaN(notBefore.getTime())) throw new RmbError(400, "notBefore must be a valid Date");
-  return { not_before: notBefore.toISOString(), replace: replace || undefined };
+  return { not_before: notBefore.toISOString(), ...flags };
 }
 
-export function uidTarget(uid: string): Target {
+export function uidTarget(uid: string, options: CancelKeyOptions): Target {
+  if (options.inOrder) throw new RmbError(400, "inOrder needs a key: use cancelKey");
   if (!uid) throw new RmbError(400, "cancel needs the uid from a receipt");
   return { uid };
 }
 
-export function keyTarget(site: Site, key: string): Target {
+export function keyTarget(site: Site, key: string): KeyTarget {
   if (!key || isGroup(site)) throw new RmbError(400, "cancelKey needs one site and a key");
   const isTwinId = /^\d+$/.test(String(site));
   return { key, dst: [isTwinId ? Number(site) : site] };

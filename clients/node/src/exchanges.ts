@@ -1,7 +1,7 @@
 // Follows each request of a client to its responses, its timeout or its cancellation.
 import { randomUUID } from "node:crypto";
 import type { Address } from "./address.js";
-import { Cancellation, type CancelOptions, type CancelResult, type Target } from "./cancelling.js";
+import { Cancellation, type CancelOptions, type CancelResult, type KeyTarget, type Target } from "./cancelling.js";
 import { Connection } from "./connection.js";
 import { inRange, RmbError, unavailable } from "./errors.js";
 import { encode } from "./payload.js";
@@ -78,6 +78,11 @@ export class Exchanges {
 
   cancel(target: Target, options: CancelOptions): Promise<CancelResult[]> {
     return new Cancellation(this.#pushes, options).run(target);
+  }
+
+  cancelInOrder(target: KeyTarget, options: CancelOptions): Promise<CancelResult[]> {
+    if (this.#isClosed) throw this.#error("closed", false);
+    return new Cancellation(this.#pushes, options).runInOrder(target, (text, deadline) => this.#sender.addAndWait(text, deadline));
   }
 
   async close(): Promise<void> {

@@ -1,6 +1,6 @@
 // A client for tests, which runs handlers without a network.
 import { randomUUID } from "node:crypto";
-import type { CancelResult } from "./cancelling.js";
+import type { CancelKeyOptions, CancelOptions, CancelResult } from "./cancelling.js";
 import { durableFields, keyTarget, outcomeOf, uidTarget } from "./client.js";
 import type { CallOptions, Canceller, Outcome, Receipt, SendOptions, Site } from "./client.js";
 import { RmbError, ServiceError } from "./errors.js";
@@ -30,22 +30,24 @@ export class FakeClient implements Canceller {
   /** Runs the handler, unless the message is a repeat or its time is still to come. Rejects where a dead letter would follow. */
   async send(site: Site, command: string, payload?: unknown, options: SendOptions = {}): Promise<Receipt> {
     const { keep } = durableFields(site, command, options);
-    const { key, replace, traceparent, notBefore } = options;
+    const { key, replace, supersede, traceparent, notBefore } = options;
     const uid = randomUUID();
     const fields = fieldsOf(payload);
-    const run = () => this.#run(command, fields, { uid, key, traceparent });
-    const message = { uid, site: String(site), command, key, dat: fields.dat, dueMs: notBefore?.getTime() ?? 0, replace, run };
+    const run = () => this.#run(command, fields, { uid, key: this.#sent.workersKey(site, key), traceparent });
+    const message = { uid, site: String(site), command, key, dat: fields.dat, dueMs: notBefore?.getTime() ?? 0, replace, supersede, run };
     this.#sent.add(message, keep);
     await this.#runIfDue(message, Date.now());
     return { uid, stage: "accepted" };
   }
 
-  async cancel(uid: string): Promise<CancelResult[]> {
-    return Promise.resolve([this.#sent.cancel(uidTarget(uid))]);
+  async cancel(uid: string, options: CancelOptions = {}): Promise<CancelResult[]> {
+    return Promise.resolve([this.#sent.cancel(uidTarget(uid, options))]);
   }
 
-  async cancelKey(site: Site, key: string): Promise<CancelResult> {
-    return Promise.resolve(this.#sent.cancel(keyTarget(site, key)));
+  async cancelKey(site: Site, key: string, options: CancelKeyOptions = {}): Promise<CancelResult> {
+    const result = this.#sent.cancel(keyTarget(site, key));
+    if (options.inOrder) this.#sent.beginGeneration(site, key);
+    return Promise.resolve(result);
   }
 
   /** Runs the messages that wait for their time: all, or those that are due at `until`. It stops at the first error. */

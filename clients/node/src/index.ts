@@ -1,4 +1,4 @@
-export type { CancelOptions, CancelResult } from "./cancelling.js";
+export type { CancelKeyOptions, CancelOptions, CancelResult } from "./cancelling.js";
 export { Client } from "./client.js";
 export type { Caller, CallOptions, Canceller, Outcome, Receipt, SendOptions, Site } from "./client.js";
 export { RetryLater, RmbError, ServiceError } from "./errors.js";

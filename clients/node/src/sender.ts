@@ -37,6 +37,17 @@ export class Sender {
     if (!this.#isRunning) void this.#run();
   }
 
+  /** Resolves when Redis has the entry. At the deadline it is withdrawn, so that it cannot be pushed later. */
+  addAndWait(text: string, deadline: number): Promise<void> {
+    let timer: NodeJS.Timeout;
+    return new Promise<void>((onPushed, onFailed) => {
+      const request = { text, onPushed, onFailed };
+      const fail = (isWithdrawn: boolean) => onFailed(unavailable(this.trouble ?? "no reply in time", !isWithdrawn));
+      timer = setTimeout(() => void this.withdraw(request).then(fail), deadline - performance.now());
+      this.add(request);
+    }).finally(() => clearTimeout(timer));
+  }
+
   /** Returns true if it is certain that the gateway does not get the request. */
   async withdraw(request: Outgoing): Promise<boolean> {
     this.#waiting.delete(request);

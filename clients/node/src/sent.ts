@@ -2,6 +2,8 @@
 import type { CancelResult, Target } from "./cancelling.js";
 import { RmbError } from "./errors.js";
 
+const HAS_RUN = "the last message with this key has already run";
+
 export interface SentMessage {
   uid: string;
   site: string;
@@ -12,6 +14,7 @@ export interface SentMessage {
   /** In Unix milliseconds; 0 if it is not scheduled. */
   dueMs: number;
   replace?: boolean;
+  supersede?: boolean;
   run: () => Promise<unknown>;
 }
 
@@ -19,12 +22,15 @@ export class SentMessages {
   #waiting = new Set<SentMessage>();
   #byKey = new Map<string, SentMessage>();
   #byUid = new Map<string, SentMessage>(); // the uid of a repeat leads to the first message
+  #generations = new Map<string, number>();
 
   /** Lets a message wait, unless it is a repeat. Throws if either gateway would reject it. */
   add(message: SentMessage, keepSeconds: number): void {
-    const { uid, site, key, replace } = message;
+    const { uid, site, key, replace, supersede } = message;
     if (message.dueMs > Date.now() + 1000 * keepSeconds) throw new RmbError(400, "notBefore must be within keepSeconds");
     if (replace && !key) throw new RmbError(400, "replace needs a key");
+    if (supersede && (replace || !key)) throw new RmbError(400, "supersede needs a key, and excludes replace");
+    if (supersede && !this.#repeatsLastVersion(message)) this.beginGeneration(site, key);
     const first = this.#byKey.get(nameOf(site, key));
     if (first && first.command !== message.command) throw new RmbError(409, "the key was already used for another command");
     if (first && repeats(message, first)) {
@@ -35,6 +41,21 @@ export class SentMessages {
     this.#waiting.add(message);
     this.#byUid.set(uid, message);
     if (key) this.#byKey.set(nameOf(site, key), message);
+  }
+
+  /** Removes the key's waiting message, and frees the key. */
+  beginGeneration(site: string | number, key?: string): void {
+    const name = nameOf(site, key);
+    const last = this.#byKey.get(name);
+    if (last) this.take(last);
+    this.#byKey.delete(name);
+    this.#generations.set(name, (this.#generations.get(name) ?? 0) + 1);
+  }
+
+  /** Returns the key with the suffix of its generation, if it has one. */
+  workersKey(site: string | number, key?: string): string | undefined {
+    const generation = this.#generations.get(nameOf(site, key));
+    return generation ? `${key}#${generation.toString(16).padStart(16, "0")}` : key;
   }
 
   /** The earliest comes first. */
@@ -50,6 +71,9 @@ export class SentMessages {
   cancel(target: Target): CancelResult {
     const uid = "uid" in target ? target.uid : null;
     const message = "uid" in target ? this.#byUid.get(target.uid) : this.#byKey.get(nameOf(target.dst[0], target.key));
+    if (message && !uid && !this.#waiting.has(message)) {
+      return { uid: message.uid, site: message.site, outcome: "finished", detail: HAS_RUN };
+    }
     if (!message || !this.#waiting.has(message)) {
       return { uid, site: "dst" in target ? target.dst[0] : null, outcome: "unknown", detail: null };
     }
@@ -61,6 +85,11 @@ export class SentMessages {
     this.#byKey.delete(nameOf(site, message.key));
     return { uid: message.uid, site, outcome: "removed", detail: null };
   }
+
+  #repeatsLastVersion(message: SentMessage): boolean {
+    const last = this.#byKey.get(nameOf(message.site, message.key));
+    return last?.supersede === true && isEqual(message, last);
+  }
 }
 
 function nameOf(site: string | number, key?: string): string {
@@ -69,5 +98,9 @@ function nameOf(site: string | number, key?: string): string {
 
 function repeats(message: SentMessage, first: SentMessage): boolean {
   if (!message.replace) return true;
-  return Boolean(first.replace) && first.dat === message.dat && first.dueMs === message.dueMs;
+  return Boolean(first.replace) && isEqual(message, first);
+}
+
+function isEqual(one: SentMessage, other: SentMessage): boolean {
+  return one.command === other.command && one.dat === other.dat && one.dueMs === other.dueMs;
 }

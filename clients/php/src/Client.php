@@ -17,12 +17,13 @@ use RmbPeer\Internal\Socket;
 use SensitiveParameter;
 
 /** Calls commands at other sites. A payload is a `Payload`, or any value for `json_encode`. Times are in seconds. */
-final class Client implements Canceller
+final class Client implements Superseder
 {
-    /** How gateways of 0.7.0 and 0.8.0 reject an option of `send` that they lack. */
+    /** How gateways of 0.7.0 to 0.9.0 reject an option of `send` that they lack. */
     private const UNKNOWN_OPTION = [
         'malformed request: `one_way` must be true or false',
         'malformed request: as an object, `one_way` must have "not_before" and no other key',
+        'malformed request: as an object, `one_way` must have "not_before", "replace" or both, and no other key',
     ];
 
     private readonly Connection $connection;
@@ -107,6 +108,8 @@ final class Client implements Canceller
      * @param ?DateTimeInterface $notBefore it waits at its receiver until this time, which must be within `$keep`
      * @param bool $replace it takes the place of the waiting message with its key.
      *     If that one has started, this one becomes a dead letter
+     * @param bool $supersede it cancels the earlier messages with its key, and runs even if one of them has.
+     *     It excludes `$replace`
      * @throws RmbError
      */
     public function send(
@@ -120,9 +123,10 @@ final class Client implements Canceller
         ?string $traceparent = null,
         ?DateTimeInterface $notBefore = null,
         bool $replace = false,
+        bool $supersede = false,
     ): Receipt {
         $time = $notBefore ? self::utcText($notBefore) : null;
-        $oneWay = array_filter(['not_before' => $time, 'replace' => $replace]) ?: true;
+        $oneWay = array_filter(['not_before' => $time, 'replace' => $replace, 'supersede' => $supersede]) ?: true;
         $fields = ['cmd' => $command, 'exp' => 0, 'keep' => $keep, 'one_way' => $oneWay, 'receipt' => 'accepted'];
         $fields += array_filter(['key' => $key, 'ordering_key' => $orderingKey], 'is_string');
         $fields += array_filter(['traceparent' => $traceparent]);
@@ -131,9 +135,11 @@ final class Client implements Canceller
         foreach ($responses as $response) {
             $error = Entry::error($response);
             if (in_array($error?->getMessage(), self::UNKNOWN_OPTION, true)) {
-                $reason = $replace
-                    ? 'the local gateway cannot replace messages; upgrade it to 0.9.0'
-                    : 'the local gateway cannot schedule messages; upgrade it to 0.8.0';
+                $reason = match (true) {
+                    $supersede => 'the local gateway cannot supersede messages; upgrade it to 0.10.0',
+                    $replace => 'the local gateway cannot replace messages; upgrade it to 0.9.0',
+                    default => 'the local gateway cannot schedule messages; upgrade it to 0.8.0',
+                };
                 throw new RmbError(501, "the message was not sent: $reason", mayHaveRun: false);
             }
             if ($error) {
@@ -159,11 +165,12 @@ final class Client implements Canceller
     /**
      * Cancel the messages to a site that have this key and no outcome yet.
      *
+     * @param bool $inOrder cancel exactly the messages that were sent before. A later one with the key runs
      * @throws RmbError
      */
-    public function cancelKey(string $site, string $key, float $timeout = 5): CancelResult
+    public function cancelKey(string $site, string $key, float $timeout = 5, bool $inOrder = false): CancelResult
     {
-        return (new Exchange($this->connection, $timeout))->cancel(Cancellation::ofKey($site, $key))[0];
+        return (new Exchange($this->connection, $timeout))->cancel(Cancellation::ofKey($site, $key, $inOrder))[0];
     }
 
     /**

@@ -11,7 +11,7 @@ use RmbPeer\Internal\SentMessage;
 use RmbPeer\Internal\SentMessages;
 
 /** Runs handlers without a network. A `ServiceError` becomes an `RmbError`; other exceptions pass through. */
-final class FakeClient implements Canceller
+final class FakeClient implements Superseder
 {
     /** @var list<array{site: string, command: string, payload: Payload, options: array}> */
     public array $requests = [];
@@ -54,7 +54,7 @@ final class FakeClient implements Canceller
      */
     public function send(string $site, string $command, mixed $payload = null, mixed ...$options): Receipt
     {
-        if (!$this->likeGateway && !($options['replace'] ?? false)) {
+        if (!$this->likeGateway && empty($options['replace']) && empty($options['supersede'])) {
             $this->callMany($site, $command, $payload, ...$options);
             return new Receipt(bin2hex(random_bytes(16)), 'accepted');
         }
@@ -72,9 +72,9 @@ final class FakeClient implements Canceller
     }
 
     /** @inheritDoc */
-    public function cancelKey(string $site, string $key, float $timeout = 5): CancelResult
+    public function cancelKey(string $site, string $key, float $timeout = 5, bool $inOrder = false): CancelResult
     {
-        return $this->remembered()->cancel(Cancellation::ofKey($site, $key));
+        return $this->remembered()->cancel(Cancellation::ofKey($site, $key, $inOrder));
     }
 
     /** Run the messages that wait for their time: all, or those that are due at `until`. */
@@ -103,7 +103,7 @@ final class FakeClient implements Canceller
         if ($message->due > $now || !$this->sent->take($message)) {
             return;
         }
-        $job = Job::fake(key: $message->key, traceparent: $message->traceparent);
+        $job = Job::fake(key: $this->sent->workersKey($message), traceparent: $message->traceparent);
         try {
             $this->run($message->command, $message->payload, $job);
         } catch (RmbError) {

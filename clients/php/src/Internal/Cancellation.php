@@ -13,13 +13,15 @@ final class Cancellation
 {
     /** How a gateway before 0.9.0 rejects a key. */
     private const NO_KEYS = "malformed cancellation: give the request's `uid`, or its `ref` and `ret`";
+    /** How a gateway before 0.10.0 begins to reject a cancellation among the requests. */
+    private const NO_ORDER = 'malformed request: `json` is missing';
     private const NOT_TAKEN = 'the local gateway has not confirmed the cancellation in time; it stays queued';
     private const SILENT = 'the site has not responded in time; an offline site gets the cancellation when it returns';
 
     /** @var array<int|string, array> */
     private array $bySite = [];
 
-    private function __construct(public readonly array $target)
+    private function __construct(public readonly array $target, public readonly bool $inOrder)
     {
     }
 
@@ -28,19 +30,32 @@ final class Cancellation
         if ($uid === '') {
             throw new InvalidArgumentException('cancel needs the uid from a receipt');
         }
-        return new self(['uid' => $uid]);
+        return new self(['uid' => $uid], inOrder: false);
     }
 
-    public static function ofKey(string $site, string $key): self
+    public static function ofKey(string $site, string $key, bool $inOrder): self
     {
         if ($key === '' || str_starts_with($site, '@')) {
             throw new InvalidArgumentException('cancelKey needs one site and a key');
         }
-        return new self(['key' => $key, 'dst' => [preg_match('~^\d+$~', $site) ? (int) $site : $site]]);
+        return new self(['key' => $key, 'dst' => [preg_match('~^\d+$~', $site) ? (int) $site : $site]], $inOrder);
     }
 
+    /** Return the fields to push. `$list` gets the confirmations. */
+    public function entry(string $list): array
+    {
+        return $this->inOrder
+            ? ['dst' => $this->target['dst'], 'cancel' => $this->target['key'], 'confirm' => $list, 'ret' => $list]
+            : $this->target + ['confirm' => $list];
+    }
+
+    /** Take a confirmation, or the error of a rejected request. */
     public function receive(array $confirmation): void
     {
+        if (isset($confirmation['err'])) {
+            $this->bySite = [['outcome' => 'invalid', 'detail' => $confirmation['err']['message']]];
+            return;
+        }
         foreach ($confirmation['results'] as $result) {
             $site = $result['site'] ?? '';
             if (($this->bySite[$site]['outcome'] ?? 'sent') === 'sent') {
@@ -65,6 +80,10 @@ final class Cancellation
     {
         if ($result['detail'] === self::NO_KEYS) {
             $reason = 'the local gateway cannot cancel by key; upgrade it to 0.9.0';
+            throw new RmbError(RmbError::GATEWAY_TOO_OLD, "nothing was cancelled: $reason", mayHaveRun: false);
+        }
+        if (str_starts_with($result['detail'] ?? '', self::NO_ORDER)) {
+            $reason = 'the local gateway cannot cancel in order; upgrade it to 0.10.0';
             throw new RmbError(RmbError::GATEWAY_TOO_OLD, "nothing was cancelled: $reason", mayHaveRun: false);
         }
         $site = isset($result['site']) ? (string) $result['site'] : null;

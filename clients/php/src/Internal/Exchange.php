@@ -64,10 +64,11 @@ final class Exchange
     /** @return list<CancelResult> one for each site */
     public function cancel(Cancellation $cancellation): array
     {
-        $entry = Entry::json($cancellation->target + ['confirm' => $this->replies->key]);
+        $entry = Entry::json($cancellation->entry($this->replies->key));
+        $list = $cancellation->inOrder ? self::REQUESTS : self::CANCELLATIONS;
         do {
             $this->waitForGateway();
-        } while (!$this->push(self::CANCELLATIONS, [$entry]));
+        } while (!$this->push($list, [$entry]));
         try {
             $this->waitForReplicas();
             while (!$cancellation->isComplete() && !$this->deadline->hasPassed()) {

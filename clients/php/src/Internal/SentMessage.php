@@ -29,6 +29,7 @@ final class SentMessage
         public readonly ?string $traceparent = null,
         ?DateTimeInterface $notBefore = null,
         public readonly bool $replace = false,
+        public readonly bool $supersede = false,
     ) {
         $this->uid = bin2hex(random_bytes(16));
         $this->due = $notBefore?->getTimestamp() ?? 0;
@@ -38,11 +39,24 @@ final class SentMessage
         if ($replace && $key === null) {
             throw new RmbError(400, 'replace needs a key', mayHaveRun: false);
         }
+        if ($supersede && ($replace || $key === null)) {
+            throw new RmbError(400, 'supersede needs a key, and excludes replace', mayHaveRun: false);
+        }
     }
 
     public function repeats(self $first): bool
     {
-        $isSame = $first->payload->bytes === $this->payload->bytes && $first->due === $this->due;
-        return !$this->replace || ($first->replace && $isSame);
+        return !$this->replace || ($first->replace && $this->equals($first));
+    }
+
+    public function repeatsVersion(?self $last): bool
+    {
+        return $last?->supersede && $this->equals($last);
+    }
+
+    private function equals(self $other): bool
+    {
+        $isSamePayload = $other->payload->bytes === $this->payload->bytes;
+        return $isSamePayload && $other->command === $this->command && $other->due === $this->due;
     }
 }

@@ -10,17 +10,25 @@ use RmbPeer\RmbError;
 /** @internal What two gateways would know of a fake client's durable messages. A key never expires. No I/O. */
 final class SentMessages
 {
+    private const HAS_RUN = 'the last message with this key has already run';
+
     /** @var array<string, SentMessage> by uid */
     private array $waiting = [];
     /** @var array<string, SentMessage> by site and key */
     private array $byKey = [];
     /** @var array<string, SentMessage> the uid of a repeat leads to the first message */
     private array $byUid = [];
+    /** @var array<string, int> by site and key */
+    private array $generations = [];
 
     /** Let a message wait, unless it is a repeat. Throw if the receiver would reject it. */
     public function add(SentMessage $message): void
     {
-        $first = $this->byKey["$message->site $message->key"] ?? null;
+        $name = "$message->site $message->key";
+        if ($message->supersede && !$message->repeatsVersion($this->byKey[$name] ?? null)) {
+            $this->beginGeneration($name);
+        }
+        $first = $this->byKey[$name] ?? null;
         if ($first && $first->command !== $message->command) {
             throw new RmbError(409, 'the key was already used for another command', mayHaveRun: false);
         }
@@ -35,7 +43,7 @@ final class SentMessages
         $this->waiting[$message->uid] = $message;
         $this->byUid[$message->uid] = $message;
         if ((string) $message->key !== '') {
-            $this->byKey["$message->site $message->key"] = $message;
+            $this->byKey[$name] = $message;
         }
     }
 
@@ -55,12 +63,41 @@ final class SentMessages
         return $wasWaiting;
     }
 
+    /** Return the message's key with the suffix of its generation, if it has one. */
+    public function workersKey(SentMessage $message): ?string
+    {
+        $generation = $this->generations["$message->site $message->key"] ?? 0;
+        return $generation ? sprintf('%s#%016x', $message->key, $generation) : $message->key;
+    }
+
     public function cancel(Cancellation $cancellation): CancelResult
     {
         $target = $cancellation->target;
+        $result = $this->remove($target);
+        if ($cancellation->inOrder) {
+            $this->beginGeneration("{$target['dst'][0]} {$target['key']}");
+        }
+        return $result;
+    }
+
+    /** Remove the waiting message of a site and key, and free the key. */
+    private function beginGeneration(string $name): void
+    {
+        if (isset($this->byKey[$name])) {
+            $this->take($this->byKey[$name]);
+        }
+        unset($this->byKey[$name]);
+        $this->generations[$name] = ($this->generations[$name] ?? 0) + 1;
+    }
+
+    private function remove(array $target): CancelResult
+    {
         $uid = $target['uid'] ?? null;
         $site = $uid === null ? (string) $target['dst'][0] : null;
         $message = $uid === null ? ($this->byKey["$site {$target['key']}"] ?? null) : ($this->byUid[$uid] ?? null);
+        if ($message && $uid === null && !isset($this->waiting[$message->uid])) {
+            return new CancelResult($message->uid, $site, 'finished', self::HAS_RUN);
+        }
         if (!$message || !isset($this->waiting[$message->uid])) {
             return new CancelResult($uid, $site, 'unknown');
         }

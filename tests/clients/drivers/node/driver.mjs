@@ -41,6 +41,8 @@ function optionsOf(order) {
     keepSeconds: order.keep,
     key: order.key,
     replace: order.replace,
+    supersede: order.supersede,
+    inOrder: order.in_order,
     traceparent: order.traceparent,
     orderingKey: order.ordering_key,
     notBefore: order.not_before && new Date(order.not_before),
@@ -75,6 +77,10 @@ async function carryOut(order) {
     }
     case "cancel":
       return { results: order.uid ? await client.cancel(order.uid, options) : [await client.cancelKey(site, order.key, options)] };
+    case "unawaited": {
+      const start = (step) => carryOut({ ...order, ...step });
+      return { outcomes: await Promise.all(order.steps.map(start)) };
+    }
     case "due":
       await client.runScheduled(options.notBefore);
       return { ran: ran.splice(0) };

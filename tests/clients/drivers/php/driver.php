@@ -4,7 +4,7 @@
 
 declare(strict_types=1);
 
-use RmbPeer\{Canceller, Client, FakeClient, Interrupted, Job, Outcome, Payload, RetryLater, RmbError, ServiceError, Worker};
+use RmbPeer\{Client, FakeClient, Interrupted, Job, Outcome, Payload, RetryLater, RmbError, ServiceError, Superseder, Worker};
 
 require __DIR__ . '/vendor/autoload.php';
 
@@ -67,22 +67,23 @@ function many(Client $client, object $order): array
     return ['outcomes' => array_map($show, $outcomes)];
 }
 
-function send(Canceller $client, object $order): array
+function send(Superseder $client, object $order): array
 {
     $options = array_intersect_key((array) $order, array_flip(['keep', 'key', 'replace', 'timeout', 'traceparent']));
+    $options['supersede'] = $order->supersede ?? false;
     $options['orderingKey'] = $order->ordering_key ?? null;
     $options['notBefore'] = isset($order->not_before) ? new DateTimeImmutable($order->not_before) : null;
     return ['uid' => $client->send($order->site, $order->command, payload($order), ...$options)->uid];
 }
 
-function cancel(Canceller $client, object $order): array
+function cancel(Superseder $client, object $order): array
 {
     return ['results' => isset($order->uid)
         ? $client->cancel($order->uid, $order->timeout)
-        : [$client->cancelKey($order->site, $order->key, $order->timeout)]];
+        : [$client->cancelKey($order->site, $order->key, $order->timeout, inOrder: $order->in_order ?? false)]];
 }
 
-function open(#[SensitiveParameter] string $url, ArrayObject $ran): Canceller
+function open(#[SensitiveParameter] string $url, ArrayObject $ran): Superseder
 {
     $handlers = ['manual' => fn ($payload) => $ran->append($payload->json())];
     return $url === 'fake' ? new FakeClient($handlers, likeGateway: true) : new Client($url);

@@ -86,15 +86,19 @@ class Operations:
 
     async def send(self, site, command, timeout, keep=3600, **fields):
         options = {name: fields.get(name) for name in ("key", "ordering_key", "traceparent")}
-        options["replace"] = fields.get("replace", False)
+        options |= {name: fields.get(name, False) for name in ("replace", "supersede")}
         if "not_before" in fields:
             options["not_before"] = datetime.fromisoformat(fields["not_before"])
         receipt = await self.client.send(site, command, fields["json"], keep_s=keep, timeout_s=timeout, **options)
         return {"uid": receipt.uid}
 
-    async def cancel(self, site, timeout, uid=None, key=None, **_):
-        results = await self.client.cancel(uid, key=key, sites=[site] if key else [], timeout_s=timeout)
+    async def cancel(self, site, timeout, uid=None, key=None, in_order=False, **_):
+        sites = [site] if key else []
+        results = await self.client.cancel(uid, key=key, sites=sites, in_order=in_order, timeout_s=timeout)
         return {"results": [asdict(result) for result in results]}
+
+    async def unawaited(self, steps, **fields):
+        return {"outcomes": await asyncio.gather(*(getattr(self, step["op"])(**fields | step) for step in steps))}
 
 
 async def call():

@@ -17,13 +17,14 @@ type object = map[string]any
 type operation struct {
 	Op, URL, Site, Command, As, Key, Value, Traceparent string
 	UID                                                 string
-	Replace                                             bool
+	Replace, Supersede                                  bool
 	JSON, Sites                                         json.RawMessage
 	Values                                              []json.RawMessage
 	Text                                                *string
 	Bytes                                               []byte
 	Timeout, Keep                                       float64
 	FailFast                                            bool      `json:"fail_fast"`
+	InOrder                                             bool      `json:"in_order"`
 	NeedWorker                                          bool      `json:"need_worker"`
 	CancelWhen                                          string    `json:"cancel_when"`
 	OrderingKey                                         string    `json:"ordering_key"`
@@ -95,7 +96,7 @@ func (o operation) run() object {
 	case "many":
 		return o.callMany(ctx)
 	case "send":
-		options := rmb.SendOptions{Timeout: duration(o.Timeout), Keep: duration(o.Keep), Key: o.Key, OrderingKey: o.OrderingKey, Traceparent: o.Traceparent, NotBefore: o.NotBefore, Replace: o.Replace}
+		options := rmb.SendOptions{Timeout: duration(o.Timeout), Keep: duration(o.Keep), Key: o.Key, OrderingKey: o.OrderingKey, Traceparent: o.Traceparent, NotBefore: o.NotBefore, Replace: o.Replace, Supersede: o.Supersede}
 		receipt, err := client.Send(ctx, o.Site, o.Command, o.payload(), &options)
 		return report(object{"uid": receipt.UID}, err)
 	}
@@ -103,7 +104,7 @@ func (o operation) run() object {
 }
 
 func (o operation) cancel(ctx context.Context) ([]rmb.CancelResult, error) {
-	options := &rmb.CancelOptions{Timeout: duration(o.Timeout)}
+	options := &rmb.CancelOptions{Timeout: duration(o.Timeout), InOrder: o.InOrder}
 	if o.UID != "" {
 		return client.Cancel(ctx, o.UID, options)
 	}

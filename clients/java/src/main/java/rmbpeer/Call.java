@@ -19,15 +19,26 @@ final class Call {
 
   private final long deadlineNanos;
   private final Map<String, JSONObject> byMember = new LinkedHashMap<>();
-  private int expected = 1;
+  private int expected;
   private String entry;
   private boolean isConfirmed;
 
   Call(JSONObject request, Payload payload, Duration timeout) {
-    this.request = payload.addTo(request).put("ref", ref);
+    this(payload.addTo(request), payload, timeout, request.has("keep"), 1);
+  }
+
+  private Call(
+      JSONObject request, Payload payload, Duration timeout, boolean isDurable, int expected) {
+    this.request = request.put("ref", ref);
     this.payload = payload;
-    isDurable = request.has("keep");
+    this.isDurable = isDurable;
+    this.expected = expected;
     deadlineNanos = System.nanoTime() + timeout.toNanos();
+  }
+
+  /** A request without a payload or responses. It is complete when Redis has it. */
+  static Call pushOnly(JSONObject request, Duration timeout) {
+    return new Call(request, null, timeout, true, 0);
   }
 
   /** Marks the request as sent and returns true, unless the call has ended. */

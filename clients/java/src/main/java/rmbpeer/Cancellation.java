@@ -4,11 +4,11 @@ import static rmbpeer.RmbException.CANCELLED;
 import static rmbpeer.RmbException.GATEWAY_TOO_OLD;
 import static rmbpeer.RmbException.UNAVAILABLE;
 
-import java.time.Duration;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import org.json.JSONArray;
 import org.json.JSONObject;
 import redis.clients.jedis.Protocol.Command;
 import redis.clients.jedis.exceptions.JedisException;
@@ -20,6 +20,8 @@ final class Cancellation {
   /** How a gateway before 0.9.0 rejects a key. */
   private static final String NO_KEYS =
       "malformed cancellation: give the request's `uid`, or its `ref` and `ret`";
+  /** How a gateway before 0.10.0 begins to reject a cancellation among the requests. */
+  private static final String NO_ORDER = "malformed request: `json` is missing";
   private static final String NOT_TAKEN =
       "the local gateway has not confirmed the cancellation in time; it stays queued";
   private static final String SILENT =
@@ -27,6 +29,7 @@ final class Cancellation {
 
   /** Has {@code uid}, or {@code key} and {@code dst}. */
   final JSONObject target;
+  final CancelOptions options;
   /** One result for each site, or an RmbException. */
   final CompletableFuture<List<CancelResult>> results = new CompletableFuture<>();
 
@@ -35,15 +38,25 @@ final class Cancellation {
   private final long deadlineNanos;
   private boolean isPushed;
 
-  Cancellation(JSONObject target, Duration timeout) {
+  Cancellation(JSONObject target, CancelOptions options) {
     this.target = target;
-    deadlineNanos = System.nanoTime() + timeout.toNanos();
+    this.options = options;
+    deadlineNanos = System.nanoTime() + options.timeout.toNanos();
+  }
+
+  /** Returns the entry for the request list. The sender pushes it, and then calls advance. */
+  Call asRequest() {
+    var request = new JSONObject(target, "dst")
+        .put("cancel", target.get("key"))
+        .put("confirm", confirmList)
+        .put("ret", confirmList);
+    return Call.pushOnly(request, options.timeout);
   }
 
   /** Does the next step. The sender's thread repeats this until there are results. */
   void advance(Link link, Script script) {
     try {
-      if (!isPushed) {
+      if (!isPushed && !options.inOrder) {
         push(link, script);
       } else if (poll(link) || isLate()) {
         deleteList(link);
@@ -78,13 +91,22 @@ final class Cancellation {
     try {
       var entries = (List<?>) link.run(Command.LRANGE, confirmList, 0, -1);
       for (int index = entries.size() - 1; index >= 0; index--) { // the oldest is the last
-        var confirmation = Json.envelope((byte[]) entries.get(index));
-        confirmation.getJSONArray("results").forEach(result -> receive((JSONObject) result));
+        resultsIn((byte[]) entries.get(index)).forEach(result -> receive((JSONObject) result));
       }
     } catch (JedisException error) {
       Log.CLIENT.debug("cannot read the results of a cancellation: " + error.getMessage());
     }
     return !bySite.isEmpty() && bySite.values().stream().noneMatch(Cancellation::isOpen);
+  }
+
+  /** An entry is a confirmation, or the error of a rejected request. */
+  private static JSONArray resultsIn(byte[] entry) {
+    JSONObject fields = Json.envelope(entry);
+    JSONObject error = fields.optJSONObject("err");
+    if (error == null) {
+      return fields.getJSONArray("results");
+    }
+    return new JSONArray().put(Map.of("outcome", "invalid", "detail", error.optString("message")));
   }
 
   private void receive(JSONObject fields) {
@@ -119,6 +141,10 @@ final class Cancellation {
   private static CancelResult finalResult(CancelResult result) {
     if (NO_KEYS.equals(result.detail())) {
       String reason = "the local gateway cannot cancel by key; upgrade it to 0.9.0";
+      throw new RmbException(GATEWAY_TOO_OLD, "nothing was cancelled: " + reason, false);
+    }
+    if (result.detail() != null && result.detail().startsWith(NO_ORDER)) {
+      String reason = "the local gateway cannot cancel in order; upgrade it to 0.10.0";
       throw new RmbException(GATEWAY_TOO_OLD, "nothing was cancelled: " + reason, false);
     }
     return switch (result.outcome()) {

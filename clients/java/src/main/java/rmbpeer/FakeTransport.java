@@ -26,7 +26,7 @@ record FakeTransport(Responder responder, SentMessages sent) implements Transpor
 
   @Override
   public void cancel(Cancellation cancellation) {
-    cancellation.results.complete(List.of(sent.cancel(cancellation.target)));
+    cancellation.results.complete(List.of(sent.cancel(cancellation)));
   }
 
   private void respond(Call call) {

@@ -30,12 +30,12 @@ public final class RmbClient implements AutoCloseable {
   /** Only the gateway's own timeout errors name the cause, and the silent members of a group. */
   private static final int REPORT_MS_MAX = 10_000;
 
-  private static final Duration CANCEL_TIMEOUT = Duration.ofSeconds(5);
-
-  /** How gateways of 0.7.0 and 0.8.0 reject an option of {@code send} that they lack. */
+  /** How gateways of 0.7.0 to 0.9.0 reject an option of {@code send} that they lack. */
   private static final List<String> UNKNOWN_OPTION = List.of(
       "malformed request: `one_way` must be true or false",
-      "malformed request: as an object, `one_way` must have \"not_before\" and no other key");
+      "malformed request: as an object, `one_way` must have \"not_before\" and no other key",
+      "malformed request: as an object, `one_way` must have \"not_before\", \"replace\" or both,"
+          + " and no other key");
 
   private final Set<Call> open = ConcurrentHashMap.newKeySet();
   private final Set<Cancellation> cancellations = ConcurrentHashMap.newKeySet();
@@ -146,9 +146,7 @@ public final class RmbClient implements AutoCloseable {
     for (var response : responses) {
       RmbException error = Outcome.from(response).error();
       if (error != null && UNKNOWN_OPTION.contains(error.getMessage())) {
-        String reason = options.replace
-            ? "the local gateway cannot replace messages; upgrade it to 0.9.0"
-            : "the local gateway cannot schedule messages; upgrade it to 0.8.0";
+        String reason = "the local gateway cannot " + lackOfOldGateway(options);
         throw new RmbException(501, "the message was not sent: " + reason, false);
       }
       if (error != null) {
@@ -161,7 +159,7 @@ public final class RmbClient implements AutoCloseable {
   }
 
   public List<CancelResult> cancel(String uid) {
-    return cancel(uid, CANCEL_TIMEOUT);
+    return cancel(uid, CancelOptions.DEFAULT.timeout);
   }
 
   /** Cancels the message with a receipt's uid. Returns one result for each of its sites. */
@@ -169,21 +167,25 @@ public final class RmbClient implements AutoCloseable {
     if (uid.isEmpty()) {
       throw new IllegalArgumentException("cancel needs the uid from a receipt");
     }
-    return cancelSent(new JSONObject().put("uid", uid), timeout);
+    return cancelSent(new JSONObject().put("uid", uid), CancelOptions.DEFAULT.withTimeout(timeout));
   }
 
   public CancelResult cancelKey(String site, String key) {
-    return cancelKey(site, key, CANCEL_TIMEOUT);
+    return cancelKey(site, key, CancelOptions.DEFAULT);
+  }
+
+  public CancelResult cancelKey(String site, String key, Duration timeout) {
+    return cancelKey(site, key, CancelOptions.DEFAULT.withTimeout(timeout));
   }
 
   /** Cancels the messages to a site that have this key and no outcome yet. */
-  public CancelResult cancelKey(String site, String key, Duration timeout) {
+  public CancelResult cancelKey(String site, String key, CancelOptions options) {
     if (key.isEmpty() || isGroup(site)) {
       throw new IllegalArgumentException("cancelKey needs one site and a key");
     }
     Object nameOrId = site.matches("\\d{1,10}") ? Long.valueOf(site) : site;
     var target = new JSONObject().put("key", key).put("dst", List.of(nameOrId));
-    return cancelSent(target, timeout).get(0);
+    return cancelSent(target, options).get(0);
   }
 
   /** Cancels the open calls, deletes the reply list and disconnects. Waits up to two seconds. */
@@ -237,8 +239,9 @@ public final class RmbClient implements AutoCloseable {
     transport.cancel(cancellation);
   }
 
-  private List<CancelResult> cancelSent(JSONObject target, Duration timeout) {
-    var cancellation = new Cancellation(target, requirePositive(timeout));
+  private List<CancelResult> cancelSent(JSONObject target, CancelOptions options) {
+    requirePositive(options.timeout);
+    var cancellation = new Cancellation(target, options);
     submit(cancellation);
     return await(cancellation.results, () -> cancellation.abandon("the wait was interrupted"));
   }
@@ -268,6 +271,15 @@ public final class RmbClient implements AutoCloseable {
 
   private static Payload result(List<JSONObject> responses) {
     return Outcome.from(responses.get(0)).orElseThrow();
+  }
+
+  private static String lackOfOldGateway(SendOptions options) {
+    if (options.supersede) {
+      return "supersede messages; upgrade it to 0.10.0";
+    }
+    return options.replace
+        ? "replace messages; upgrade it to 0.9.0"
+        : "schedule messages; upgrade it to 0.8.0";
   }
 
   private static boolean isGroup(String site) {

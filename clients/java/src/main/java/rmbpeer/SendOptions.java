@@ -6,8 +6,8 @@ import org.json.JSONObject;
 
 /** Immutable options of a durable message: {@code SendOptions.DEFAULT.withKey("order-17")}. */
 public final class SendOptions {
-  public static final SendOptions DEFAULT =
-      new SendOptions(Duration.ofSeconds(30), Duration.ofDays(7), null, null, null, null, false);
+  public static final SendOptions DEFAULT = new SendOptions(
+      Duration.ofSeconds(30), Duration.ofDays(7), null, null, null, null, false, false);
 
   final Duration timeout;
   private final Duration keep;
@@ -16,10 +16,11 @@ public final class SendOptions {
   private final String traceparent;
   private final Instant notBefore;
   final boolean replace;
+  final boolean supersede;
 
   private SendOptions(
       Duration timeout, Duration keep, String key, String orderingKey, String traceparent,
-      Instant notBefore, boolean replace) {
+      Instant notBefore, boolean replace, boolean supersede) {
     this.timeout = timeout;
     this.keep = keep;
     this.key = key;
@@ -27,36 +28,43 @@ public final class SendOptions {
     this.traceparent = traceparent;
     this.notBefore = notBefore;
     this.replace = replace;
+    this.supersede = supersede;
   }
 
   /** How long to wait for the receipt. */
   public SendOptions withTimeout(Duration timeout) {
-    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore, replace);
+    return new SendOptions(
+        timeout, keep, key, orderingKey, traceparent, notBefore, replace, supersede);
   }
 
   /** How long the message may wait for its receiver, in whole seconds. */
   public SendOptions withKeep(Duration keep) {
-    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore, replace);
+    return new SendOptions(
+        timeout, keep, key, orderingKey, traceparent, notBefore, replace, supersede);
   }
 
   /** The idempotency key: the receiver delivers only the first message that has it. */
   public SendOptions withKey(String key) {
-    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore, replace);
+    return new SendOptions(
+        timeout, keep, key, orderingKey, traceparent, notBefore, replace, supersede);
   }
 
   /** The message keeps its order only with those that have the same ordering key. */
   public SendOptions withOrderingKey(String orderingKey) {
-    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore, replace);
+    return new SendOptions(
+        timeout, keep, key, orderingKey, traceparent, notBefore, replace, supersede);
   }
 
   /** The W3C trace context for the handler, or null. */
   public SendOptions withTraceparent(String traceparent) {
-    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore, replace);
+    return new SendOptions(
+        timeout, keep, key, orderingKey, traceparent, notBefore, replace, supersede);
   }
 
   /** The message waits at its receiver until this time, which must be within its keep; or null. */
   public SendOptions withNotBefore(Instant notBefore) {
-    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore, replace);
+    return new SendOptions(
+        timeout, keep, key, orderingKey, traceparent, notBefore, replace, supersede);
   }
 
   /**
@@ -64,13 +72,24 @@ public final class SendOptions {
    * one becomes a dead letter.
    */
   public SendOptions withReplace(boolean replace) {
-    return new SendOptions(timeout, keep, key, orderingKey, traceparent, notBefore, replace);
+    return new SendOptions(
+        timeout, keep, key, orderingKey, traceparent, notBefore, replace, supersede);
+  }
+
+  /**
+   * Cancels the earlier messages with its key. This one runs even if one of them has. It excludes
+   * {@link #withReplace}.
+   */
+  public SendOptions withSupersede(boolean supersede) {
+    return new SendOptions(
+        timeout, keep, key, orderingKey, traceparent, notBefore, replace, supersede);
   }
 
   JSONObject fields() {
     var oneWay = new JSONObject()
         .putOpt("not_before", notBefore == null ? null : notBefore.toString())
-        .putOpt("replace", replace ? true : null);
+        .putOpt("replace", replace ? true : null)
+        .putOpt("supersede", supersede ? true : null);
     return new JSONObject()
         .put("keep", keep.toSeconds())
         .put("one_way", oneWay.isEmpty() ? true : oneWay)

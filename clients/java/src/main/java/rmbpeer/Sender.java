@@ -52,13 +52,31 @@ final class Sender implements Transport {
   @Override
   public void add(Call call) {
     call.request.put("ret", receiver.list);
-    unsent.add(call);
-    schedule(0);
+    enqueue(call);
   }
 
   @Override
   public void cancel(Cancellation cancellation) {
-    thread.execute(() -> follow(cancellation, FIRST_POLL_MS));
+    Runnable follow = () -> follow(cancellation, FIRST_POLL_MS);
+    if (!cancellation.options.inOrder) {
+      thread.execute(follow);
+      return;
+    }
+    Call call = cancellation.asRequest();
+    Threads.unlessDone(call.responses, cancellation.options.timeout.toMillis(), () -> {
+      expireIfUnsent(call);
+      abandon(call, TIMEOUT, "Redis has not confirmed the cancellation in time");
+    });
+    cancellation.results.whenComplete(
+        (results, error) -> call.failIfUnsent(RmbException.CANCELLED, "its wait has ended"));
+    call.responses.whenComplete((none, error) -> {
+      if (error == null) {
+        thread.execute(follow);
+      } else {
+        cancellation.results.completeExceptionally(error);
+      }
+    });
+    enqueue(call);
   }
 
   @Override
@@ -90,6 +108,11 @@ final class Sender implements Transport {
     var cleanup = CompletableFuture.runAsync(this::deleteReplyList, thread);
     thread.shutdown();
     cleanup.completeOnTimeout(null, CLEANUP_WAIT_MS, TimeUnit.MILLISECONDS).join();
+  }
+
+  private void enqueue(Call call) {
+    unsent.add(call);
+    schedule(0);
   }
 
   private void follow(Cancellation cancellation, int pauseMs) {

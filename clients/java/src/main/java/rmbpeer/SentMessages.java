@@ -14,11 +14,12 @@ import org.json.JSONObject;
 /** What two gateways would know of a fake's durable messages. A key never expires. No I/O. */
 final class SentMessages {
   private static final long KEEP_SECONDS_MAX = Duration.ofDays(30).toSeconds();
+  private static final String HAS_RUN = "the last message with this key has already run";
 
   /** {@code key} is empty if it has none. */
   record Message(
       String uid, String site, String command, Payload payload, String key, Instant due,
-      boolean replaces) {
+      boolean replaces, boolean supersedes) {
     /** Throws if the sender's gateway would reject the message. */
     static Message of(Call call) {
       JSONObject fields = call.request;
@@ -31,9 +32,12 @@ final class SentMessages {
       if (oneWay.has("replace") && !fields.has("key")) {
         throw new RmbException(400, "a replacement needs a key", false);
       }
+      if (oneWay.has("supersede") && (oneWay.has("replace") || !fields.has("key"))) {
+        throw new RmbException(400, "supersede needs a key, and excludes replace", false);
+      }
       return new Message(
           call.ref, fields.getString("dst"), fields.getString("cmd"), call.payload,
-          fields.optString("key"), due, oneWay.has("replace"));
+          fields.optString("key"), due, oneWay.has("replace"), oneWay.has("supersede"));
     }
 
     List<String> siteAndKey() {
@@ -41,8 +45,12 @@ final class SentMessages {
     }
 
     boolean repeats(Message first) {
-      boolean isSamePayload = Arrays.equals(first.payload.bytes(), payload.bytes());
-      return !replaces || first.replaces && isSamePayload && first.due.equals(due);
+      return !replaces || first.replaces && hasContentOf(first);
+    }
+
+    boolean hasContentOf(Message other) {
+      boolean isSamePayload = Arrays.equals(other.payload.bytes(), payload.bytes());
+      return isSamePayload && other.command.equals(command) && other.due.equals(due);
     }
   }
 
@@ -53,6 +61,11 @@ final class SentMessages {
 
   /** Lets a message wait, unless it is a repeat. Throws if the receiver would reject it. */
   synchronized void add(Message message) {
+    Message last = byKey.get(message.siteAndKey());
+    if (message.supersedes && last != null && !(last.supersedes && message.hasContentOf(last))) {
+      take(last);
+      freeKey(last);
+    }
     Message first = byKey.get(message.siteAndKey());
     if (first != null && !first.command.equals(message.command)) {
       throw new RmbException(409, "the key was already used for another command", false);
@@ -86,10 +99,17 @@ final class SentMessages {
     byKey.remove(message.siteAndKey());
   }
 
-  synchronized CancelResult cancel(JSONObject target) {
+  synchronized CancelResult cancel(Cancellation cancellation) {
+    JSONObject target = cancellation.target;
     String uid = target.optString("uid", null);
     String site = uid == null ? target.getJSONArray("dst").optString(0) : null;
     var message = uid == null ? byKey.get(List.of(site, target.getString("key"))) : byUid.get(uid);
+    if (uid == null && message != null && !waiting.contains(message)) {
+      if (cancellation.options.inOrder) {
+        freeKey(message);
+      }
+      return new CancelResult(message.uid, site, "finished", HAS_RUN);
+    }
     if (!waiting.contains(message)) {
       return new CancelResult(uid, site, "unknown", null);
     }

@@ -138,6 +138,7 @@ public class Driver {
         .withTimeout(Duration.ofSeconds(order.getLong("timeout")))
         .withTraceparent(order.optString("traceparent", null))
         .withReplace(order.optBoolean("replace"))
+        .withSupersede(order.optBoolean("supersede"))
         .withKey(order.optString("key", null))
         .withOrderingKey(order.optString("ordering_key", null));
     if (order.has("not_before")) {
@@ -153,6 +154,10 @@ public class Driver {
     var timeout = Duration.ofSeconds(order.getLong("timeout"));
     if (order.has("uid")) {
       return client.cancel(order.getString("uid"), timeout);
+    }
+    if (order.optBoolean("in_order")) {
+      var options = CancelOptions.DEFAULT.withTimeout(timeout).withInOrder(true);
+      return List.of(client.cancelKey(order.getString("site"), order.getString("key"), options));
     }
     return List.of(client.cancelKey(order.getString("site"), order.getString("key"), timeout));
   }

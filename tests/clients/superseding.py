@@ -1,0 +1,138 @@
+"""Behaviours of superseding a message and of cancelling in order, with gateways and with the library's fake."""
+
+import json
+
+import pytest
+
+from rmb_peer.durable.key_search import uid_that_ran
+from rmb_peer.queues import keys
+from rmb_peer.queues.codec.messages import local_error
+from tests.clients.calling import failure, time_in
+from tests.clients.moving import cancel_one, send_keyed, wait_for_deliveries
+from tests.clients.own_redis import own_redis
+from tests.support.waiting import until
+
+NO_SUPERSEDING = (
+    'malformed request: as an object, `one_way` must have "not_before", "replace" or both, and no other key'
+)
+NO_ORDER = "malformed request: `json` is missing: expected the payload, which is any JSON value (null for none)"
+IN_TIME = ("removed", "not-found")  # the second, if the cancellation reaches the site before the message
+
+
+async def _supersede_and_cancel(bench, expect_run, in_time):
+    """`expect_run` checks the next payload that a handler gets. `in_time` has the outcomes for a waiting message."""
+    await send_keyed(bench, "original", "visit", 3600)
+    await send_keyed(bench, "postponed", "visit", 5400, supersede=True)
+    for day in ("Monday", "Tuesday", "Monday"):
+        for _ in range(2):
+            await send_keyed(bench, day, "visit", supersede=True)
+        await expect_run(day)
+    waiting = await send_keyed(bench, "cancelled", "visit", 3600, supersede=True)
+    assert await cancel_one(bench, key="visit", in_order=True) in [(waiting, outcome) for outcome in in_time]
+    assert await cancel_one(bench, key="never used", in_order=True) == (None, "unknown")
+
+    ran = await send_keyed(bench, "again", "visit")
+    await expect_run("again")
+    assert await cancel_one(bench, key="visit") == (ran, "finished")
+    assert await cancel_one(bench, key="visit", in_order=True) == (ran, "finished")
+    await send_keyed(bench, "again", "visit")
+    await expect_run("again")
+
+    assert "key" in (await bench.ask("send", json=1, supersede=True))["error"]["message"]
+    both = await bench.ask("send", json=1, key="k", supersede=True, replace=True)
+    assert "replace" in both["error"]["message"].lower()
+    assert "error" in await bench.ask("cancel", site="@shops", key="visit", in_order=True)
+
+
+async def last_word_for_a_key_wins(bench):
+    seen_keys = []
+    await bench.round_trip()  # after which the sender knows the site's twin id
+
+    async def expect_run(payload):
+        request = await bench.request()
+        assert request["json"] == payload
+        assert request["key"].startswith("visit#")
+        assert request["key"] not in seen_keys
+        seen_keys.append(request["key"])
+        await bench.respond(request)
+        await wait_for_deliveries(bench)
+        await until(lambda: uid_that_ran(bench.lisbon.redis.execute_command, porto, request["key"].encode()))
+
+    [unused] = (await bench.ask("cancel", key="never used"))["results"]
+    porto = unused["site"]  # its twin id
+    await _supersede_and_cancel(bench, expect_run, IN_TIME)
+
+
+async def fake_lets_the_last_word_win(bench):
+    async def expect_run(*payloads):
+        assert await bench.ask("due", not_before=time_in(7200).isoformat()) == {"ran": list(payloads)}
+
+    if bench.language.name == "python":
+        pytest.skip("rmb_peer.testing has its own tests")
+    assert not await bench.open("fake")
+    await _supersede_and_cancel(bench, expect_run, ["removed"])
+
+
+async def cancellation_keeps_its_place_among_unawaited_sends(bench):
+    if bench.language.name not in ("node", "python"):
+        pytest.skip("a send returns only with its receipt")
+    send = {"op": "send", "json": 1, "not_before": time_in(3600).isoformat()}
+    cancel = {"op": "cancel", "in_order": True}
+    outcome = await bench.ask("unawaited", key="unawaited", keep=7200, steps=[send, cancel, send])
+    earlier, cancelled, later = outcome["outcomes"]
+    [result] = cancelled["results"]
+    assert result["uid"] == earlier["uid"]
+    assert result["outcome"] in IN_TIME
+    await wait_for_deliveries(bench)
+    assert await cancel_one(bench, key="unawaited", in_order=True) == (later["uid"], "removed")
+
+
+async def older_gateway_gives_the_advice_to_upgrade(bench):
+    """The test is the gateway. Its first two rejections are those of 0.9.0."""
+
+    async def reject(text):
+        request = json.loads(await until(lambda: redis.rpop(keys.LOCAL_REQUESTS)))
+        await redis.lpush(request["ret"], local_error(request.get("ref"), 400, text))
+        return request
+
+    async def expect_error(code, text):
+        outcome = await bench.outcome()
+        assert failure(outcome) == (code, False)
+        assert text in outcome["error"]["message"]
+
+    if bench.language.name == "python":
+        pytest.skip("the SDK waits for a real gateway")
+    async with own_redis(bench) as servers:
+        redis = servers.primary.client
+        assert not await bench.open(servers.url)
+        bench.begin("send", json=1, key="k", supersede=True)
+        assert (await reject(NO_SUPERSEDING))["one_way"] == {"supersede": True}
+        await expect_error(501, "upgrade it to 0.10.0")
+
+        bench.begin("cancel", site="7", key="k", in_order=True)
+        request = await reject(NO_ORDER)
+        await expect_error(501, "upgrade it to 0.10.0")
+        assert (request["dst"], request["cancel"], "cmd" in request) == ([7], "k", False)
+        assert not await redis.exists(request["confirm"])
+
+        bench.begin("cancel", key="k", in_order=True)
+        await reject("malformed request: another reason")
+        await expect_error(400, "another reason")
+        await bench.close()
+
+
+async def cancellation_in_order_stays_queued_once(bench):
+    """No gateway reads the list. A second copy could cancel a later message."""
+    if bench.language.name == "python":
+        pytest.skip("the SDK waits for a real gateway")
+    async with own_redis(bench) as servers:
+        redis = servers.primary.client
+        assert not await bench.open(servers.url)
+        for timeout_s in (1, 8, 40):  # the next one, if the machine was too slow
+            await redis.delete(keys.LOCAL_REQUESTS)
+            outcome = await bench.ask("cancel", key="k", in_order=True, timeout=timeout_s)
+            if "results" in outcome:
+                break
+        assert [one["outcome"] for one in outcome["results"]] == ["unconfirmed"]
+        assert await redis.llen(keys.LOCAL_REQUESTS) == 1
+        await bench.close()
