@@ -2,6 +2,7 @@
 
 A job is one piece of work, however many messages carry it. The checker knows nothing of `endings.py`: it keeps its own
 books from what the program sent and was told, what the worker did, and what the operators saw.
+`LastWord` does the same for keys that are superseded and cancelled in order.
 """
 
 import json
@@ -13,6 +14,7 @@ from dataclasses import dataclass
 import pytest
 
 from rmb_peer.durable import keys, wire
+from rmb_peer.queues.keys import LOCAL_REQUESTS
 from tests.support.stepped_sites import HUB, KEEP_S, SHOP, in_seconds, job_of, settle, stepped_sites
 
 SEEDS = int(os.environ.get("LIFE_CYCLE_SEEDS", "12"))
@@ -209,4 +211,98 @@ async def test_no_job_is_lost_repeated_or_revived(store_of_worker, seed):
             await getattr(machine, step)()
             await machine.read_endings()
             print(step, list(machine.open.values()), await machine.lettered(shop))
+        await machine.check_the_end()
+
+
+LAST_WORD_WEIGHTS = {
+    "supersede": 10, "say_again": 6, "cancel_in_order": 4, "process_cancellations": 4, "deliver": 10, "report": 6,
+    "start": 8, "end": 6, "release": 2, "restart": 1,
+}  # fmt: skip
+
+
+@dataclass(eq=False)
+class Word:
+    """A request for a key, with the repeats that follow it. A cancellation has no `job`."""
+
+    job: str | None
+    has_started: bool = False
+    has_failed: bool = False
+
+
+class LastWord(Machine):
+    """A program that moves and cancels without waiting. For each key, that takes effect in the order of its pushes."""
+
+    def __init__(self, shop, hub, seed):
+        super().__init__(shop, hub, seed)
+        self.words = {key: [Word(None)] for key in "abc"}
+        self.outdated = set()
+
+    async def say(self, key, job):
+        if job != self.words[key][-1].job:
+            self.words[key].append(Word(job))
+        await self.shop.send(job, key, supersede=True, **self.jobs[job].options)
+
+    async def supersede(self):
+        key = self.pick(list(self.words))
+        job = f"job-{len(self.jobs)}"
+        self.jobs[job] = Job(key, self.pick([{}, {}, {"not_before": in_seconds(600)}]))
+        await self.say(key, job)
+
+    async def say_again(self):
+        """Send one of a key's last two versions again."""
+        key = self.pick(list(self.words))
+        if job := self.pick([word.job for word in self.words[key] if word.job][-2:]):
+            await self.say(key, job)
+
+    async def cancel_in_order(self):
+        key = self.pick(list(self.words))
+        self.words[key].append(Word(None))
+        await self.shop.redis.lpush(LOCAL_REQUESTS, json.dumps({"dst": HUB, "cancel": key}))
+        await self.shop.take_input()
+
+    async def process_cancellations(self):
+        await self.shop.cancel(batch=self.pick([1, 2, 100]))
+
+    async def deliver(self):
+        """As in a gateway, a batch waits for the open cancellations. From then on, only the last words may start."""
+        await self.shop.cancel(batch=1000)
+        await super().deliver()
+        self.outdated = {word for words in self.words.values() for word in words[:-1]}
+
+    async def start(self):
+        if request := await self.hub.start_job():
+            job = job_of(request)
+            current = next(word for word in self.words[self.jobs[job].key] if word not in self.outdated)
+            assert current.job == job, "a job runs that was superseded or cancelled"
+            assert not current.has_started, "a job runs twice"
+            current.has_started = True
+            self.running.append((request, current))
+
+    async def end(self, codes=(None, 500)):
+        if self.running:
+            request, word = self.running.pop(0)
+            code = self.pick(codes)
+            word.has_failed = code is not None
+            await self.hub.respond(request, code)
+
+    async def check_the_end(self):
+        await self.deliver()
+        await self.finish_all()
+        await self.read_endings()
+        assert not self.open, "a message never ends"
+        last = [words[-1] for words in self.words.values() if words[-1].job]
+        assert all(word.has_started for word in last), "a last word has not run"
+        assert await self.lettered(self.shop) == {word.job for word in last if word.has_failed}
+        assert not await self.lettered(self.hub)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(SEEDS // 2))
+async def test_the_last_word_for_a_key_wins(store_of_worker, seed):
+    async with stepped_sites(store_of_worker) as (shop, hub):
+        machine = LastWord(shop, hub, seed)
+        for step in machine.chance.choices(list(LAST_WORD_WEIGHTS), list(LAST_WORD_WEIGHTS.values()), k=STEPS):
+            await getattr(machine, step)()
+            await machine.read_endings()
+            print(step, machine.words)
         await machine.check_the_end()
