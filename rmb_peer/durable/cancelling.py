@@ -17,10 +17,9 @@ from rmb_peer.durable.generations import Generations, SiteKey
 from rmb_peer.durable.key_search import (
     Candidates,
     KeyedMessage,
-    messages_with_key,
+    QueuedKeys,
     read_messages,
     repeats_of,
-    search_queues,
     uid_that_ran,
 )
 from rmb_peer.durable.keyed_letters import KeyedLetter, KeyedLetters
@@ -69,6 +68,7 @@ class Canceller:
         self,
         durable: Durable,
         queue: DurableQueue,
+        queued_keys: QueuedKeys,
         letters: KeyedLetters,
         names: SiteNames,
         twin_of: Callable[[str], int],
@@ -78,6 +78,7 @@ class Canceller:
         """`twin_of` is that of the `Sender`."""
         self._durable = durable
         self._queue = queue
+        self._queued_keys = queued_keys
         self._letters = letters
         self._names = names
         self._twin_of = twin_of
@@ -93,7 +94,7 @@ class Canceller:
         return [await self._with_repeats(at, site, record) for site, record in records.items()]
 
     async def by_keys(self) -> dict[int, list[CancelResult]]:
-        """Process all entries with a key, and return their results by place. Each site's queues are read once."""
+        """Process all entries with a key, and return their results by place. Each site is searched once."""
         sites = list({site for entry in self._batch if entry.key for site in entry.sites})
         if not sites:
             return {}
@@ -105,7 +106,7 @@ class Canceller:
         await self._letters.refresh()
         for site, by_key in by_site.items():
             aliases = await self._aliases(site)
-            candidates = await search_queues(self._queue.call, aliases, by_key)
+            candidates = await self._queued_keys.search(aliases, by_key)
             async with TaskGroup() as tasks:
                 for key, its_jobs in by_key.items():
                     tasks.create_task(self._run_in_order(its_jobs, aliases, candidates[key]))
@@ -213,7 +214,7 @@ class Canceller:
     async def _with_repeats(self, at: int, site: int | str, record: Record) -> CancelResult:
         uid = record.message.uid
         key = key_of(record.message)
-        found = await messages_with_key(self._queue.call, await self._aliases(site), key) if key else []
+        found = await self._queued_keys.messages(await self._aliases(site), key) if key else []
         messages = [one for one in found if await self._precedes(one.uid, at)]
         repeats = await repeats_of(self._queue.call, uid, messages)
         for repeat in reversed(repeats):  # first, or one could take the freed key

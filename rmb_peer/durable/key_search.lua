@@ -1,25 +1,46 @@
--- Reads one page of a queue, and finds the messages that may have a wanted key. It reads no payload: a record begins with the
--- size of its message, and the key is near that message's end.
--- ARGV: the prefix of the records, the score to start after, then for each key: its size as protobuf writes it, the key
--- Returns: nothing at the end of the queue; else the page's last score, then {key, id, score} for each candidate
+-- Reads the keys of the messages in one page of a queue. It skips payloads: a record begins with its message, and the
+-- fields of that are protobuf varints, or have their size in front.
+-- ARGV: the prefix of the records, the score to start after
+-- Returns: nothing at the end of the queue; else the page's last id and score, then the key and score of each keyed message
 local queue, message_prefix, after = KEYS[1], ARGV[1], ARGV[2]
-local wanted, sizes = {}, {}
-for i = 3, #ARGV, 2 do wanted[ARGV[i + 1]], sizes[ARGV[i]] = true, #ARGV[i + 1] end
-local PAGE, END_BYTES = 256, 300
-local page = redis.call("ZRANGE", queue, "(" .. after, "+inf", "BYSCORE", "LIMIT", 0, PAGE, "WITHSCORES")
-local found = { page[#page] }
-for i = 1, #page, 2 do
-  local name, size = message_prefix .. page[i], 0
-  local varint = string.match(redis.call("GETRANGE", name, 1, 5), "^[\128-\255]*[\1-\127]") or ""
-  for at = #varint, 1, -1 do size = size * 128 + varint:byte(at) % 128 end
-  local ending = redis.call("GETRANGE", name, math.max(0, size - END_BYTES), size + #varint)
-  for written, key_size in pairs(sizes) do
-    local _, last = ending:find(written, 1, true)
-    while last do
-      local key = ending:sub(last + 1, last + key_size)
-      if wanted[key] then found[#found + 1] = { key, page[i], page[i + 1] } end
-      _, last = ending:find(written, last + 1, true)
+local PAGE, READ_BYTES, RECORD_BYTES_MAX = 256, 512, 2 ^ 30
+local KEY_TAG, FORMER_KEY_TAG, WITH_SIZE = 9 * 8 + 2, 21 * 8 + 2, 2
+local name, at, text, text_at -- a record, the offset of its next byte, and a part of it with that part's offset
+
+local function load(count)
+  text, text_at = redis.call("GETRANGE", name, at, at + count - 1), at
+end
+
+local function varint()
+  local value, scale = 0, 1
+  repeat
+    if at >= text_at + #text then load(READ_BYTES) end
+    local byte = text:byte(at - text_at + 1) or 0
+    at, value, scale = at + 1, value + byte % 128 * scale, scale * 128
+  until byte < 128
+  return value
+end
+
+-- Returns nothing for a record that has no key, or is damaged.
+local function key_of(id)
+  name, at, text, text_at = message_prefix .. id, 1, "", 0
+  local message_end = math.min(varint(), RECORD_BYTES_MAX) + at
+  while at < message_end do
+    local tag, value = varint(), varint()
+    local size = tag % 8 == WITH_SIZE and value or 0
+    if tag == 0 or not (at + size <= message_end) then return end
+    if size > 0 and (tag == KEY_TAG or tag == FORMER_KEY_TAG) then
+      if at + size > text_at + #text then load(size) end
+      return text:sub(at - text_at + 1, at - text_at + size)
     end
+    at = at + size
   end
+end
+
+local page = redis.call("ZRANGE", queue, "(" .. after, "+inf", "BYSCORE", "LIMIT", 0, PAGE, "WITHSCORES")
+local found = { page[#page - 1], page[#page] }
+for i = 1, #page, 2 do
+  local key = key_of(page[i])
+  if key then found[#found + 1] = key; found[#found + 1] = page[i + 1] end
 end
 return found

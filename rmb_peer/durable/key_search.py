@@ -1,10 +1,11 @@
 """Finds a sender's messages by their idempotency key, and tells repeats from originals.
 
-There is no index, which every waiting message would pay for.
-One search reads a site's queues in short steps, for many keys.
+Redis has no index of keys, which every waiting message would pay for.
+The first search reads a site's queues in short steps. Later ones read only the messages that are new.
 """
 
 from collections.abc import AsyncIterator, Collection, Sequence
+from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import NamedTuple
 
@@ -15,7 +16,8 @@ from rmb_peer.durable.local_messages import key_of
 from rmb_peer.durable.queue import lua_source, parse_any_record, parse_record
 from rmb_peer.durable.wire import command_of, content_digest, key_digest
 from rmb_peer.protocol.cancellation import CANCELLED
-from rmb_peer.protocol.pb.durable_pb2 import Message, Record
+from rmb_peer.protocol.pb.durable_pb2 import Record
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 
 Candidates = dict[int, bytes]
 """The ids of the queued messages that may have a key, by their order."""
@@ -89,29 +91,83 @@ async def _content(call: Call, one: KeyedMessage) -> bytes | None:
     return content_digest(record.message, command_of(record.message)) if record else None
 
 
+@dataclass(slots=True)
+class _QueueIndex:
+    """The part of one queue that has been read, up to the message `last_id` with the score `last_order`.
+
+    Attributes:
+        orders: the scores of the keyed messages by the hash of their key. Some of these messages may be gone.
+        count: the number of those scores.
+    """
+
+    last_id: bytes = b""
+    last_order: int = 0
+    orders: dict[int, list[int]] = field(default_factory=dict)
+    count: int = 0
+
+    async def is_usable(self, call: Call, queue: str) -> bool:
+        """Return whether the queue still continues from here, and has at least half as many messages."""
+        order = await call("ZSCORE", queue, self.last_id)
+        return order is not None and float(order) == self.last_order and self.count <= 2 * await call("ZCARD", queue)
+
+    async def read_on(self, call: Call, queue: str) -> None:
+        """Add the messages that were queued since the last call."""
+        while page := await call("EVAL", _PAGE, 1, queue, keys.MESSAGE_PREFIX, self.last_order):
+            self.last_id, self.last_order = page[0], int(page[1])
+            for key, order in zip(page[2::2], page[3::2], strict=True):
+                self.orders.setdefault(hash(key), []).append(int(order))
+                self.count += 1
+
+    async def add_candidates(self, call: Call, queue: str, key: bytes, candidates: Candidates) -> None:
+        """Add the messages that may have this key, and still wait."""
+        for order in self.orders.get(hash(key), ()):
+            for name in await call("ZRANGE", queue, order, order, "BYSCORE"):
+                candidates[order] = name
+
+
+class QueuedKeys:
+    """An index in memory, which only a site that cancels or replaces keyed messages ever builds."""
+
+    def __init__(self, call: Call) -> None:
+        self._call = call
+        self._by_queue: dict[str, _QueueIndex] = {}
+
+    def forget(self) -> None:
+        """Read all queues again, because a restored Redis may have messages that had left."""
+        self._by_queue.clear()
+
+    async def messages(self, sites: Collection[str], key: bytes) -> list[KeyedMessage]:
+        """Return the messages with this key that have no outcome, oldest first. `sites` are one site's names and id."""
+        candidates = await self.search(sites, [key])
+        return await read_messages(self._call, sites, key, candidates[key])
+
+    async def search(self, sites: Collection[str], wanted: Collection[bytes]) -> dict[bytes, Candidates]:
+        """Return the candidates for each wanted key."""
+        call = self._call
+        existing = {name.decode() for name in await call("SMEMBERS", keys.DESTINATIONS)}
+        self._by_queue = {name: index for name, index in self._by_queue.items() if name in existing}
+        found: dict[bytes, Candidates] = {key: {} for key in wanted}
+        for site in sites:
+            lanes = await call("SMEMBERS", keys.LANES_PREFIX + site)
+            for name in (site, *(lane.decode() for lane in lanes)):
+                queue = keys.QUEUE_PREFIX + name
+                index = self._by_queue.get(name)
+                if index is None or not await index.is_usable(call, queue):
+                    index = self._by_queue[name] = _QueueIndex()
+                await index.read_on(call, queue)
+                async with TaskGroup() as tasks:
+                    for key, candidates in found.items():
+                        tasks.create_task(index.add_candidates(call, queue, key, candidates))
+        return found
+
+
 async def messages_with_key(call: Call, sites: Collection[str], key: bytes) -> list[KeyedMessage]:
-    """Return the messages with this key that have no outcome, oldest first. `sites` are one site's names and id."""
-    candidates = await search_queues(call, sites, [key])
-    return await read_messages(call, sites, key, candidates[key])
-
-
-async def search_queues(call: Call, sites: Collection[str], wanted: Collection[bytes]) -> dict[bytes, Candidates]:
-    """Return the candidates for each wanted key."""
-    words = [word for key in wanted for word in (Message(key=key).SerializeToString()[1 : -len(key)], key)]
-    found: dict[bytes, Candidates] = {key: {} for key in wanted}
-    for site in sites:
-        lanes = await call("SMEMBERS", keys.LANES_PREFIX + site)
-        for queue in (site, *(lane.decode() for lane in lanes)):
-            after = 0
-            while page := await call("EVAL", _PAGE, 1, keys.QUEUE_PREFIX + queue, keys.MESSAGE_PREFIX, after, *words):
-                after, *rows = page
-                for key, name, order in rows:
-                    found[key][int(order)] = name
-    return found
+    """Return `QueuedKeys.messages` for a single search."""
+    return await QueuedKeys(call).messages(sites, key)
 
 
 async def read_messages(call: Call, sites: Collection[str], key: bytes, candidates: Candidates) -> list[KeyedMessage]:
-    """Complete `messages_with_key` after `search_queues`. A message that is delivered meanwhile is still found."""
+    """Complete `QueuedKeys.messages` after its `search`. A message that is delivered meanwhile is still found."""
     queued = [one async for one in _queued(call, key, candidates)]
     delivered = [one for site in sites async for one in _delivered(call, site, key)]
     delivered.sort(key=lambda one: one.record.duplicate)
