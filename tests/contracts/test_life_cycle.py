@@ -141,7 +141,10 @@ class Machine:
                 names = [letters[one]["job"] for one in await site.dead(*words, "--dry-run")]
                 assert all(offered.setdefault(name, site) is site for name in names), "both sites are asked to retry"
                 if not has_warning or not any([await self.receiver_objects(name) for name in names]):
-                    assert len(await site.dead(*words)) == len(names) > 0
+                    assert len(await site.dead(*words)) == len(names)
+                    if not names:  # `dead retry` leaves the letters that a waiting replacement is about to delete
+                        await site.cancel()
+                        assert words not in [offer for offer, _ in await site.offers("retry")], "an offer does nothing"
 
     async def give_up(self):
         busy = {*self.open.values(), *map(job_of, await self.hub.waiting())}
