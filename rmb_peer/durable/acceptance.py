@@ -20,6 +20,8 @@ from rmb_peer.queues.codec.cancel_messages import CancelOutcome, CancelResult, a
 
 QUEUE_FULL = 429
 
+_NO_RETRY = "it had no effect. A retry could undo later requests for its key, so let its program send the present state"
+
 Sites = Mapping[int | str, str]
 """A message's destinations. The member of a group has its name for programs, and any other an empty text."""
 
@@ -115,11 +117,16 @@ class Acceptance(NamedTuple):
             change.tell(record.reply_to, reply_entry(record, now_s=now_s, stage="accepted"))
 
 
-def refuse(change: Change, record: Record, raw: bytes, sites: Sites, problem: RmbError) -> None:
-    """Reject an invalid message for all its sites, with one dead letter."""
+def refuse(change: Change, record: Record, raw: bytes, sites: Sites, problem: RmbError, *, is_last_word: bool) -> None:
+    """Reject an invalid request for all its sites, with one dead letter.
+
+    The letter of one that supersedes or cancels (`is_last_word`) cannot be retried: it would end later messages too.
+    """
     for _ in _address_each(record, sites):
         change.tell(record.reply_to, reply_entry(record, error=(problem.code, str(problem)), is_rejected=True))
     letter = DeadLetter("request", raw, str(problem))
+    if is_last_word:
+        letter = DeadLetter("record", raw, f"{problem}; {_NO_RETRY}")
     change.bury(letter, Ending.UNDELIVERED, is_mistake=_awaits_acceptance(record), is_new=not record.retried)
     _mark_letter(change, record)
     change.note("refused", ref=optional(record, "reference"), code=problem.code, why=str(problem))

@@ -30,6 +30,12 @@ def without_suffix(key: str) -> str | None:
     return key[:-_SUFFIX_CHARS] if re.fullmatch(f"#[0-9a-f]{{{2 * _HASH_BYTES}}}", key[-_SUFFIX_CHARS:]) else None
 
 
+def journal_hash(key: bytes) -> str:
+    """Return the hash under which the journal lists a key. It is the same for all generations of a short key."""
+    start = without_suffix(key.decode(errors="replace")) if key[-_SUFFIX_CHARS:].startswith(b"#") else None
+    return key_digest(key if start is None else start.encode()).hex()
+
+
 class SiteKey(NamedTuple):
     """A program's key at one site.
 

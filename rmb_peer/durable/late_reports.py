@@ -87,10 +87,10 @@ def failure_reason(twin: int, report: Message) -> str:
     return f"failed at twin {twin} with error {report.error_code}: {report.error_text[:_TEXT_CHARS_MAX]}"
 
 
-def note_error(change: Change, twin: int, report: Message, *, is_cancelled: bool = False) -> None:
-    """Add the journal event for a report with an error."""
+def note_error(change: Change, twin: int, report: Message, *, is_cancelled: bool = False, **fields: str) -> None:
+    """Add the journal event for a report with an error, with any further `fields`."""
     step = "cancelled" if is_cancelled or report.replaced else "answered-error"
-    change.note(step, source=str(twin), code=report.error_code, text=report.error_text)
+    change.note(step, source=str(twin), code=report.error_code, text=report.error_text, **fields)
 
 
 def _store_outcome(change: Change, twin: int, record: Record, report: Message, mark: str | None) -> None:

@@ -16,6 +16,7 @@ from rmb_peer.durable.keys import NEWER_PREFIX
 from rmb_peer.durable.link import Link
 from rmb_peer.durable.rejected_cancellations import AT_ONCE, RETRY_S, STALL_S_MAX, has_decided
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, CancelRequest
+from rmb_peer.runtime.concurrency.tasks import TaskGroup
 
 LOCAL_S_MAX = 60.0
 """Seconds for which messages wait until this gateway has processed the cancellations that precede them."""
@@ -82,42 +83,53 @@ class OpenCancellations:
         outlasting = []
         for site in {str(twin), name}:
             awaited = [uid for uid in self._by_site.get(site, ()) if uid not in waived]
-            await self._await_responses(site, awaited)
-            await self._repeat(link, twin, site, awaited)
+            await self._await_responses(link, twin, site, awaited)
             for uid, one in self._among(site, awaited):
                 one.outlasted_s = one.outlasted_s or time.monotonic()
                 outlasting.append(uid)
         return outlasting
 
-    async def _await_responses(self, site: str, uids: Sequence[str]) -> None:
-        """Wait while the responses to these cancellations keep coming."""
+    async def _await_responses(self, link: Link, twin: int, site: str, uids: Sequence[str]) -> None:
+        """Wait while the responses to these cancellations keep coming. After a pause in them, also repeat them."""
         left = len(uids)
-        while left:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(RETRY_S):
-                    for uid in uids:
-                        while uid in self._by_site.get(site, ()):
-                            await self._changed.wait()
-            before = left
-            left = sum(1 for _ in self._among(site, uids))
-            if left == before:
-                return
+        progress_s = time.monotonic()
+        repeating = None
+        async with TaskGroup() as tasks:
+            while left and time.monotonic() - progress_s < RETRY_S + STALL_S_MAX:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(RETRY_S):
+                        await self._until_ended(site, uids)
+                before = left
+                left = sum(1 for _ in self._among(site, uids))
+                if left < before:
+                    progress_s = time.monotonic()
+                elif repeating is None:
+                    repeating = tasks.create_task(self._repeat(link, twin, site, uids))
+            if repeating is not None:
+                repeating.cancel()
+
+    async def _until_ended(self, site: str, uids: Sequence[str]) -> None:
+        for uid in uids:
+            while uid in self._by_site.get(site, ()):
+                await self._changed.wait()
 
     async def _repeat(self, link: Link, twin: int, site: str, uids: Sequence[str]) -> None:
-        """Send cancellations again on the path of a batch, because a relay may have lost them."""
+        """Send cancellations again on the path of a batch, because a relay may have lost them.
+
+        It begins with one. If the link is only slow, the others have their responses by the time that one has.
+        """
 
         async def send(request: CancelRequest) -> bool:
             is_decided = has_decided(await link.request(twin, CANCEL_COMMAND, request.encode()))
             if is_decided:
                 self.discard(site, request.uid)
-                stall.reschedule(asyncio.get_running_loop().time() + STALL_S_MAX)
             return is_decided
 
-        with suppress(TimeoutError):
-            async with asyncio.timeout(STALL_S_MAX) as stall:
-                while first := list(islice(self._among(site, uids), AT_ONCE)):
-                    if not any(await asyncio.gather(*(send(one.request) for _, one in first))):
-                        await asyncio.sleep(RETRY_S)
+        count = 1
+        while first := list(islice(self._among(site, uids), count)):
+            if not any(await asyncio.gather(*(send(one.request) for _, one in first))):
+                await asyncio.sleep(RETRY_S)
+            count = min(4 * count, AT_ONCE)
 
     def _among(self, site: str, uids: Iterable[str]) -> Iterable[tuple[str, _Open]]:
         its_own = self._by_site.get(site, {})

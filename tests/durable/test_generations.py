@@ -180,3 +180,13 @@ def test_a_malformed_request_names_its_cause(fields, cause):
 
 def test_a_message_with_a_field_cancel_stays_a_message():
     assert parse_request(b'{"cmd":"x","dst":2,"json":1,"ret":"r","cancel":"k"}').durability is None
+
+
+async def test_a_request_that_was_rejected_as_invalid_cannot_undo_later_ones(sites):
+    shop, hub = sites
+    await shop.send("rejected", "k", supersede=True, not_before=in_seconds(KEEP_S + 600))
+    await shop.send("current", "k", supersede=True)
+    assert await shop.offers("retry") == []
+    assert await shop.dead("retry", "--all") == []
+    await settle(shop, hub)
+    assert await jobs(hub) == ["current"]

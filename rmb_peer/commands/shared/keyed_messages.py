@@ -4,9 +4,8 @@ import asyncio
 from collections.abc import Sequence
 
 from rmb_peer.durable.backlog import Call
-from rmb_peer.durable.generations import Generations, SiteKey
+from rmb_peer.durable.generations import Generations, SiteKey, journal_hash, without_suffix
 from rmb_peer.durable.key_search import messages_with_key
-from rmb_peer.durable.wire import key_digest
 from rmb_peer.inspection.retries import waiting_retries
 from rmb_peer.inspection.store_reader import Letter, StoreReader
 from rmb_peer.protocol.errors import BadRequest
@@ -31,8 +30,8 @@ def uids_with_key(store: StoreReader, sites: Sequence[str], key: str) -> list[st
 
 def _uids(store: StoreReader, call: Call, sites: Sequence[str], key: str) -> list[str]:
     sent = [one.uid for one in asyncio.run(messages_with_key(call, sites, key.encode()))]
-    received = [one.uid for one in waiting_retries(store) if one.key == key and one.source in sites]
-    events = store.journal([key_digest(key.encode()).hex()])
+    received = [one.uid for one in waiting_retries(store) if _is_of(one.key, key) and one.source in sites]
+    events = store.journal([journal_hash(key.encode())])
     noted = [one.uid for one in events if str(one.fields.get("twin") or one.fields.get("source")) in sites]
     letters = [one for one in store.letters() if one.uid and _matches(one, sites, key)]
     letters.sort(key=lambda one: one.at_s, reverse=True)
@@ -45,4 +44,10 @@ def _matches(letter: Letter, sites: Sequence[str], key: str) -> bool:
     except BadRequest:
         return False
     others = fields["dst"] if isinstance(fields.get("dst"), list) else [fields.get("dst"), fields.get("src")]
-    return key in (fields.get("key"), fields.get("former_key")) and any(str(site) in sites for site in others)
+    has_key = _is_of(fields.get("key"), key) or _is_of(fields.get("former_key"), key)
+    return has_key and any(str(site) in sites for site in others)
+
+
+def _is_of(found: object, key: str) -> bool:
+    """Return whether a message's key is `key`, with or without the suffix of a generation."""
+    return isinstance(found, str) and key in (found, without_suffix(found))

@@ -6,6 +6,7 @@ import json
 import pytest
 
 from relay.store.keys import mailbox_key
+from rmb_peer.cli import main
 from rmb_peer.durable.keys import DESTINATIONS, RECEIVERS
 from rmb_peer.gateway.builtin_commands import cancel_command
 from rmb_peer.gateway.features import cancellations
@@ -13,6 +14,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys
 from tests.gateway.stories.steps import WEEK_S, comes, healthy, pop, sites
 from tests.gateway.stories.test_repeated_cancellations import later, prices
+from tests.support.processes import run_here
 from tests.support.stepped.stories import eventually, story
 
 pytestmark = pytest.mark.slow
@@ -79,3 +81,17 @@ async def test_a_cancellation_has_a_result_for_each_site_also_for_an_unknown_one
     assert sorted(outcomes) == ["removed", "sent", "unknown"]
     assert not await shop.redis.exists(keys.LATER)
     await healthy(hq)
+
+
+@story
+async def test_where_finds_every_generation_by_the_plain_key(network):
+    hq, shop = await schedule_old(network)
+
+    async def where(site, other):
+        return await run_here(main, "where", "--site", other, "--key", "k", "--json", "--redis", site.config.redis)
+
+    uid = json.loads((await where(shop, "hq")).out.splitlines()[0])["uid"]
+    await hq.redis.lpush(keys.LOCAL_REQUESTS, json.dumps({"dst": "shop", "cancel": "k"}))
+    await eventually(lambda: shop.redis.zcard(keys.LATER), equals=0)
+    await asyncio.sleep(5)  # until the journal is written
+    assert uid.encode() in (await where(hq, "shop")).out
