@@ -66,12 +66,12 @@ def test_each_problem_alerts_once_at_its_level_until_it_ends(check):
     alerts = {"wake": [], "look": []}
     for code, severity, level in ROWS:
         labels = {"code": code, "severity": severity}
-        at_relays = [series("relay_site_problems", site="porto", instance=relay, **labels) for relay in "ab"]
+        at_relays = [series("relay_site_problems", site=code, instance=relay, **labels) for relay in "ab"]
         inputs |= dict.fromkeys([gauge(code, severity), *at_relays], "1x61 stale")
         if code not in HARMLESS_AT_FIRST:
             kind = "Problem" if level == "wake" else "Warning"
             alerts[level].append(series(alertname=f"Rmb{kind}", level=level, **labels))
-            alerts[level].append(series(alertname=f"RmbSite{kind}", level=level, site="porto", **labels))
+            alerts[level].append(series(alertname=f"RmbSite{kind}", level=level, site=code, **labels))
     wake, look = alerts.values()
     check("1m", inputs, {"1m": [], "2m": wake, "59m": wake, "60m": wake + look, "63m": []})
 
@@ -177,7 +177,11 @@ def test_sites_with_one_name_in_two_networks_alert_once_each(check, code, level,
     check("1h", inputs, {"72h": alerts})
 
 
-def test_a_dead_worker_wakes_somebody_once(check):
+@pytest.mark.parametrize(
+    ("metric", "label", "alert"),
+    [("rmb_problems", "subject", "RmbProblem"), ("relay_site_problems", "site", "RmbSiteProblem")],
+)
+def test_a_dead_worker_wakes_somebody_once(check, metric, label, alert):
     inputs, alerts = {}, []
     for subject, code, severity, values, fires in (
         ("patient", "service_stuck", "error", "1x9", True),
@@ -188,7 +192,7 @@ def test_a_dead_worker_wakes_somebody_once(check):
         ("rare", "service_stuck", "error", "1 0 " * 5, False),
         ("rare", "calls_failing", "warning", "1x9", True),
     ):
-        labels = {"subject": subject, "code": code, "severity": severity}
-        inputs[series("rmb_problems", **labels)] = values
-        alerts += [series(alertname="RmbProblem", level="wake", **labels)] * fires
+        labels = {label: subject, "code": code, "severity": severity}
+        inputs[series(metric, **labels)] = values
+        alerts += [series(alertname=alert, level="wake", **labels)] * fires
     check("1m", inputs, {f"{minute}m": alerts for minute in range(2, 9)})

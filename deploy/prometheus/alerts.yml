@@ -7,7 +7,8 @@ groups:
       - record: rmb:waking_codes
         expr: >-
           count by (code, severity) ({__name__=~"rmb_problems|relay_site_problems", severity!="warning",
-          code!~"access_held_closed|connections_dropping|connections_without_socket|dead_letters_near_limit",
+          code!~"access_held_closed|command_unknown",
+          code!~"connections_dropping|connections_without_socket|dead_letters_near_limit",
           code!~"deny_group_unknown|directory_key_replaced|directory_overdue|disk_not_persistent|name_ignored",
           code!~"network_changes_dropped|network_primary_silent|network_relay_silent|partner_data_unused",
           code!~"partner_export_limit|partner_ids_used_here|partner_ids_used_there|partner_import_limit",
@@ -89,10 +90,15 @@ groups:
       # What the relays know of the sites. Scrape the relays of one network in one job, with the same labels.
       # If you also scrape a site directly, give that target the label site, so that each problem alerts once.
       # With several networks, give every target the label network, because their sites can have the same name.
+      # As in RmbProblem, a dead worker alerts once. The relays know no commands, so problems are matched by site.
       - alert: RmbSiteProblem
         expr: >-
           max without (instance) (relay_site_problems) > 0
           and on (code, severity) rmb:waking_codes unless on (network, site, code) rmb_problems > 0
+          unless (max without (instance) (relay_site_problems{code="calls_failing"} or relay_site_problems{code="service_too_slow"})
+          and on (network, site) ALERTS{alertname="RmbSiteProblem", alertstate="firing", code="service_stuck"})
+          unless (max without (instance) (relay_site_problems{code="calls_failing"})
+          and on (network, site) ALERTS{alertname="RmbSiteProblem", alertstate="firing", code="service_too_slow"})
         for: 2m
         labels: {level: wake}
         annotations:

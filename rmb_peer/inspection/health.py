@@ -124,9 +124,23 @@ def gateway_problems(
         text = f"Redis {store_problem or 'failed: ' + str(live['store_trouble'])}"
         advice = advice_if_full(text) or "run `rmb-peer doctor`, and see the requirements in docs/operations/redis.md"
         yield Problem("store_unsuitable" if store_problem else "store_failing", Severity.ERROR, text, advice)
-    yield from _published_problems(live)
     has_relay = any(relay.get("connected") for relay in _objects(live.get("relays")))
-    yield from stuck_queues(queues, live.get("serving") or (), has_relay=has_relay)
+    found = [*_published_problems(live), *stuck_queues(queues, live.get("serving") or (), has_relay=has_relay)]
+    yield from _with_mistyped(found, live.get("mistyped") or {})
+
+
+def _with_mistyped(problems: Iterable[Problem], mistyped: Mapping[str, str]) -> Iterator[Problem]:
+    """Yield the problems, with one `command_unknown` in place of those that take a mistyped command for a service."""
+    causes = {}
+    for problem in problems:
+        if problem.code in ("service_stuck", "service_too_slow") and problem.subject in mistyped:
+            causes[problem.subject] = problem.cause
+        else:
+            yield problem
+    for name, cause in causes.items():
+        text = f"{cause}. That command has never had a worker here, but {mistyped[name]!r} has one"
+        advice = "the requests expire by themselves. Ask the caller to correct the name, or start the service"
+        yield Problem("command_unknown", Severity.ERROR, text, advice, name)
 
 
 def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:

@@ -63,6 +63,10 @@ class CommandCalls:
         if self._served.get(command) is None:
             self._served.put(command, _Figures())
 
+    def may_have_served(self, command: str) -> bool:
+        """Return whether a command has had a worker, or may have been forgotten to make room."""
+        return len(self._served) >= COMMANDS_MAX or command in self._served
+
     def began(self, command: str, mark: str, life_s: float) -> None:
         """Note a call that is in its service's list."""
         now_s = self._wall_clock()

@@ -8,7 +8,8 @@ from itertools import compress
 
 from rmb_peer.durable.local_messages import may_be_durable
 from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
-from rmb_peer.gateway.monitoring.command_calls import NOT_TAKEN, CommandCalls, failure_of
+from rmb_peer.gateway.monitoring.command_calls import COMMANDS_MAX, NOT_TAKEN, CommandCalls, failure_of
+from rmb_peer.gateway.monitoring.mistyped_commands import intended_commands
 from rmb_peer.protocol.causes import is_without_worker
 from rmb_peer.protocol.envelope import NEED_WORKER, Envelope
 from rmb_peer.queues import keys
@@ -41,6 +42,9 @@ RECOUNTED_MAX = 100
 UNSERVED_S = 25.0
 UNSERVED_MAX = 10
 """A command is reported once its requests have been removed for this long, without a gap of this length."""
+
+MISTYPED_MAX = 10
+"""Maximum number of names that are compared with the offered commands. Further ones count as stopped services."""
 
 _HEAD = re.compile(rb'\{"ver":1,"ref":"([^"]*)","src":"([^"]*)"')
 
@@ -79,6 +83,10 @@ class WaitingRequests:
         """By command with waiting requests: its unanswered ones minus its list's length, and when that last rose."""
         self.serving: list[str] = []
         """Those of these commands whose workers make progress."""
+        self.mistyped: dict[str, str] = {}
+        """By called name that has never had a worker: a similar command that has one."""
+        self._maybe_durable: Lru[str, bool] = Lru(COMMANDS_MAX)
+        """The commands that may have received durable messages. Their workers need not respond, so they stay unseen."""
         self._has_news = SingleWaiterEvent()
         lists.on_pushed = self._pushed
 
@@ -104,6 +112,10 @@ class WaitingRequests:
             first_s, last_s = self._unserved_s.get(command) or (0, 0)
             if self._wall_clock() - last_s < UNSERVED_S <= last_s - first_s:
                 yield command
+
+    def status(self) -> dict[str, object]:
+        """Return its fields of the gateway's published state."""
+        return {"unserved": list(self.unserved()), "serving": self.serving, "mistyped": self.mistyped}
 
     async def run(self) -> None:
         """Watch until cancelled."""
@@ -134,6 +146,7 @@ class WaitingRequests:
                 self._unheld.add(command)
             if score >= 0 or (length := (await self._lengths([command]))[command]) > RECOUNTED_MAX:
                 self.unanswered.assume(command, until_s)
+                self._maybe_durable.put(command, True)
             elif length:
                 for entry in await self._store.call(("LRANGE", keys.command_list(command), -length, -1)):
                     self._count(command, entry, until_s)
@@ -155,6 +168,7 @@ class WaitingRequests:
     async def tidy(self) -> None:
         """Forget the commands that have no unanswered request, and store which others have a busy plain worker."""
         await self._tidy_calls()
+        self.mistyped = await self._find_mistyped()
         known = self.unanswered
         now_s = self._wall_clock()
         known.forget_old(now_s)
@@ -182,6 +196,16 @@ class WaitingRequests:
         if (dumped := self.calls.dump()) != self._stored_calls:
             self._stored_calls = dumped
             await self._store.call(("SET", keys.SERVED, dumped))
+
+    async def _find_mistyped(self) -> dict[str, str]:
+        called = {*self._stored_s, *self.unserved()}.difference(self._maybe_durable)
+        names = sorted(name for name in called if not self.calls.may_have_served(name))
+        if not names or len(self._maybe_durable) >= COMMANDS_MAX:
+            return {}
+        offered = await read_offered(lambda *words: self._store.call(words), self._has_stopped)
+        workers = {offer.command: offer.workers for offer in offered.commands}
+        working = [name for name in sorted({*workers, *self.unanswered.answered_s}) if workers.get(name) != 0]
+        return intended_commands([name for name in names[:MISTYPED_MAX] if name not in workers], working)
 
     async def _read_failing_http(self) -> None:
         self.calls.failing_http = await FAILING_HTTP.recent(lambda *words: self._store.call(words))
@@ -270,6 +294,8 @@ class WaitingRequests:
         uid = head[1].decode("utf-8", "replace")
         mark = mark_of(head[2].decode("utf-8", "replace"), uid)
         self.unanswered.add(command, mark, until_s)
+        if may_be_durable(uid):
+            self._maybe_durable.put(command, True)
         return mark, uid
 
     def _removed(self, cause: str, command: str, source: str, uid: str, size_bytes: int) -> None:

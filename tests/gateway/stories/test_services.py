@@ -84,6 +84,23 @@ async def test_workers_are_absent_or_lose_a_request(network):
 
 
 @story
+async def test_only_a_mistyped_call_wakes_nobody(network):
+    hq, shop = await sites(network, "hq", "shop")
+    await call(hq, "shop", shop)
+    await shop.redis.sadd(keys.COMMANDS, "prices")
+    for command in ("pirce", "price", "prices", "audit"):
+        await hq.send("shop", command, exp=900)
+    await hq.send("shop", "prize", keep=900, one_way=True)
+    assert "but 'price' has one" in (await comes(shop, "command_unknown")).cause
+    stuck = dict.fromkeys(("price", "prices", "audit", "prize"), "service_stuck")
+    assert {one.subject: one.code for one in shop.listed()} == {"pirce": "command_unknown", **stuck}
+    await hq.send("shop", "pirce", exp=900)
+    await serve(shop, "pirce")
+    await asyncio.sleep(60)
+    assert {one.subject: one.code for one in shop.listed()} == {"pirce": "service_stuck", **stuck}
+
+
+@story
 async def test_the_receiver_cancels_a_mistyped_command(network):
     hq, shop = await sites(network, "hq", "shop")
     await hq.send("shop", "prize", keep=WEEK_S, key="k", one_way=True)
