@@ -11,7 +11,7 @@ from dataclasses import replace
 from functools import partial
 from math import inf, isfinite
 from pathlib import Path
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from relay.commands.common import (
     EXIT_FAILED,
@@ -41,6 +41,10 @@ from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.display.tables import wrapped
 from rmb_peer.runtime.network.relay_trust import RelayTrust
 from rmb_peer.runtime.problems import Severity, is_healthy
+from rmb_peer.store.restart_wait import rechecks
+
+if TYPE_CHECKING:
+    from relay.commands.network_status import NetworkPart
 
 NAME = "status"
 URL = f"http://127.0.0.1:{LISTEN_PORT}"
@@ -48,6 +52,9 @@ LAST_ERROR = "relay_federation_last_error"
 """Metric with the Unix time of a remote relay's last failure; its `reason` label gives the cause."""
 
 INTERVAL_S_MAX = 3600.0
+
+UPTIME_S_MAX = 1.0
+"""Timeout for reading Redis's uptime, so that a Redis that hangs does not delay a failed check."""
 
 _WAYS: tuple[Literal["in", "out"], ...] = ("in", "out")
 
@@ -99,21 +106,50 @@ def main(argv: list[str]) -> int:
     arguments = parser.parse_args(argv)
     try:
         location = _locate(parser, arguments)
-        admin_url = arguments.admin_url or location.admin_url
-        with _trust(location).applied():
-            code, ready = get_json(admin_url, "/readyz")  # first, since its probe would count as a message
-            first = get_samples(admin_url)
-            first_at_s = time.monotonic()
-            _, well_known = get_json(location.url, "/.well-known/rmb")
-            second = None
-            span_s = 0.0
-            if arguments.interval_s:
-                time.sleep(max(0.0, arguments.interval_s - (time.monotonic() - first_at_s)))
-                second = get_samples(admin_url)
-                span_s = time.monotonic() - first_at_s
+        report = _read(arguments, location)
+        if arguments.check and not report.passes:
+            for _ in rechecks(_redis_uptime_s(arguments), report.status["uptime_s"]):
+                report = _read(arguments, location)
+                if report.passes:
+                    break
     except (Unreachable, CertificateBad) as error:
         complain(NAME, str(error))
         return EXIT_USAGE
+    if arguments.json:
+        print(json.dumps(report.status, indent=2))
+    else:
+        _print(report.status, report.notices)
+        if report.network is not None:
+            report.network.print()
+    return EXIT_OK if report.passes else EXIT_FAILED
+
+
+class _Report(NamedTuple):
+    status: dict[str, Any]
+    notices: list[Notice]
+    network: "NetworkPart | None"
+    passes: bool
+
+
+def _read(arguments: argparse.Namespace, location: Location) -> _Report:
+    """Read the relay's status.
+
+    Raises:
+        Unreachable: the relay does not respond.
+        CertificateBad: its certificate file is unusable.
+    """
+    admin_url = arguments.admin_url or location.admin_url
+    with _trust(location).applied():
+        code, ready = get_json(admin_url, "/readyz")  # first, since its probe would count as a message
+        first = get_samples(admin_url)
+        first_at_s = time.monotonic()
+        _, well_known = get_json(location.url, "/.well-known/rmb")
+        second = None
+        span_s = 0.0
+        if arguments.interval_s:
+            time.sleep(max(0.0, arguments.interval_s - (time.monotonic() - first_at_s)))
+            second = get_samples(admin_url)
+            span_s = time.monotonic() - first_at_s
     if code not in (200, 503):
         ready = {"status": "unknown", "reason": f"/readyz returned {code}"}
     status = summary(first, second, span_s, ready, well_known, time.time())
@@ -126,14 +162,26 @@ def main(argv: list[str]) -> int:
         status["network"] = network.fields
         notices += network.notices
     status["problems"] = [one.problem.to_json() for one in notices]
-    if arguments.json:
-        print(json.dumps(status, indent=2))
-    else:
-        _print(status, notices)
-        if network is not None:
-            network.print()
     decisive = notices if arguments.check else readiness_notices(code, ready)
-    return EXIT_OK if is_healthy(one.problem for one in decisive) else EXIT_FAILED
+    return _Report(status, notices, network, is_healthy(one.problem for one in decisive))
+
+
+def _redis_uptime_s(arguments: argparse.Namespace) -> float | None:
+    """Return the seconds since the relay's Redis started, or `None` if they cannot be read."""
+    import asyncio
+
+    from relay.commands.store import opened_store
+    from relay.store.client import STORE_ERRORS
+
+    async def read() -> float | None:
+        async with opened_store(arguments) as store:
+            info: dict[str, Any] = await store.info("server")
+            return info.get("uptime_in_seconds")
+
+    if arguments.data:  # otherwise only --url was given
+        with suppress(*STORE_ERRORS, ValueError, TimeoutError):
+            return asyncio.run(asyncio.wait_for(read(), UPTIME_S_MAX))
+    return None
 
 
 def _notices(ready: tuple[int, dict[str, Any]], samples: Samples, federation: dict[str, Any]) -> list[Notice]:

@@ -38,6 +38,7 @@ The gateway publishes its state every five seconds, and when a relay connects or
 than fifteen seconds is reported as stale.
 A site is healthy if it has at most warnings. A restart does not help a stopped service or an offline
 destination, so messages that are near their deadline change the exit code only with --check.
+Right after a restart of Redis, --check waits up to 12 seconds for the site to become healthy.
 For an end-to-end delivery check, see /readyz of --http.
 
 --json: healthy, problems (code, severity, cause, remedy; also what, text, advice, stops_delivery),
@@ -70,9 +71,9 @@ def main(argv: list[str]) -> int:
     return with_store(PROG, arguments.redis, lambda store: _status(store, arguments))
 
 
-def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
+def _read(store: "StoreReader", arguments: argparse.Namespace) -> dict[str, Any]:
     from rmb_peer.commands.bridge.stopped import is_bridge_stopped
-    from rmb_peer.inspection.health import BRIDGE_NOT_RUNNING, is_locked_out, problem_fields, site_problems
+    from rmb_peer.inspection.health import BRIDGE_NOT_RUNNING, problem_fields, site_problems
     from rmb_peer.runtime.problems import is_healthy
 
     status = store.status()
@@ -82,6 +83,29 @@ def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
         problems.append(BRIDGE_NOT_RUNNING)
     status["healthy"] = is_healthy(problems)
     status["problems"] = [problem_fields(problem) for problem in problems]
+    return status
+
+
+def _uptimes(store: "StoreReader", live: dict[str, Any]) -> tuple[float | None, float | None]:
+    """Return the seconds since the start of Redis, and since that of a gateway that has not announced its stop."""
+    from redis.exceptions import ResponseError
+
+    if live.get("state") == "running" and _number(live.get("started_at_s")):
+        with suppress(ResponseError):  # INFO is denied
+            return store.call("INFO", "server").get("uptime_in_seconds"), store.now_s() - live["started_at_s"]
+    return None, None
+
+
+def _status(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    from rmb_peer.inspection.health import is_locked_out
+    from rmb_peer.store.restart_wait import rechecks
+
+    status = _read(store, arguments)
+    if arguments.check and not status["healthy"]:
+        for _ in rechecks(*_uptimes(store, status["live"])):
+            status = _read(store, arguments)
+            if status["healthy"]:
+                break
     relays = _relays(status["live"])
     status["connected"] = bool(status["running"]) and any(relay.get("connected") for relay in relays)
     if arguments.json:

@@ -1,7 +1,8 @@
 """Recognizes a mistyped command by its edit distance to a command that has a worker. No I/O."""
 
 from collections.abc import Iterable, Sequence
-from os.path import commonprefix
+from itertools import takewhile
+from operator import eq
 
 EDITS_MAX = 2
 
@@ -21,6 +22,6 @@ def _is_within(first: str, second: str, edits: int) -> bool:
         return False
     if first == second or edits == 0:
         return first == second
-    start = len(commonprefix((first, second)))
+    start = sum(takewhile(bool, map(eq, first, second)))  # the length of the common prefix
     skips = (1, 1), (1, 0), (0, 1)
     return any(_is_within(first[start + one :], second[start + other :], edits - 1) for one, other in skips)
