@@ -6,7 +6,8 @@ import re
 import shutil
 import urllib.error
 import urllib.request
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,14 +21,14 @@ from tests.monitoring.status_page.sample import relay_that_waits
 from tests.support.named_network import named_relay
 from tests.support.ports import server_port
 from tests.support.processes import ROOT
-from tests.support.programs import RelayProgram, running, site
+from tests.support.programs import Program, RelayProgram, running, site
 from tests.support.waiting import PATIENCE_S, until
 
 DASHBOARD: dict[str, Any] = json.loads((ROOT / "deploy/grafana/rmb.json").read_text(encoding="utf-8"))
 PANELS = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]
 QUERIES = {f"{panel['title']} {target['refId']}": target for panel in PANELS for target in panel["targets"]}
-OF_PROMETHEUS = {"instance", "job"}
-"""Labels that every sample gets when it is collected."""
+OF_PROMETHEUS = {"instance", "job", "program"}
+"""Labels that every sample gets when it is collected, and the one that the queries make of `site` or `instance`."""
 
 ONLY_WITH_OTHER_RELAYS = {"relay"}
 """A lone relay has no samples of these families, and so shows no label."""
@@ -35,13 +36,14 @@ ONLY_WITH_OTHER_RELAYS = {"relay"}
 
 @asynccontextmanager
 async def programs_with_trouble(folder):
-    """Yield the addresses of a gateway, its relay, and a named relay whose site reports a problem."""
+    """Yield a gateway, and the addresses of it, its relay, a named relay whose site reports a problem, and tunnels."""
     relay = RelayProgram(folder / "relay")
     async with (
         running(relay),
         site(folder / "a", [relay.url], "--http", "127.0.0.1:0") as a,
         named_relay(folder / "named", "--admin-listen", "127.0.0.1:0") as named,
         named.client(await named.join("porto")) as porto,
+        AsyncExitStack() as stack,
     ):
         for report in (b"problem disk_low warning", END):
             await porto.pong(report)
@@ -54,10 +56,27 @@ async def programs_with_trouble(folder):
         await FAILING_HTTP.record(a.redis.execute_command, "web")  # so that there is a problem with a subject
         with pytest.raises(urllib.error.HTTPError):  # refused, so that there is a reason
             urllib.request.urlopen(relay.url.replace("ws", "http"), b"no envelope", timeout=PATIENCE_S)
+        tunnels = f"127.0.0.1:{server_port()}"
+        port = server_port()
+        (config := folder / "tunnels.toml").write_text(
+            f'[[forward]]\nlisten = {port}\nsite = {a.twin}\ncommand = "db"\n'
+        )
+        await stack.enter_async_context(
+            running(
+                program := Program(
+                    "rmb_peer", "tunnels", "--config", str(config), "-r", a.store.url, "--metrics", tunnels
+                )
+            )
+        )
+        await program.event("entry is running")
+        _, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.transport.abort()
         yield (
+            a.gateway,
             (await a.gateway.event("http listening"))["address"],
             relay.url.removeprefix("ws://"),
             named.app.admin_address,
+            tunnels,
         )
 
 
@@ -65,19 +84,25 @@ async def programs_with_trouble(folder):
 async def test_every_query_finds_its_metric(tmp_path: Path) -> None:
     """Each expression is PromQL; its metrics exist, with the labels that it selects, groups or shows by."""
     promql = pytest.importorskip("promql_parser")
-    async with programs_with_trouble(tmp_path) as (gateway, relay, named):
-        urls = f"http://{gateway}/metrics", f"http://{relay}/metrics", f"http://{named}/metrics/sites"
+    async with programs_with_trouble(tmp_path) as (_, gateway, relay, named, tunnels):
+        urls = *(f"http://{one}/metrics" for one in (gateway, relay, tunnels)), f"http://{named}/metrics/sites"
 
         async def is_sampled():
             labels, _ = await asyncio.to_thread(_labels, *urls)
-            return {"rmb_problems", "rmb_gateway_durable_messages", "relay_site_problems"} <= set(labels)
+            late = {
+                "rmb_problems",
+                "rmb_gateway_durable_messages",
+                "relay_site_problems",
+                "rmb_connection_events_total",
+            }
+            return late <= set(labels)
 
         await until(is_sampled)
         labels, families = await asyncio.to_thread(_labels, *urls)
     for title, target in QUERIES.items():
         expression = target["expr"].replace("$__rate_interval", "5m")
         promql.parse(expression)
-        names = set(re.findall(r"[a-z_]+(?=\{)", expression))
+        names = set(re.findall(r"[a-z_]+(?=\{)", expression)) - {"up"}
         assert names, title
         used = set(re.findall(r"(\w+)=~", expression)) | set(re.findall(r"\{\{(\w+)\}\}", target["legendFormat"]))
         used |= {name for group in re.findall(r"by \(([^)]*)\)", expression) for name in group.split(", ")}
@@ -91,11 +116,13 @@ async def test_every_query_finds_its_metric(tmp_path: Path) -> None:
 @pytest.mark.skipif(shutil.which("prometheus") is None, reason="Prometheus is not installed")
 async def test_prometheus_answers_every_query(tmp_path: Path) -> None:
     """It collects from a gateway, its relay, and a relay that waits for another one; no panel stays empty."""
-    async with programs_with_trouble(tmp_path) as (gateway, relay, named), relay_that_waits(tmp_path) as (other, _):
+    async with programs_with_trouble(tmp_path) as programs, relay_that_waits(tmp_path) as (other, _):
+        program, gateway, relay, named, tunnels = programs
         jobs = [
             {"job_name": path, "metrics_path": path, "scrape_interval": "1s", "static_configs": [{"targets": targets}]}
-            for path, targets in (("/metrics", [gateway, relay, other.name]), ("/metrics/sites", [named]))
+            for path, targets in (("/metrics", [relay, other.name, tunnels]), ("/metrics/sites", [named]))
         ]
+        jobs[0]["static_configs"].append({"targets": [gateway], "labels": {"site": "shop"}})
         (tmp_path / "prometheus.yml").write_text(json.dumps({"scrape_configs": jobs}))
         address = f"127.0.0.1:{server_port()}"
         process = await asyncio.create_subprocess_exec(
@@ -108,9 +135,27 @@ async def test_prometheus_answers_every_query(tmp_path: Path) -> None:
         )
         try:
             assert await _empty_panels(address) == []
+            await until(partial(_gateway_states, address), equals=[{"shop": "1"}] * 2)
+            await program.kill()
+            await until(partial(_gateway_states, address), equals=[{"shop": "0"}] * 2)
         finally:
             process.kill()
             await process.wait()
+
+
+def _filled_in(title: str) -> str:
+    return QUERIES[title]["expr"].replace("$__rate_interval", "5m").replace("$instance", ".*")
+
+
+async def _gateway_states(address: str) -> list[dict[str, str]]:
+    """The values of the two panels that turn red, by their label."""
+    states = []
+    async with ClientSession(f"http://{address}", raise_for_status=True) as http:
+        for title in ("Connected to a relay A", "Store answers A"):
+            async with http.get("/api/v1/query", params={"query": _filled_in(title)}) as answer:
+                rows = (await answer.json())["data"]["result"]
+            states.append({row["metric"]["program"]: row["value"][1] for row in rows})
+    return states
 
 
 async def _empty_panels(address: str) -> list[str]:
@@ -121,7 +166,7 @@ async def _empty_panels(address: str) -> list[str]:
             while empty:
                 await asyncio.sleep(0.5)
                 for title in tuple(empty):
-                    query = QUERIES[title]["expr"].replace("$__rate_interval", "5m").replace("$instance", ".*")
+                    query = _filled_in(title)
                     with suppress(ClientError):  # it is starting
                         async with http.get("/api/v1/query", params={"query": query}) as answer:
                             if (await answer.json())["data"]["result"]:
