@@ -147,7 +147,7 @@ def _where_at(arguments: argparse.Namespace, sites: Sequence[int | str]) -> int:
 
 def _where_key(store: "StoreReader", sites: Sequence[int | str], arguments: argparse.Namespace) -> int:
     from rmb_peer.commands.bulk.selection import select
-    from rmb_peer.commands.shared.keyed_messages import uids_with_key
+    from rmb_peer.durable.key_lookup import uids_with_key
 
     selection = select(sites, None, store.site_names())
     uids = uids_with_key(store, sorted(selection.sites), arguments.key)

@@ -8,6 +8,7 @@ from typing import Any
 
 from redis.exceptions import RedisError
 
+from rmb_peer.durable.key_lookup import uids_with_key
 from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
 from rmb_peer.gateway.monitoring.status import StatusProvider
 from rmb_peer.gateway.monitoring.status_tables import Activity
@@ -116,5 +117,5 @@ class GatewaySource:
     def _read_messages(self, name: str) -> list[dict[str, Any]]:
         with open_synchronous_redis(self._redis_url, answer_s_max=ANSWER_S_MAX) as redis:
             store = StoreReader(redis)
-            uids = uids_of(store, name)[:FOUND_MAX]
+            uids = (uids_of(store, name) or uids_with_key(store, None, name))[:FOUND_MAX]
             return [as_json(timeline(trace, store.now_s())) for trace in traces_of(store, uids)] if uids else []

@@ -10,6 +10,7 @@ from rmb_peer.cli import main
 from rmb_peer.durable.keys import DESTINATIONS, RECEIVERS
 from rmb_peer.gateway.builtin_commands import cancel_command
 from rmb_peer.gateway.features import cancellations
+from rmb_peer.gateway.monitoring.status_source import GatewaySource
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys
 from tests.gateway.stories.steps import WEEK_S, comes, healthy, pop, sites
@@ -95,3 +96,12 @@ async def test_where_finds_every_generation_by_the_plain_key(network):
     await eventually(lambda: shop.redis.zcard(keys.LATER), equals=0)
     await asyncio.sleep(5)  # until the journal is written
     assert uid.encode() in (await where(hq, "shop")).out
+
+
+@story
+async def test_the_status_page_finds_a_message_by_its_key(network):
+    for site in await schedule_old(network):
+        source = GatewaySource(None, site.config.redis).source()
+        (found,) = await source.find("k")
+        assert (await source.find(found["uid"]))[0]["uid"] == found["uid"]
+        assert await source.find("other") == []
