@@ -26,7 +26,8 @@ TESTED = {
     "relay/monitoring/problems.py": {"rmb-relay federation retry": _NETWORK},
     "relay/network/foreign_entries.py": {"rmb-relay history --acknowledge": _NETWORK},
     "relay/network/partners/status.py": {
-        "rmb-relay federation": _PARTNERS,
+        "rmb-relay federation resume": _PARTNERS,
+        "rmb-relay federation retry": _PARTNERS,
         "rmb-relay partner end": _PARTNERS,
         "rmb-relay partner unshare": _PARTNERS,
     },

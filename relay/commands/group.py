@@ -37,7 +37,7 @@ A group exists while a site is in it. Rules at the sites refer to it as @shops.
 
 _HELP = {
     "add": "put sites into a group, which is created if necessary",
-    "remove": "take sites out of a group",
+    "remove": "take sites out of a group; this ends a share through that group, and fails its waiting messages",
     "list": "list the groups with their sizes; `rmb-relay sites --group` lists all sites of one",
 }
 

@@ -41,7 +41,9 @@ def check_partner_address(name: str, address: IPv4Address | IPv6Address, *, is_p
     if address.is_link_local or address.is_multicast or address.is_unspecified or address in _METADATA:
         raise AddressForbidden(f"{name} is at an address that no relay may have")
     if not (address.is_global or is_private):
-        raise AddressForbidden(f"{name} is at an address that is not public, and --private was not given")
+        raise AddressForbidden(
+            f"{name} is at an address that is not public: both `partner invite` and `partner join` need --private"
+        )
 
 
 def check_partner_host(name: str, *, is_private: bool) -> None:

@@ -17,7 +17,7 @@ from aiohttp.client_proto import ResponseHandler
 
 from relay.directory.addresses import AddressForbidden, effective_address
 from relay.federation.resolver import CheckedResolver
-from rmb_peer.runtime.network.failures import why_unreachable
+from rmb_peer.runtime.network.failures import RELAY_ADVICE, why_unreachable
 from rmb_peer.runtime.network.proxies import ProxyFailed, proxy_for
 from rmb_peer.transport.client_socket import ClientSocket
 from rmb_peer.transport.proxy import connect_through
@@ -122,7 +122,7 @@ def _failure(errors: list[BaseException | None]) -> BaseException:
     """Combine the routes' errors. A certificate seen through the proxy may be the proxy's, so it is only quoted."""
     if isinstance(errors[0], AddressForbidden | ssl.SSLError):
         return errors[0]
-    reasons = ("no connection in time" if error is None else why_unreachable(error) for error in errors)
+    reasons = ("no connection in time" if error is None else why_unreachable(error, RELAY_ADVICE) for error in errors)
     failure = ProxyFailed(text := "; through the proxy: ".join(reasons))
     failure.strerror = text  # aiohttp shows only this
     failure.__cause__ = errors[-1]  # a rejected certificate makes the caller ask for the relay's new pin

@@ -134,7 +134,7 @@ class NetworkMonitor:
             tables=(
                 _relays(status),
                 *([_partners(status)] if status.partners else []),
-                *view.tables,
+                *(_with_partner_names(table, status) for table in view.tables),
                 _changes(changes),
             ),
         )
@@ -172,6 +172,17 @@ def _relay_tone(relay: ListedRelay, now_s: float) -> Tone:
     if relay.state is None:
         return ""
     return "good" if relay.state.is_current(now_s) else "bad" if relay.is_out_of_contact(now_s) else "wait"
+
+
+def _with_partner_names(table: Table, status: NetworkStatus) -> Table:
+    """Name each outbox in a table after its partner and relay. Its own name consists of their keys."""
+    names = {
+        outbox.name: f"partner {one.partner.name} ({outbox.relay})"
+        for one in status.partners
+        for outbox in one.outboxes
+    }
+    rows = tuple(tuple(replace(cell, text=names.get(cell.text, cell.text)) for cell in row) for row in table.rows)
+    return replace(table, rows=rows)
 
 
 def _partners(status: NetworkStatus) -> Table:

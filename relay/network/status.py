@@ -19,8 +19,8 @@ from rmb_peer.protocol.directory.facts import Site, fact_of
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE, Keys
 from rmb_peer.protocol.directory.state import Directory
 
-_PARTNER_OUTAGES = ("partner_down", "partner_one_way", "partner_outbox_stuck")
-"""These wake somebody, so other problems must not push them off the list."""
+_PARTNER_RANKS = {"partner_one_way": 0, "partner_outbox_stuck": 0, "partner_down": 1}
+"""The order of the list. The first two wake somebody, so other problems must not push them off it."""
 
 DROPPED_SHOWN = 3
 """Number of dropped changes that a problem names."""
@@ -151,7 +151,7 @@ class NetworkStatus:
                 f"Run `rmb-relay remove {twin_id}`, or `rmb-relay twins resume {twin_id}` if it is the replacement",
             )
         of_partners = [one for partner in self.partners for one in partner.notices(self.now_s)]
-        of_partners.sort(key=lambda one: one.problem.code not in _PARTNER_OUTAGES)
+        of_partners.sort(key=lambda one: _PARTNER_RANKS.get(one.problem.code, len(_PARTNER_RANKS)))
         yield from of_partners[:PARTNER_PROBLEMS_SHOWN]
         if (left := len(of_partners) - PARTNER_PROBLEMS_SHOWN) > 0:
             cause = f"Partners have {left} more problems, which `rmb-relay partner list` shows"

@@ -408,5 +408,8 @@ class PeerSideFailure(PeerError):
 
 
 def root_reason(error: RmbError) -> str:
-    """Return why a message was not sent, for the operator. An offline site's missing prekey is only a consequence."""
-    return OFFLINE if isinstance(error, CannotEncrypt) and error.cause is Cause.OFFLINE else str(error)
+    """Return why a message was not sent, for the operator.
+
+    An offline site's missing prekey is only a consequence, and so is the "permanent" rejection by its relay.
+    """
+    return OFFLINE if error.cause is Cause.OFFLINE else str(error)

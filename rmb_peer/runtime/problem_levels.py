@@ -12,6 +12,7 @@ ERRORS_THAT_CAN_WAIT = frozenset(
         *("connections_dropping", "connections_without_socket", "dead_letters_near_limit"),
         *("deny_group_unknown", "directory_key_replaced", "directory_overdue", "disk_not_persistent", "name_ignored"),
         *("network_changes_dropped", "network_primary_silent", "network_relay_silent", "partner_data_unused"),
+        "partner_down",
         *("partner_export_limit", "partner_ids_used_here", "partner_ids_used_there", "partner_import_limit"),
         *("partner_may_resume", "partner_more_problems", "partner_outdated", "process_down", "registry_copy_failing"),
         *("registry_unavailable", "reload_rejected", "standby_blocked", "standby_not_ready", "standby_unreliable"),

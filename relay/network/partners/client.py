@@ -21,7 +21,7 @@ from rmb_peer.registry.read_limits import PageBudget, parse_body, read_body
 from rmb_peer.registry.session import new_socket
 from rmb_peer.registry.urls import http_of_relay, parse_registry_url
 from rmb_peer.runtime.display.error_text import without_wire_prefix
-from rmb_peer.runtime.network.failures import why_unreachable
+from rmb_peer.runtime.network.failures import RELAY_ADVICE, why_unreachable
 from rmb_peer.runtime.network.relay_trust import mismatch_behind, pinned_context
 
 _address_of = lru_cache(maxsize=4 * PARTNERS_MAX)(PartnerAddress)
@@ -91,7 +91,9 @@ class PartnerClient:
         except TimeoutError:
             raise RegistryUnavailable(f"{relay.name} did not respond in time") from None
         except (aiohttp.ClientError, OSError, UnicodeError) as error:
-            reason = "its TLS key is not the pinned one" if mismatch_behind(error) else why_unreachable(error)
+            reason = (
+                "its TLS key is not the pinned one" if mismatch_behind(error) else why_unreachable(error, RELAY_ADVICE)
+            )
             raise RegistryUnavailable(f"{relay.name} cannot be reached: {reason}") from None
         return Reply(response.status, parse_body(received, relay.name)), len(received)
 

@@ -52,6 +52,10 @@ class Outbox(NamedTuple):
     view: OutboxView
     health: RelayHealth
 
+    def has_failed_since(self, since_s: float) -> bool:
+        """Return whether a message could not be sent after this Unix time, and none was sent since."""
+        return self.health.failures > 0 and self.health.failed_at_s > since_s
+
     @property
     def is_stuck(self) -> bool:
         """Whether it has messages, and is paused or its last attempt failed."""
@@ -161,8 +165,8 @@ class PartnerStatus:
             yield notice(
                 "partner_down",
                 f"No contact with the partner {name}, so its changes do not arrive here",
-                "If neither network has a relay left at an address that the other knows, run "
-                f"`rmb-relay partner end {name}`. Its operator ends it too, and then you invite, join and share again",
+                f"This ends by itself when a relay of {name} is back, and durable messages wait until then. "
+                f"If it lasts, ask the operator of {name} about its relays and their certificates",
                 detail=f"Last error: {_quoted(state.error)}" if state.error else "Check that this relay is running",
             )
         if self.link(now_s) == "one-way":
@@ -180,20 +184,31 @@ class PartnerStatus:
                 "ask its operator to upgrade",
                 joint=": ",
             )
-        for outbox in (outbox for outbox in self.outboxes if outbox.is_stuck):
-            action = "resume" if outbox.view.orders.paused else "retry"
-            yield notice(
-                "partner_outbox_stuck",
-                f"{outbox.view.count} messages wait for a relay of {name}",
-                f"To send them now, run `rmb-relay federation {action} {outbox.name}`",
-                detail=f"{outbox.relay}: {'paused' if action == 'resume' else _quoted(outbox.health.error)}",
-            )
+        yield from self._outbox_notices(now_s)
         if self.link(now_s) == "up" and (oldest_s := self.oldest_s(now_s) or 0) >= LATE_S:
             advice = f"Send less, or ask its operator to raise {PARTNER_RATE}"
             if "out" not in self.throttled(now_s):
                 advice = f"The link or a receiver is too slow, or the partner's {PARTNER_RATE} is too low"
             cause = f"{self.waiting} messages wait for {name}, the oldest for {span_text(oldest_s)}"
             yield notice("partner_outbox_late", cause, advice, severity=Severity.WARNING)
+
+    def _outbox_notices(self, now_s: float) -> Iterator[Notice]:
+        """Yield the stuck outboxes. During an outage, one whose messages have expired counts too."""
+        name = self.partner.name
+        wait = f"This ends by itself when that relay accepts messages again. If it lasts, ask the operator of {name}"
+        stuck = [outbox for outbox in self.outboxes if outbox.is_stuck]
+        for outbox in stuck:
+            cause = f"{outbox.view.count} messages wait for a relay of {name}"
+            remedy = f"{wait}. To send them now, run `rmb-relay federation retry {outbox.name}`"
+            detail = _quoted(outbox.health.error)
+            if outbox.view.orders.paused:
+                remedy = f"To send them now, run `rmb-relay federation resume {outbox.name}`"
+                detail = "paused"
+            yield notice("partner_outbox_stuck", cause, remedy, detail=f"{outbox.relay}: {detail}")
+        failed = next((one for one in self.outboxes if one.has_failed_since(self.state.contact_s)), None)
+        if failed is not None and not stuck and self.link(now_s) == "down":
+            cause = f"Messages for {name} could not be sent during its outage"
+            yield notice("partner_outbox_stuck", cause, wait, detail=f"{failed.relay}: {_quoted(failed.health.error)}")
 
     def _sharing_notices(self) -> Iterator[Notice]:
         name = self.partner.name
@@ -312,7 +327,9 @@ async def read_partners(store: Store, partners: Partners, now_s: float) -> list[
     if not partners.known:
         return []
     states = await LinkStates(store).read()
-    views = await _outboxes(store)
+    silent = [key for key, state in states.items() if state.contact_s <= now_s - CONTACT_S_MAX]
+    idle = [outbox_name(relay) for key in silent for relay in partners.relays.get(key, {}).values()]
+    views = await _outboxes(store, idle)
     return [
         _status(partners, one, states.get(one.key), views.get(outbox_suffix(one.key), {}), now_s)
         if one.is_active
@@ -321,12 +338,12 @@ async def read_partners(store: Store, partners: Partners, now_s: float) -> list[
     ]
 
 
-async def _outboxes(store: Store) -> dict[str, dict[str, OutboxView]]:
-    """Return the outboxes for partners, by `outbox_suffix` and name."""
+async def _outboxes(store: Store, idle: Iterable[str]) -> dict[str, dict[str, OutboxView]]:
+    """Return the outboxes for partners, by `outbox_suffix` and name. Those in `idle` may no longer be listed."""
     outboxes = Outboxes(store, process="status", entries_max=0, bytes_max=0)
     found: defaultdict[str, dict[str, OutboxView]] = defaultdict(dict)
     try:
-        names = [name for name in await outboxes.names() if name.endswith(outbox_suffix(b""))]
+        names = sorted(name for name in {*await outboxes.names(), *idle} if name.endswith(outbox_suffix(b"")))
         for name, view in zip(names, await outboxes.look(names), strict=True):
             found[name.partition(".")[2]][name] = view
     except OutboxFailed as error:

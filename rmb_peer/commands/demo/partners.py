@@ -122,7 +122,14 @@ async def _start_gateway(
     stack: AsyncExitStack, network: Network, folder: Path, side: _Side, site: dict[str, Any], pages: bool
 ) -> None:
     name = f"gateway-{side.letter}"
-    flags = ["--config", site["config"], "--http", "0", *LOG_FLAGS, *(["--allow", _RULE] if side is _B else [])]
+    flags = [
+        "--config",
+        site["config"],
+        "--http",
+        "0",
+        *LOG_FLAGS,
+        *(["--allow", _RULE, "--own-sites", "allow"] if side is _B else []),
+    ]
     gateway = await network.add(stack, name, ["rmb_peer", *flags], folder)
     await gateway.until("now connected", READY_S_MAX)
     if pages:

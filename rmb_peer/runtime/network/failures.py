@@ -26,8 +26,17 @@ def unexpected(error: Exception) -> str:
     return f"unexpected {type(error).__name__}{place}: {str(error)[:200]!r}"
 
 
-def why_unreachable(error: BaseException) -> str:
-    """Describe a connection error; mention the local clock if a certificate is expired or not yet valid."""
+_SITE_ADVICE = "set relay-pin, or ca-file for a private CA. `rmb-peer join INVITATION` sets the pin"
+
+RELAY_ADVICE = "for a private CA, name its certificate file in SSL_CERT_FILE, for this command and the running relay"
+"""What a relay's operator can do about an unknown CA."""
+
+
+def why_unreachable(error: BaseException, advice: str = _SITE_ADVICE) -> str:
+    """Describe a connection error; mention the local clock if a certificate is expired or not yet valid.
+
+    `advice` says how to trust an unknown CA.
+    """
     cause: BaseException | None = error
     while cause is not None and not hasattr(cause, "verify_code"):  # aiohttp's wrapper exception has no `verify_code`
         cause = cause.__cause__
@@ -36,7 +45,7 @@ def why_unreachable(error: BaseException) -> str:
         return f"its certificate {wrong}, or this machine has a wrong clock: it says {now:%Y-%m-%d %H:%M} UTC"
     text = _TLS_CONTEXT.sub("", str(error))
     if isinstance(cause, ssl.SSLCertVerificationError) and cause.verify_code in _UNKNOWN_AUTHORITY:
-        return f"{text}; set relay-pin, or ca-file for a private CA. `rmb-peer join INVITATION` sets the pin"
+        return f"{text}; {advice}"
     return _system_reason(error) or text or type(error).__name__
 
 

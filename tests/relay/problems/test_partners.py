@@ -1,12 +1,16 @@
 """Problems of partnerships come and go."""
 
 import asyncio
+import json
 
+import aiohttp
 import pytest
 
+from relay.federation.outbound.sender_pool import IDLE_S
 from relay.network.status import PARTNER_PROBLEMS_SHOWN
 from rmb_peer.protocol.directory.facts import Membership, Site
 from rmb_peer.protocol.directory.partner_facts import SHARED_MAX
+from rmb_peer.runtime.problem_levels import wakes
 from tests.support.directory import key_of
 from tests.support.named_network import named_relay
 from tests.support.offers import offered
@@ -35,6 +39,7 @@ async def test_a_partner_stops_throttles_and_cannot_be_reached(network):
 
     await globex.stop()
     await acme.shows("partner_down")
+    assert "rmb-relay" not in await acme.remedies()
     async with acme.now.client(shop) as client:
         await send(client, request(shop.id, plant.id))
         await acme.shows("partner_down", "partner_outbox_stuck")
@@ -125,8 +130,33 @@ async def test_more_partners_stop_than_the_status_lists(network):
         await partner.server.kill()
     listed = ["partner_down"] * PARTNER_PROBLEMS_SHOWN
     await acme.shows(*listed, "partner_more_problems")
-    await acme.paste("rmb-relay partner end")
+    await acme.run("partner end partner-0")
     await acme.shows(*listed)
+
+
+@story
+async def test_an_outage_wakes_from_its_first_message_until_it_ends(network):
+    acme, globex = await partners(network)
+    await share(acme.now, globex.now, shop := await acme.now.join("shop"))
+    await share(globex.now, acme.now, plant := await globex.now.join("plant"))
+    await globex.stop()
+    await acme.shows("partner_down")
+    assert not wakes("partner_down", "error")
+    async with acme.now.client(shop) as client:
+        await send(client, request(shop.id, plant.id))
+        await acme.shows("partner_down", "partner_outbox_stuck")
+        async with aiohttp.request("GET", f"http://{acme.now.app.admin_address}/page/events") as response:
+            tables = json.loads((await response.content.readline()).removeprefix(b"data: "))["tables"]
+        (queues,) = (table for table in tables if table["title"] == "Queues for other relays")
+        assert queues["rows"][0][0]["text"].startswith("partner globex (")
+    await asyncio.sleep(IDLE_S + 300)
+    _, listed, _ = await acme.now.command("partner", "list", "--json")
+    assert json.loads(listed)[0]["waiting"] == 0
+    await acme.shows("partner_down", "partner_outbox_stuck")
+    await globex.start()
+    await acme.is_healthy()
+    await globex.stop()
+    await acme.shows("partner_down")
 
 
 @story
