@@ -1,5 +1,8 @@
 """What one local program can tell its gateway about the services of another."""
 
+import json
+from types import SimpleNamespace
+
 import pytest
 
 from rmb_peer.connections.core import frames
@@ -7,7 +10,9 @@ from rmb_peer.connections.core.frames import NO_END, Kind
 from rmb_peer.gateway.configuration import tunnels
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.configuration.live_rules import LiveRules
+from rmb_peer.gateway.monitoring.command_calls import CommandCalls
 from rmb_peer.gateway.receiving import incoming_openings
+from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.queues.leasing.leases import LeaseList
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.runtime.configuration.reloads import Reloads
@@ -49,3 +54,29 @@ def test_applications_leave_room_for_the_reports_of_the_gateways_login():
     assert "further reports are ignored" in str(side.status()["problems"])
     side.on_report("0", b"")
     assert side.status()["problems"] == []
+
+
+@pytest.mark.parametrize(("code", "is_failing"), [(None, False), (400, True), (429, True), (501, True), (504, True)])
+async def test_failed_openings_are_reported_until_one_is_accepted(code, is_failing):
+    now_s = 1000.0
+    calls = CommandCalls(lambda: now_s)
+    end = NO_END._replace(uid=frames.worker_id(b"own"), command="db")
+    async with scripted_relay() as relay, running_endpoint(MemoryRegistry(), relay.url) as endpoint:
+        openings = incoming_openings.IncomingOpenings(endpoint, SimpleNamespace(note=lambda *_, **__: None), calls)
+        sent = []
+        openings.from_program("program", lambda head, _: sent.append(head), Kind.ACCEPTS, end, memoryview(b"own"))
+
+        def open_with(code):
+            nonlocal now_s
+            now_s += 31
+            request = Envelope(uid=str(now_s), expiration=30, source={"twin": 7}, request={"command": "db"})
+            openings.hand_over(request, b"{}")
+            error = code and {"code": code, "message": "no"}
+            response = {"ver": 1, "ref": request.uid, "dst": "7", "dat": "", "shm": "", "now": 0, "err": error}
+            asked = frames.parse_message(memoryview(sent.pop()))[1]
+            openings.from_program("program", None, Kind.RESPONSE, asked, memoryview(json.dumps(response).encode()))
+            return [problem.subject for problem in calls.problems()]
+
+        assert [open_with(501) for _ in range(3)] == [[], [], []]
+        assert [open_with(502) for _ in range(3)] == [[], [], ["db"]]
+        assert open_with(code) == ["db"] * is_failing

@@ -15,10 +15,12 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
+from rmb_peer.gateway.monitoring.command_calls import NOT_TAKEN, CommandCalls, failure_of
 from rmb_peer.protocol.envelope import NEED_WORKER, Envelope
 from rmb_peer.protocol.errors import NoRoom
 from rmb_peer.queues.codec.messages import MalformedMessage, parse_response
 from rmb_peer.queues.leasing.leases import LeaseList
+from rmb_peer.queues.lists.cancel_search import mark_of
 from rmb_peer.queues.lists.no_worker import NO_WORKER, NO_WORKER_TEXT
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.persistent_cache import Call
@@ -38,6 +40,9 @@ LOOK_EVERY_S = 2.0
 """Minimum seconds between two looks for the workers that only Redis reaches."""
 
 _STOPPED = 503, "the service or its gateway has stopped: try again; the request was not run"
+
+_UNSUPPORTED = 501
+"""A service's code for an opening that the caller should repeat as an ordinary request."""
 
 
 class _Opening(NamedTuple):
@@ -62,10 +67,16 @@ def is_opening(arrival: Arrival) -> bool:
     return has_schema and not request.stream and arrival.size_bytes <= OPENING_BYTES_MAX
 
 
+def _mark(request: Envelope) -> str:
+    return mark_of(str(request.source.twin), request.uid)
+
+
 class IncomingOpenings:
     """The services on the socket, by their worker id and command. `Inbound` has checked what it passes here."""
 
-    def __init__(self, endpoint: Endpoint, journal: Journal) -> None:
+    def __init__(self, endpoint: Endpoint, journal: Journal, calls: CommandCalls | None = None) -> None:
+        """`calls` gets the result of each opening."""
+        self._calls = calls or CommandCalls(time.time)
         self._endpoint = endpoint
         self._journal = journal
         self._services: dict[tuple[str, str], _Service] = {}
@@ -126,10 +137,13 @@ class IncomingOpenings:
         twin = request.source.twin
         command = request.request.command
         now_s = time.monotonic()
+        self._calls.began(command, _mark(request), request.expiration)
         if not (takers := self._takers(command)):
+            self._calls.ended(_mark(request), NOT_TAKEN)
             self._endpoint.refuse(ErrorAnswer(NO_WORKER, NO_WORKER_TEXT.format(command)), request)
             return
         if not self._limit.enter(len(entry), sender=twin):
+            self._calls.cancelled(_mark(request))
             self._endpoint.refuse(NoRoom(twin), request)
             return
         service, id_, since_s = self._latest.get((twin, command)) or (takers[0], b"", 0)
@@ -166,7 +180,7 @@ class IncomingOpenings:
                 del self._services[key]
                 self._stopped.put(key, True)
                 for id_ in list(service.unanswered):
-                    self._endpoint.refuse(ErrorAnswer(*_STOPPED), self._take_back(service, id_).request)
+                    self._reject(self._take_back(service, id_).request, *_STOPPED)
 
     def _takers(self, command: str) -> list[_Service]:
         return [
@@ -186,10 +200,19 @@ class IncomingOpenings:
         try:
             response = parse_response(entry)
         except MalformedMessage:
-            self._endpoint.refuse(ErrorAnswer(502, "the service could not read the request"), request)
+            self._reject(request, 502, "the service could not read the request")
             return
         if response.error is not None:
-            self._endpoint.refuse(ErrorAnswer(*response.error), request)
+            self._reject(request, *response.error)
         else:
+            self._calls.ended(_mark(request), None, by_worker=True)
             self._journal.note(request.uid, "reply-taken", twin=request.source.twin)
             self._endpoint.respond(Answer(response.payload, response.schema), request)
+
+    def _reject(self, request: Envelope, code: int, text: str) -> None:
+        """Pass on a service's error. One about the opening itself, such as 429, says nothing about the server."""
+        if code != _UNSUPPORTED and (failure := failure_of(code)):
+            self._calls.ended(_mark(request), failure, by_worker=True)
+        else:
+            self._calls.cancelled(_mark(request))
+        self._endpoint.refuse(ErrorAnswer(code, text), request)
