@@ -38,6 +38,7 @@ from rmb_peer.store.errors import cannot_save
 from rmb_peer.store.full import Call, call_despite_full
 from rmb_peer.store.heartbeats import Renewal
 from rmb_peer.store.library import AWAY
+from rmb_peer.streaming.wire import NO_ROUTE
 
 ADVERT_EVERY_S = 5.0
 ADVERT_TTL_S = 30
@@ -87,7 +88,8 @@ class Listener:
         """Return the gateway's status of connections. Drops are dated by the first call that sees them."""
         programs = self._switch.programs()
         now_s = time.monotonic()
-        if (dropped := self._switch.counts[DROPPED] + self._switch.counts["frame not sent"]) > self._dropped:
+        counts = self._switch.counts
+        if (dropped := counts[DROPPED] + counts["frame not sent"] - counts[NO_ROUTE]) > self._dropped:
             self._dropped = dropped
             self._dropped_s = now_s
         return {

@@ -13,8 +13,9 @@ from rmb_peer.endpoint.large import DecodedPayload
 from rmb_peer.endpoint.sender import Draft
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.bounded_parser import BoundedParser
+from rmb_peer.protocol.causes import Cause
 from rmb_peer.protocol.envelope import FAIL_FAST, Envelope
-from rmb_peer.protocol.errors import RmbError
+from rmb_peer.protocol.errors import RequestExpired, RmbError
 from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
 from rmb_peer.protocol.names import STREAM_UID_PREFIX
 from rmb_peer.protocol.pb.stream_pb2 import StreamFrame
@@ -32,6 +33,9 @@ SMALL_UNSENT_BYTES_MAX = 4 * 2**20
 
 FRAME_PARTS_MAX = 2 * WINDOW_PARTS
 """Maximum number of parts in a received frame. A sender's credit ends well before."""
+
+NO_ROUTE = "frame without route"
+"""The label for those of the unsent frames whose destination was offline, or that expired in the wait for a relay."""
 
 _FRAMES = BoundedParser(StreamFrame, fields_max=16_384)
 _ACK_TAG = StreamFrame(ack={}).SerializeToString()[:1]
@@ -112,6 +116,8 @@ class Wire:
 
     def _failed(self, done: Done, error: RmbError) -> None:
         self.counts["frame not sent"] += 1
+        if error.cause in (Cause.OFFLINE, Cause.EXPIRED) or error.code == RequestExpired.code:
+            self.counts[NO_ROUTE] += 1
         done(error)
 
 

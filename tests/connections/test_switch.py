@@ -1,10 +1,15 @@
 """Only the gateway of a connection's twin can put frames into it, and only while it is allowed."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
+from redis.asyncio import Redis
 
 from rmb_peer.connections.core.frames import Side, is_reset
+from rmb_peer.connections.listener import Listener
+from rmb_peer.protocol.causes import OFFLINE
+from rmb_peer.protocol.errors import RefusedByRelay, RequestExpired
 from rmb_peer.registry.exclusions import Exclusion
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.connections.test_guards import FRAME, Local
@@ -58,3 +63,16 @@ async def test_an_open_connection_is_reset_when_access_ends(change):
             (b.gate.rules_changed if change == "rules" else caller.send)()
         assert [is_reset(frame) for frame in await until(lambda: service.frames)] == [True]
         assert (service.switch.programs(), service.switch.counts["denied"]) == ([], 1)
+
+
+@pytest.mark.parametrize(
+    ("error", "is_dropping"),
+    [(RefusedByRelay(0, OFFLINE), False), (RequestExpired("expired"), False), (RefusedByRelay(0, "too fast"), True)],
+)
+async def test_an_offline_site_is_no_local_overload(error, is_dropping, monkeypatch):
+    async with scripted_relay() as relay, running_endpoint(MemoryRegistry(), relay.url) as endpoint, Redis() as unused:
+        monkeypatch.setattr(endpoint, "send", lambda draft: draft.failed(error))
+        local = Local(endpoint, Side.CALLER, SimpleNamespace(who=SimpleNamespace(twin_id=99)))
+        local.send()
+        assert local.switch.counts["frame not sent"] == 1
+        assert Listener(local.switch, unused, on_report=print).status()["is_dropping"] is is_dropping
