@@ -5,7 +5,7 @@ import pytest
 from rmb_peer.cli import main
 from rmb_peer.commands import forward, proxy, serve
 from rmb_peer.commands.joining.toml_edit import with_settings
-from rmb_peer.commands.tunnelling.entries import read_entries
+from rmb_peer.commands.tunnelling.entries import outline_of, read_entries
 from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.protocol.errors import BadRequest
 from tests.support.ports import CLOSED
@@ -162,3 +162,11 @@ async def test_only_proxy_waits_for_a_service_by_default(file, key, waits):
     first.redis = second.redis = f"redis://127.0.0.1:{CLOSED}"
     both = forward.make_forwarder(first, [])._connections, proxy.make_proxy(second, None)._services.connections
     assert [one.tags for one in both] == ["fail-fast" if wait else "fail-fast,need-worker" for wait in waits]
+
+
+def test_the_gateway_checks_the_site_of_a_proxy_too(file):
+    tables = [
+        f"[[proxy]]\nlisten = {port}\n{to}\n" for port, to in enumerate(('to = "shopp/web"', 'to = "7/web"', ""), 1)
+    ]
+    file.write_text("".join(tables))
+    assert outline_of(read_entries(file)).sites == ("shopp",)
