@@ -77,6 +77,7 @@ _OF_LOCAL_GATEWAY: _Sentences = (
     (502, "this site's gateway has stopped: try again; the request was not run", Cause.NOT_STARTED),
     (None, f"(remote relay rejected permanently: )?{OFFLINE}", Cause.OFFLINE),
     (None, ".*(message|request)( has)? expired.*", Cause.EXPIRED),  # other implementations use other codes
+    (500, r"(other: )?\S+ was (last listed as )?twin \d+ \(fingerprint .*", Cause.REJECTED),  # a name in conflict
     (400, ".*", Cause.REJECTED),
     (413, ".*", Cause.REJECTED),
 )

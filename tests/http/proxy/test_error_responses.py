@@ -1,10 +1,12 @@
 """The HTTP status for each failed call."""
 
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
 from rmb_peer.http.proxy.errors import failed_call, failed_connection
+from rmb_peer.registry.name_pins import NamePin, NamePins
 from rmb_peer.sdk.errors import NotTaken, call_error
 
 
@@ -85,3 +87,11 @@ def test_the_words_of_a_service_decide_nothing(code, text):
         error, neutral = fail(text), fail("NEUTRAL")
         assert (error.status, error.headers()) == (neutral.status, neutral.headers())
         assert error.text == neutral.text.replace("NEUTRAL", text)
+
+
+@pytest.mark.parametrize("now", [7, 8])
+def test_a_name_in_conflict_has_sent_nothing(now):
+    pins = SimpleNamespace(_how_to_accept=lambda _: "accept it")
+    conflict = NamePins.conflict_error(pins, "shop", NamePin(7, bytes(32)), NamePin(now, bytes(32)))
+    error = failed_call(call_error("", conflict.code, str(conflict), None, 0))
+    assert "may have run" not in error.text and "X-Should-Retry" not in error.headers()
