@@ -49,7 +49,7 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             yield Problem("publication_failing", Severity.ERROR, cause, f"check the publication {_name(entry)}")
         for reader in entry.get("durable", {}).get("absent_readers", ()):
             cause = f"messages on {_name(entry)} wait for {peer_name(reader)}, which is not reading them"
-            remedy = "start its bridge, or remove it from `readers`"
+            remedy = "this ends by itself when that site reads again; if it lasts, ask its operator to start its bridge"
             yield Problem("reader_absent", Severity.WARNING, cause, remedy, peer_name(reader))
         for name in entry.get("durable", {}).get("unused_consumers", ()):
             cause = f"stream {entry['stream']} grows, because no bridge reads its consumer {name}"
@@ -63,7 +63,7 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             remedy = "give it `discard: new` and a `max_bytes` below the account's limit, or set `redis`"
             yield Problem("queue_unlimited", Severity.WARNING, cause, remedy)
     for cause in _distinct(status, "waiting"):
-        remedy = "start or add workers, or raise the queue's limit"
+        remedy = "this ends by itself as workers take jobs; if it lasts, ask their operator to start or add workers"
         yield Problem("jobs_waiting", Severity.WARNING, f"jobs wait at their source: {cause}", remedy)
     for name in _distinct(status, "stuck_queues"):
         cause = f"the queue {name} is full, and has had no room for the bridge's jobs for an hour"
@@ -78,7 +78,10 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
         yield Problem("target_too_small", Severity.WARNING, cause, remedy)
     for entry in (*status["subscribed"], *status["buckets"]["subscribed"]):
         if isinstance(cause := entry["last_error"], Absence):
-            remedy = f"unless it is off on purpose, start the bridge that publishes {_name(entry)}"
+            remedy = (
+                "this ends by itself when that site is back; unless it is off on purpose, "
+                f"ask its operator to start the bridge that publishes {_name(entry)}"
+            )
             yield Problem("publisher_absent", Severity.WARNING, cause, remedy, str(entry["source"]))
         elif cause:
             remedy = f"check the subscription {_name(entry)} of {entry['source']}"

@@ -15,12 +15,14 @@ from rmb_peer.bridges.core.headers import serialize
 from rmb_peer.bridges.messages import subscriber, target_sizes
 from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.messages.sources import LOOPS
+from rmb_peer.bridges.messages.stream_copy import StreamCopy
 from rmb_peer.bridges.messages.streams import Streams
 from rmb_peer.bridges.nats import queue_room
 from rmb_peer.bridges.nats import target as target_module
 from rmb_peer.bridges.nats.stamps import message_at
 from rmb_peer.bridges.nats.target import MustWait, NotStored, Target
 from rmb_peer.bridges.problems import state_problems
+from rmb_peer.commands.bridge.status import blocked_text
 from tests.bridges.nats.test_target import nats as nats
 from tests.bridges.nats.test_target import signed, store
 from tests.bridges.test_packed_streams import response
@@ -343,3 +345,30 @@ async def test_a_missed_deletion_of_a_short_copy_is_repaired(sites):
 def test_short_headers_have_no_signature_for_a_mirror(other):
     with pytest.raises(BadSetting, match="stores no signatures"):
         settings_with({"headers": "short", **other})
+
+
+async def test_a_job_that_waits_for_room_never_counts_as_blocked(sites, monkeypatch):
+    blocked = []
+    save = StreamCopy.save
+
+    async def note(copy):
+        blocked.append(copy.blocked)
+        await save(copy)
+
+    monkeypatch.setattr(StreamCopy, "save", note)
+    await sites.offer(["s.a"] * 4)
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", max_msgs=2)
+    async with sites.following({}):
+        await until(lambda: list(sites.problems()), equals=["jobs_waiting"])
+    assert set(blocked) == {None}
+
+
+@pytest.mark.parametrize(
+    ("limit", "is_offered"), [({"max_msgs": 1}, False), ({"max_bytes": 1000}, False), ({"max_msg_size": 50}, True)]
+)
+async def test_a_skip_is_offered_only_if_waiting_cannot_help(sites, limit, is_offered):
+    await sites.offer(["s.a"] * 10)
+    await make_stream(sites.here.connection, "T", "s.>", discard="new", **limit)
+    async with sites.following({}):
+        text = blocked_text("s.>", (await until(lambda: sites.each("blocked")[0]))[0])
+    assert ("bridge skip" in text, "end by itself" in text) == (is_offered, not is_offered)

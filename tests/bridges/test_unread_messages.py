@@ -45,9 +45,12 @@ async def test_other_subjects_that_expire_are_not_skipped_but_wanted_ones_are(si
     await sites.say("a1", "a2", "a3")
     async with sites.following("s.a") as follower:
         assert await skipped_after(sites, follower, "a2", "a3") == 1
+        assert follower.copies["S"].recently_missed == 1
+    async with sites.following("s.a") as follower:
+        assert await skipped_after(sites, follower) == 1
         copy = follower.copies["S"]
         assert copy.recently_missed == 1
-        copy._missed_at_s -= 86_400
+        copy.progress.missed_at_s -= 86_400
         assert not copy.recently_missed
 
 

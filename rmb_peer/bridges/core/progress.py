@@ -153,6 +153,7 @@ class Progress:
         follows_rhio: the target has copies by rhio, and this subscription has not caught up yet.
         skipped: sequence and reason of the latest skipped records.
         skipped_total: the total number of skipped records.
+        missed, missed_at_s: how many unread messages the source may have dropped lately, and the Unix time of the last.
         rejected: sequence and timestamp of the latest records that were skipped because the target rejected them.
         is_restored: this state comes from a backup, and has not been compared with the target yet.
         repeats: when and why the bridge may last have copied messages again, since its last clean stop.
@@ -209,6 +210,8 @@ class Progress:
     kept_ns: int = 0
     searched: dict[str, int] = field(default_factory=dict)
     began_after: int = 0
+    missed: int = 0
+    missed_at_s: float = 0
 
     def to_text(self) -> str:
         """Serialize, as JSON, how far the subscription has copied the source stream.
@@ -231,6 +234,8 @@ class Progress:
             "start": self.start,
             "floor_ns": self.floor_ns,
             "began_after": self.began_after,
+            "missed": self.missed,
+            "missed_at_s": self.missed_at_s,
             "keeps_floor": self.keeps_floor,
             "repeats": self.repeats,
             "gap": self.gap,
@@ -281,6 +286,8 @@ class Progress:
             saved.get("floor_ns", 0),
             saved.get("lost", ""),
             began_after=saved.get("began_after", 0),
+            missed=saved.get("missed", 0),
+            missed_at_s=saved.get("missed_at_s", 0),
             keeps_floor=saved.get("keeps_floor", False),
             is_restored=saved.get("restored", False),
             repeats=saved.get("repeats", ""),

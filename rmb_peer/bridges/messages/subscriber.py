@@ -257,9 +257,13 @@ class Follower:
         }
 
     def blocked(self) -> list[dict[str, Any]]:
-        """Return the stream, sequence and reason of each message that blocks copying because NATS rejects it."""
+        """Return the stream, sequence and reason of each message that blocks copying because NATS rejects it.
+
+        `temporary` marks a rejection that can end by itself.
+        """
         return [
             {"stream": stream, "sequence": copy.blocked[0].sequence, "reason": copy.blocked[1]}
+            | ({"temporary": True} if copy.may_unblock else {})
             for stream, copy in self.copies.items()
             if copy.blocked is not None
         ]

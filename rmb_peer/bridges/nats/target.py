@@ -64,6 +64,9 @@ If the NATS user may not subscribe to it, the cache is refreshed only when it ex
 _OVERSIZED = (10054, 10097)
 """JetStream's error codes for a message and for headers that are too large."""
 
+_BUSY = (429, 503)
+"""JetStream's status codes for a stream that is overloaded, full or unavailable."""
+
 PUSHED_OUT_S = 3600.0
 """Seconds for which the status names a queue after the bridge has pushed a message out of it."""
 
@@ -78,15 +81,19 @@ class NotStored(Exception):
     Attributes:
         record: the affected message, if the error concerns one.
         is_oversized: the message is larger than the target accepts.
+        is_temporary: a later attempt may succeed although nobody has changed a setting.
         is_unconfirmed: the target has not responded to some message in flight, and may have stored it.
     """
 
     is_unconfirmed = False
 
-    def __init__(self, text: str, record: Record | None = None, *, is_oversized: bool = False) -> None:
+    def __init__(
+        self, text: str, record: Record | None = None, *, is_oversized: bool = False, is_temporary: bool = False
+    ) -> None:
         super().__init__(text)
         self.record = record
         self.is_oversized = is_oversized
+        self.is_temporary = is_temporary
 
     @property
     def lacks_room(self) -> bool:
@@ -317,7 +324,7 @@ class Target(TargetReader):
             if 0 < configs[name]["max_bytes"] < needed:
                 failure = _rejected(message, f"it needs {needed} bytes: raise the max_bytes of stream {name}")
             elif message.overflow == "rejected":
-                failure = _rejected(message, f"maximum {UNITS[limit]} exceeded in stream {name}")
+                failure = _rejected(message, f"maximum {UNITS[limit]} exceeded in stream {name}", is_temporary=True)
             elif message.overflow == "waits":
                 failure = MustWait(f"the queue {name} has reached its {limit}", message.record)
             else:
@@ -424,7 +431,7 @@ class Target(TargetReader):
         elif 0 < limits.message_bytes < size_bytes:
             limit = f"stream {message.stream} accepts {limits.message_bytes}: raise its max_msg_size"
         elif limits.is_full:
-            return _rejected(message, f"maximum messages exceeded in stream {message.stream}")
+            return _rejected(message, f"maximum messages exceeded in stream {message.stream}", is_temporary=True)
         else:
             return None
         return _rejected(message, f"it has {size_bytes} bytes with its headers, and {limit}", is_oversized=True)
@@ -565,27 +572,33 @@ def _result(reply: Raw, message: _Message) -> StreamPosition | NotStored | None:
     # An application that subscribes to the subject may also reply with JSON that has an `error`.
     if isinstance(error, dict) and ack.get("stream", stream) == stream and ("stream" in ack or "err_code" in error):
         return _rejected(
-            message, error.get("description", "rejected"), is_oversized=error.get("err_code") in _OVERSIZED
+            message,
+            error.get("description", "rejected"),
+            is_oversized=error.get("err_code") in _OVERSIZED,
+            is_temporary=error.get("code") in _BUSY,
         )
     if error is None and ack.get("stream") == stream and isinstance(sequence, int) and sequence > 0:
         return StreamPosition(stream, sequence)
     # Some NATS versions remember the id of a rejected message, and then report a duplicate without a sequence.
     if ack.get("stream") == stream and ack.get("duplicate"):
         advice = "wait for its duplicate_window to pass, or upgrade NATS"
-        return _rejected(message, f"stream {stream} still has the id of an attempt that it did not store: {advice}")
+        return _rejected(
+            message,
+            f"stream {stream} still has the id of an attempt that it did not store: {advice}",
+            is_temporary=True,
+        )
     return None
 
 
-def _rejected(message: _Message, why: str, *, is_oversized: bool = False) -> NotStored:
+def _rejected(message: _Message, why: str, *, is_oversized: bool = False, is_temporary: bool = False) -> NotStored:
     text = f"message {message.record.sequence} on {message.subject}: {why}"
-    return NotStored(text, message.record, is_oversized=is_oversized)
+    return NotStored(text, message.record, is_oversized=is_oversized, is_temporary=is_temporary)
 
 
 def _unconfirmed(batch: _Batch, message: _Message) -> NotStored:
     is_silent = batch.streams[message.subject].config.get("no_ack")
-    return _rejected(
-        message, "no confirmation" + (f": turn off no_ack in stream {message.stream}" if is_silent else "")
-    )
+    advice = f": turn off no_ack in stream {message.stream}" if is_silent else ""
+    return _rejected(message, f"no confirmation{advice}", is_temporary=not is_silent)
 
 
 def _no_stream(record: Record, subject: str) -> NotStored:

@@ -10,6 +10,8 @@ deletions are still counted: otherwise snapshots that share most of their conten
 
 import sqlite3
 from collections.abc import Container
+from contextlib import closing
+from itertools import islice
 
 from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.changes import GONE
@@ -18,6 +20,8 @@ from rmb_peer.bridges.objects.subscriber_db import HELD, IS_KEPT, IS_NO_MARKER, 
 from rmb_peer.bridges.objects.successors import Successors, expire_successors, find_successors, use_successors
 
 WINDOW_MINUTES = 60
+
+_COPIES = "SELECT id, key, held_root FROM objects WHERE subscription = ? AND state = ? AND held_etag IS NOT NULL"
 
 # Releases that do not know these tables ignore them, so the format version stays the same.
 _TABLES = (
@@ -122,14 +126,24 @@ class Deletions:
             self._hold(rows, 0)
         return released
 
+    def examples(self, count: int) -> list[str]:
+        """Return up to `count` keys of the deletions that `held` counts."""
+        if not self.held:
+            return []
+        with (
+            self._database.look() as rows,
+            closing(rows.execute(f"{_COPIES} ORDER BY number", (self._id, PENDING))) as found,
+        ):
+            keys = (key for _, key, _ in found if self._follows_deletion(key))
+            return list(islice(keys, min(count, self.held)))
+
     def _pending(self, rows: sqlite3.Connection, condition: str = "1") -> dict[int, bytes]:
         """Return the content hashes of the local copies whose deletion is on hold, by row id.
 
         The publisher has deleted these objects. The copies wait until the `max-delete` limit or an operator allows
         their deletion. `condition` is an SQL condition that selects among them.
         """
-        query = "SELECT id, key, held_root FROM objects WHERE subscription = ? AND state = ? AND held_etag IS NOT NULL"
-        found = rows.execute(f"{query} AND {condition}", (self._id, PENDING))
+        found = rows.execute(f"{_COPIES} AND {condition}", (self._id, PENDING))
         return {row: root for row, key, root in found if self._follows_deletion(key)}
 
     def _move(self, rows: sqlite3.Connection, old: int, new: int) -> None:

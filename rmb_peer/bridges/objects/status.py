@@ -9,7 +9,7 @@ from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.objects.audit import REPLACED
 from rmb_peer.bridges.objects.publisher import Publisher
 from rmb_peer.bridges.objects.subscriber import BucketFollower
-from rmb_peer.bridges.objects.subscriber_db import LEFT, PENDING
+from rmb_peer.bridges.objects.subscriber_db import LEFT
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.live_sets import listed
 from rmb_peer.runtime.display.printable import printable
@@ -117,13 +117,12 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
 
 
 def _problems(follower: BucketFollower, listing: Listing) -> list[dict[str, str]]:
-    held = follower.notes.examples(PENDING, EXAMPLES) if follower.deletions.held else []
     by_state = {
         "stuck": [(one.key, one.reason) for one in follower.stuck],
         "unreadable": [(one.key, one.reason) for one in listing.problems if not one.is_archived],
         "archived": [(one.key, one.reason) for one in listing.problems if one.is_archived],
         "replaced": [(key, "it has other content in the local bucket") for key in follower.audit.latest.keys[REPLACED]],
-        "deletion held": [(key, "max-delete is exceeded") for key, _ in held],
+        "deletion held": [(key, "max-delete is exceeded") for key in follower.deletions.examples(EXAMPLES)],
         "left out": follower.notes.examples(LEFT, EXAMPLES),
     }
     return [

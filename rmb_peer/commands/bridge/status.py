@@ -174,8 +174,7 @@ def _print(status: dict[str, Any], names: Mapping[int, str]) -> None:
     print_rows(head, rows)
     for one in status["subscribed"]:
         for blocked in one.get("blocked", ()):
-            where = f"{one['subject']} is blocked at {blocked['stream']}:{blocked['sequence']}"
-            print(printable(f"{where}: {blocked['reason']}; fix the cause, or run `rmb-peer bridge skip`"))
+            print(printable(blocked_text(one["subject"], blocked)))
         _print_skipped(one, names)
         for text in one.get("repeats", ()):
             print(printable(f"repeats in {one['subject']} from {source_text(one['source'], names)}: {text}"))
@@ -183,6 +182,14 @@ def _print(status: dict[str, Any], names: Mapping[int, str]) -> None:
         if name.startswith(NOT_SENT):
             print(printable(f"{count} messages {name}"))
     print_buckets(status["buckets"], names)
+
+
+def blocked_text(subject: str, blocked: Mapping[str, Any]) -> str:
+    """Describe a message that the target rejects. Discarding it is offered only if waiting cannot help."""
+    text = f"{subject} is blocked at {blocked['stream']}:{blocked['sequence']}: {blocked['reason']}"
+    if blocked.get("temporary"):
+        return f"{text}; this can end by itself, as the bridge retries; if it lasts, ask this site's NATS operator"
+    return f"{text}; fix the cause, or discard the message with `rmb-peer bridge skip`"
 
 
 def _print_skipped(subscription: dict[str, Any], names: Mapping[int, str]) -> None:

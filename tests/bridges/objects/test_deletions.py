@@ -59,6 +59,12 @@ def test_objects_that_were_never_stored_do_not_count(database):
     assert after(database, "xyz") == ("xyz", 0)
 
 
+def test_only_the_counted_deletions_are_listed(database):
+    assert after(database, "x0y1z2") == ("", 3)
+    deletions = Deletions(database, SubscribedBucket(database, AUTHOR, LIMITED).id, LIMITED)
+    assert (deletions.examples(10), deletions.examples(1)) == (["0", "1", "2"], ["0"])
+
+
 async def test_confirming_held_deletions_spares_the_kept_copies_of_another_bucket(database, tmp_path):
     after(database, "012")
     restored = BucketSubscription("other", "restored")
