@@ -15,7 +15,7 @@ from rmb_peer.gateway.receiving import incoming_openings
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.queues.leasing.leases import LeaseList
 from rmb_peer.registry.memory import MemoryRegistry
-from rmb_peer.runtime.configuration.reloads import Reloads
+from rmb_peer.runtime.configuration.reloads import Reloads, reload_problems
 from rmb_peer.runtime.tunnel_reports import Report
 from tests.support.endpoints import running_endpoint
 from tests.support.scripted_relay import scripted_relay
@@ -80,3 +80,10 @@ async def test_failed_openings_are_reported_until_one_is_accepted(code, is_faili
         assert [open_with(501) for _ in range(3)] == [[], [], []]
         assert [open_with(502) for _ in range(3)] == [[], [], ["db"]]
         assert open_with(code) == ["db"] * is_failing
+
+
+def test_a_rejected_reload_warns_of_the_next_start():
+    side = LiveRules(Reloads(GatewayConfig()), lambda: None).tunnels
+    side.on_report("own", Report("own", "", "unknown key", {}).encode())
+    advice = [side.status()["problems"][0]["advice"], reload_problems("unknown key")[0][1]]
+    assert all("fails the start" in one for one in advice)

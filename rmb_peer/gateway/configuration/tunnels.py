@@ -14,7 +14,7 @@ from rmb_peer.connections.channels import REDIS_S_MAX
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.concurrency.tasks import is_set_within
-from rmb_peer.runtime.configuration.reloads import Reloads
+from rmb_peer.runtime.configuration.reloads import RELOAD_REMEDY, Reloads
 from rmb_peer.runtime.configuration.tunnel_tables import SERVE
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.runtime.tunnel_reports import STARTING, Question, Report, Verdict
@@ -73,6 +73,12 @@ class Tunnels:
         """Return whether a process has an entry for a command, even one that only finishes its connections."""
         name = f"{SERVE} {command}"
         return any(name in report.states or name in report.finishing for report, _ in self._reports.values())
+
+    def is_down(self, command: str) -> bool:
+        """Return whether a command has a table whose entry is not running, which `status` reports as a problem."""
+        name = f"{SERVE} {command}"
+        is_running = any(not one.stopping and one.states.get(name) == "" for one, _ in self._reports.values())
+        return not is_running and name in self._reloads.config.tables.names
 
     def on_report(self, program: Hashable, data: bytes) -> None:
         """Keep a program's report; without bytes, forget it. Raise `ValueError` if it is malformed."""
@@ -143,7 +149,7 @@ class Tunnels:
             yield f"No entry is running: {NO_PROCESS}", advice
             return
         for failure in {report.failure for report in reports} - {""}:
-            yield f"`rmb-peer tunnels` has rejected the changed settings: {failure}", "correct the file, and reload it"
+            yield f"`rmb-peer tunnels` has rejected the changed settings: {failure}", RELOAD_REMEDY
         if any(report.digest != tables.digest for report in reports):
             text = (
                 "The gateway and `rmb-peer tunnels` have different tables or rules, so a caller must be allowed by both"

@@ -17,11 +17,13 @@ from rmb_peer.runtime.logs import event, get_logger
 Config = TypeVar("Config")
 Apply = Callable[[Any], None]
 
+RELOAD_REMEDY = "correct the file, and reload it; do not restart before that, because an invalid file fails the start"
+
 
 def reload_problems(failure: str) -> list[tuple[str, str]]:
     """Return a text and advice for a status, if the last reload has failed for the reason `failure`."""
     text = f"The changed settings were rejected, so the old rules still apply: {failure}"
-    return [(text, "correct the file, and reload it")] if failure else []
+    return [(text, RELOAD_REMEDY)] if failure else []
 
 
 class NeedsRestart(Exception):
