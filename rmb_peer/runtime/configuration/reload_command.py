@@ -39,7 +39,7 @@ def add_reload_flags(parser: argparse.ArgumentParser) -> None:
 def reload_program(prog: str, program: str, paths: Sequence[Path], flags: argparse.Namespace) -> int:
     """Reload each `program` that `find_sockets` selects, print the results, and return the exit code."""
     from rmb_peer.runtime.configuration.reload_socket import find_sockets, request_reload  # slow to import
-    from rmb_peer.runtime.configuration.reloads import ReloadResult
+    from rmb_peer.runtime.configuration.reloads import RELOAD_REMEDY, ReloadResult
 
     wanted = " or ".join(str(path.absolute()) for path in paths) or f"the process id {flags.pid}"
     error = (
@@ -82,5 +82,6 @@ def reload_program(prog: str, program: str, paths: Sequence[Path], flags: argpar
         if not flags.json and result.restart:
             sys.stdout.write(printable(f"restart {label} to apply: {', '.join(result.restart)}") + "\n")
     if any(result.refused for _, result in results):
+        complain(RELOAD_REMEDY)
         return EXIT_REJECTED
     return EXIT_UNCONFIRMED if any(result.unconfirmed for _, result in results) else 0
