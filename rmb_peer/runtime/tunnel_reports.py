@@ -29,7 +29,7 @@ class Outline:
         names: the names of all entries.
         allow: each served command, with who may call it. The file's groups are replaced by their members.
         digest: the same for files with the same tables and access rules; empty if there is no table.
-        sites: the site names to which the forwards lead.
+        sites: the site names to which the forwards and proxies lead.
     """
 
     names: tuple[str, ...] = ()

@@ -11,6 +11,7 @@ from rmb_peer.apps.rights import acl_rules
 from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.gateway import site_store
 from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.configuration.tunnels import Tunnels
 from rmb_peer.gateway.receiving.waiting_requests import OVERRUN_S, WaitingRequests
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys
@@ -23,6 +24,8 @@ from rmb_peer.queues.lists.quotas import WaitingLimits
 from rmb_peer.queues.lists.service_lists import ServiceLists
 from rmb_peer.queues.lists.unread import UnreadResponses
 from rmb_peer.queues.records.journal import Journal
+from rmb_peer.runtime.configuration.reloads import Reloads
+from rmb_peer.runtime.tunnel_reports import Outline, Report
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.library import open_redis
@@ -320,6 +323,22 @@ async def test_a_command_is_reported_while_its_requests_keep_expiring(site):
     assert list(site.waiting.unserved()) == ["work"]
     site.now_s += 30
     assert not list(site.waiting.unserved())
+
+
+@pytest.mark.parametrize("state", [None, "", "its port is in use"])
+async def test_a_stopped_tunnel_entry_is_the_only_problem_of_its_command(site, state):
+    tunnels = Tunnels(Reloads(GatewayConfig(tables=Outline(("serve work",)))), dict)
+    if state is not None:
+        tunnels.on_report("program", Report("load", "", "", {"serve work": state}).encode())
+    calls = site.waiting.calls
+    calls.is_entry_down = tunnels.is_down
+    calls.serves("work")
+    for life_s in range(5, 90, 20):
+        await arrive(site, f"{life_s}", life_s, tags=None)
+        await left_at(site, 1000 + life_s)
+    reported = [tunnels.status()["problems"], list(calls.problems()), list(site.waiting.unserved())]
+    assert [*map(bool, reported)] == [state != "", state == "", state == ""]
+    assert not tunnels.is_down("other")
 
 
 @pytest.mark.parametrize("age_s", [0, 60])

@@ -48,11 +48,14 @@ class CommandCalls:
     Attributes:
         unknown: called commands without own figures. The owner passes the announced ones to `serves`, and clears it.
         failing_http: the commands that `serve --http` reports as failing. The owner keeps it up to date.
+        is_entry_down: returns whether a command's tunnel entry is reported as not running. Its lack of a worker is
+            then no second problem.
     """
 
     def __init__(self, wall_clock: Callable[[], float]) -> None:
         self.unknown: Lru[str, bool] = Lru(COMMANDS_MAX)
         self.failing_http: list[str] = []
+        self.is_entry_down: Callable[[str], bool] = lambda _: False
         self._wall_clock = wall_clock
         self._served: Lru[str, _Figures] = Lru(COMMANDS_MAX)
         self._other = _Figures()
@@ -140,4 +143,5 @@ class CommandCalls:
         one.calls += 1
         one.durations.add(round(1000 * (now_s - began_s)))
         one.failures += failure is not None
-        one.add(began_s, now_s, failure)
+        if failure != NOT_TAKEN or not self.is_entry_down(command):
+            one.add(began_s, now_s, failure)

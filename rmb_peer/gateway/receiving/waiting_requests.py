@@ -305,5 +305,7 @@ class WaitingRequests:
         self.unanswered.removed(mark_of(source, uid))
         self.calls.ended(mark_of(source, uid), NOT_TAKEN)
         self._journal.note(uid, cause, source=source, list=name)
+        if self.calls.is_entry_down(command):
+            return
         first_s, last_s = self._unserved_s.get(command) or (0, 0)
         self._unserved_s.put(command, (first_s if now_s - last_s < UNSERVED_S else now_s, now_s))
