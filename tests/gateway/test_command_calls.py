@@ -168,3 +168,25 @@ def test_only_the_denied_calls_of_own_sites_count(site, in_network, guests, fail
         site.wait(SPAN_S_MIN)
         _count_denied(site.calls, gate, SimpleNamespace(peek_name=lambda _: None), request)
     assert site.failing() == failing
+
+
+def call_from(site, twin, failure):
+    site.wait(SPAN_S_MIN)
+    site.calls.began("stock", mark := f"{twin}:session {next(_MARKS)}", 20)
+    site.calls.ended(mark, failure, by_worker=True)
+    return [problem.code for problem in site.calls.problems()]
+
+
+def test_one_sites_failures_are_reported_until_that_site_succeeds(site):
+    for expected in ([], [], ["caller_failing"]):
+        call_from(site, 7, None)
+        assert call_from(site, 8, "error 500") == expected
+    assert call_from(site, 7, None) == ["caller_failing"]
+    assert call_from(site, 8, None) == []
+
+
+def test_an_outage_blames_no_caller(site):
+    for _ in range(4):
+        codes = call_from(site, 8, "error 500")
+    assert codes == ["calls_failing"]
+    assert call_from(site, 7, None) == []

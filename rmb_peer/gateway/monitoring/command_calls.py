@@ -9,9 +9,11 @@ from dataclasses import dataclass, field
 
 import orjson
 
+from rmb_peer.gateway.monitoring.caller_failures import CallerFailures
 from rmb_peer.monitoring.failure_run import FailureRun
 from rmb_peer.monitoring.histogram import Histogram
 from rmb_peer.monitoring.prometheus import family, head
+from rmb_peer.queues.lists.cancel_search import twin_of
 from rmb_peer.queues.lists.unanswered import REQUESTS_MAX
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.problems import Problem, Severity
@@ -59,7 +61,9 @@ class CommandCalls:
         self._wall_clock = wall_clock
         self._served: Lru[str, _Figures] = Lru(COMMANDS_MAX)
         self._other = _Figures()
-        self._open: dict[int, tuple[str, float, float]] = {}
+        self._callers = CallerFailures()
+        self._open: dict[int, tuple[str, int, float, float]] = {}
+        """The command, caller, arrival and deadline of each call."""
 
     def serves(self, command: str) -> None:
         """Note that a command has or had a worker."""
@@ -76,28 +80,28 @@ class CommandCalls:
         if self._served.get(command) is None:
             self.unknown.put(command, True)
         if len(self._open) < REQUESTS_MAX:
-            self._open[hash(mark)] = command, now_s, now_s + life_s  # the sender chooses the mark's length
+            self._open[hash(mark)] = command, twin_of(mark), now_s, now_s + life_s  # a mark can be long
 
     def ended(self, mark: str, failure: str | None, *, by_worker: bool = False) -> None:
         """Count a call's result. Only the first counts: a stream's first part, or a timeout before a response."""
         if call := self._open.pop(hash(mark), None):
             if by_worker:
                 self.serves(call[0])
-            self._count(call[0], call[1], failure)
+            self._count(*call[:3], failure)
 
     def cancelled(self, mark: str) -> None:
         """Forget a call, which then neither succeeds nor fails."""
         self._open.pop(hash(mark), None)
 
-    def denied(self, command: str, site: str) -> None:
-        """Count a call that the access rules have rejected."""
-        self._count(command, self._wall_clock(), f"the access rules denied it to site {site}")
+    def denied(self, command: str, site: str, twin: int = 0) -> None:
+        """Count a call that the access rules have rejected. `twin` is the site's id; 0 if unknown."""
+        self._count(command, twin, self._wall_clock(), f"the access rules denied it to site {site}")
 
     def expire(self) -> None:
         """Count the calls whose deadline has passed as failed."""
         now_s = self._wall_clock()
-        for key in [key for key, call in self._open.items() if call[2] < now_s]:
-            self._count(*self._open.pop(key)[:2], "no response came in time")
+        for key in [key for key, call in self._open.items() if call[3] < now_s]:
+            self._count(*self._open.pop(key)[:3], "no response came in time")
 
     def problems(self) -> Iterator[Problem]:
         """Yield the commands whose calls keep failing."""
@@ -110,6 +114,7 @@ class CommandCalls:
                 causes[command] = f"The last {one.in_a_row} calls of {command!r} have failed. The latest: {one.why}"
         for command, cause in causes.items():
             yield Problem("calls_failing", Severity.WARNING, cause, remedy, command)
+        yield from self._callers.problems(self._wall_clock(), causes)
 
     def metrics(self) -> list[str]:
         """Return the lines for `/metrics`."""
@@ -135,11 +140,13 @@ class CommandCalls:
         for command, fields in orjson.loads(dumped).items():
             self._served.put(command, _Figures(*fields[:4]))
 
-    def _count(self, command: str, began_s: float, failure: str | None) -> None:
+    def _count(self, command: str, twin: int, began_s: float, failure: str | None) -> None:
         now_s = self._wall_clock()
         if (one := self._served.get(command)) is None:
             one = self._other
             self.unknown.put(command, True)
+        elif twin and (failure is None or not one.in_a_row):  # in an outage, no caller is to blame
+            self._callers.add(command, twin, began_s, now_s, failure)
         one.calls += 1
         one.durations.add(round(1000 * (now_s - began_s)))
         one.failures += failure is not None

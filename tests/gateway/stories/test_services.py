@@ -178,6 +178,21 @@ async def test_every_call_fails(network):
 
 
 @story
+async def test_only_one_site_is_denied_its_calls(network):
+    hq, shop, kiosk = await sites(network, "hq", "shop", "kiosk")
+    reload(hq, allow=("shop:price", "kiosk:prices"))
+    for _ in range(3):
+        await call(shop, "hq", hq)
+        await kiosk.send("hq", "price")
+        assert (await pop(kiosk))["err"]
+        await asyncio.sleep(SPAN_S_MIN)
+    assert "denied it to site kiosk" in (await comes(hq, "caller_failing")).cause
+    reload(hq, allow=("*:price",))
+    await call(kiosk, "hq", hq)
+    await healthy(hq)
+
+
+@story
 async def test_a_destination_nears_its_quota(network):
     hq, shop = await sites(network, "hq", "shop")
     await restart(hq, waiting_bytes_max=100_000)
