@@ -191,6 +191,18 @@ class TopicStore:
         """Store the encoded state of `GapNotices`, by topic; `None` deletes the entry."""
         await self._transaction(_changes(keys.TOPIC_GAPS, changes))
 
+    async def unsent(self) -> dict[str, bytes]:
+        """Return the ids that `UnsentLetters` has stored, by topic."""
+        return await self._hash(keys.TOPIC_UNSENT)
+
+    async def keep_unsent(self, topic: str, letter_id: str) -> None:
+        """Store the id of a topic's newest unsent letter; an empty one deletes the entry."""
+        await self._transaction(_changes(keys.TOPIC_UNSENT, {topic: letter_id.encode() or None}))
+
+    async def keep_subscribers(self, changes: Mapping[str, bytes]) -> None:
+        """Store subscriptions that have changed without a request."""
+        await self._transaction(_changes(keys.TOPIC_SUBSCRIBERS, changes))
+
     async def subscribers(self) -> dict[str, bytes]:
         """Return the encoded subscriptions stored in Redis, keyed by their field in the Redis hash."""
         return await self._hash(keys.TOPIC_SUBSCRIBERS)

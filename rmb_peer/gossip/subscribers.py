@@ -56,8 +56,9 @@ class Subscriber:
         known_since_s: monotonic time at which the subscription started or was loaded from Redis.
         named: the subscription's `from`, if that has site names.
         overflows: whether the list takes no messages, because of its length or size.
-        dropped: how many messages this process has dropped for lack of room.
+        dropped: how many messages were dropped for lack of room.
         dropped_at_s: monotonic time of the latest.
+        dropped_stored: the value of `dropped` that Redis has.
         has_ended: whether the subscription has expired or was cancelled.
     """
 
@@ -75,6 +76,7 @@ class Subscriber:
     dropped: int = 0
     dropped_at_s: float = 0.0
     has_ended: bool = False
+    dropped_stored: int = 0
 
     def accepts(self, author: PeerId) -> bool:
         """Return whether the subscription's `from` includes a publisher."""

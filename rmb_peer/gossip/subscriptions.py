@@ -105,9 +105,11 @@ class Subscriptions:
         for value in (await self._store.subscribers()).values():
             fields = orjson.loads(value)
             wants = read_subscription(orjson.dumps(fields["wants"]))
-            subscribers.append(
-                Subscriber(wants, fields["since_s"], _deadline(wants), named=self._named(fields.get("from", [])))
-            )
+            one = Subscriber(wants, fields["since_s"], _deadline(wants), named=self._named(fields.get("from", [])))
+            one.dropped, dropped_s = fields.get("dropped", (0, 0))
+            one.dropped_stored = one.dropped
+            one.dropped_at_s = time.monotonic() - max(0, self._wall_clock() - dropped_s)
+            subscribers.append(one)
             if wants.durable:
                 self._membership.resume(wants.topic)
         for subscriber in subscribers:
@@ -179,6 +181,7 @@ class Subscriptions:
                     self._expired.add(subscriber.key)
                 elif subscriber.behind and subscriber.held is None:
                     self._lists.name_missed(subscriber)
+        await self._store_losses()
         expired, self._expired = self._expired, set()
         for key in expired:
             await self._refusals.tell(*key, None, _EXPIRED)
@@ -187,6 +190,14 @@ class Subscriptions:
             left = {name for topic in self._membership.topics.values() for name in topic.subscribers}
             unused = {name for name, _ in ended} - left
             await self._store.ended([_field(*key) for key in ended], unused, {name for name, _ in expired})
+
+    async def _store_losses(self) -> None:
+        """Store the subscriptions that have lost messages, so that a restart does not end the warning."""
+        changed = [one for one in self._subscribers() if one.dropped != one.dropped_stored]
+        for subscriber in changed:
+            subscriber.dropped_stored = subscriber.dropped
+        if changed:
+            await self._store.keep_subscribers({_field(*one.key): self._stored(one) for one in changed})
 
     def _subscribers(self) -> Iterator[Subscriber]:
         for topic in self._membership.topics.values():
@@ -271,8 +282,10 @@ class Subscriptions:
         ends_at_s = subscriber.ends_at_s
         if ends_at_s is not None:
             ends_at_s += self._wall_clock() - time.monotonic()
-        named = {} if subscriber.named is None else {"from": subscriber.named.sites}
-        return orjson.dumps({"wants": wants, "since_s": subscriber.since_s, "ends_at_s": ends_at_s, **named})
+        optional: dict[str, object] = {} if subscriber.named is None else {"from": subscriber.named.sites}
+        if subscriber.dropped:
+            optional["dropped"] = subscriber.dropped, subscriber.dropped_at_s + self._wall_clock() - time.monotonic()
+        return orjson.dumps({"wants": wants, "since_s": subscriber.since_s, "ends_at_s": ends_at_s, **optional})
 
     def _confirmation(self, wants: Subscription) -> Delivery:
         now_s = int(self._wall_clock())

@@ -20,7 +20,7 @@ def with_command(topic: str, request: bytes) -> bytes:
 
 
 class UnsentLetters:
-    """The topics that have got such letters since the gateway started, and still have some.
+    """The topics that have such letters. They are stored, so a restart does not end the warning.
 
     Attributes:
         newest: the id of the newest letter, by topic name. The first topic is reviewed next.
@@ -30,10 +30,15 @@ class UnsentLetters:
         self._store = store
         self.newest: dict[str, str] = {}
 
+    async def recall(self) -> None:
+        """Continue with the topics of the last run."""
+        self.newest = {topic: found.decode() for topic, found in (await self._store.unsent()).items()} | self.newest
+
     async def note(self, topic: str) -> None:
         """Remember the letters that were just stored for a topic."""
         if found := await self._store.newest_letter(_prefix(topic), "+", SEARCHED_MAX):
             self.newest[topic] = found
+            await self._store.keep_unsent(topic, found)
 
     async def review(self) -> None:
         """Check the next topic, and forget it if its letters are gone. Call this regularly."""
@@ -45,6 +50,8 @@ class UnsentLetters:
             del self.newest[topic]
             if found:
                 self.newest[topic] = found
+            if found != known:
+                await self._store.keep_unsent(topic, found)
 
 
 def _prefix(topic: str) -> bytes:

@@ -353,6 +353,9 @@ resumes at these positions.
 TOPIC_GAPS = "rmb:topics:gaps"
 """Hash by topic: what the gateway needs to tell subscribers of the messages that they lose while it is stopped."""
 
+TOPIC_UNSENT = "rmb:topics:unsent"
+"""Hash by topic: the id of the newest dead letter of a message that no other site has confirmed."""
+
 TOPIC_READ_PREFIX = "rmb:topics:read:"
 """Prefix of the hashes that record each local subscriber's progress. There is one hash per subscriber's list.
 

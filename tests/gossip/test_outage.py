@@ -4,6 +4,7 @@ import random
 import time
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -203,7 +204,7 @@ async def test_unfetched_publications_beyond_the_quota_of_dead_letters_are_count
     trimmer = SimpleNamespace(bytes_in_force=40_000 / SHARE, not_stored=counted.append)
     may_bury = partial(DeadLetterQuota(DeadLetterLimits(), trimmer=trimmer).take, 7)
     queues = SimpleNamespace(conclude=conclude)
-    store = SimpleNamespace(newest_letter=newest_letter)
+    store = SimpleNamespace(newest_letter=newest_letter, keep_unsent=AsyncMock())
     publisher = Publisher(7, None, None, shop.large, queues, store, None, time.time, may_bury=may_bury)
     publisher._outboxes[shop.topic] = shop.outbox
     shop.outbox.take_unfetched, take_unfetched = list, shop.outbox.take_unfetched

@@ -115,4 +115,6 @@ async def test_topics_cannot_reach_their_sites(network):
     await eventually(lambda: [problem.code for problem in hq.listed()], equals=["topic_messages_dropped"])
     assert "has lost 1 of" in (await comes(hq, "topic_messages_dropped")).cause
     await restart(hq)
+    assert "has lost 1 of" in (await comes(hq, "topic_messages_dropped")).cause
+    await subscribe(hq, "news", exp=0)
     await healthy(hq)

@@ -2,7 +2,7 @@
 
 from rmb_peer.gossip import outbox
 from rmb_peer.queues import keys
-from tests.gateway.stories.steps import comes, healthy, paste, pop, publish, sites, subscribe
+from tests.gateway.stories.steps import comes, healthy, paste, pop, publish, restart, sites, subscribe
 from tests.support.stepped.stories import eventually, story
 
 
@@ -23,6 +23,9 @@ async def test_the_offers_select_only_the_unsent_messages_of_one_topic(network):
     assert "topic 'door': too much" in str(await shop.redis.xrange(keys.DEAD))
 
     await network.primary.start()
+    before = warnings()
+    await restart(shop)
+    assert warnings() == before
     await subscribe(hq, "door")
     await subscribe(shop, "door", via=[hq.id])
     await eventually(lambda: any(topic.neighbors for topic in hq.gateway._rules.topics.joined()))
@@ -33,3 +36,4 @@ async def test_the_offers_select_only_the_unsent_messages_of_one_topic(network):
     assert (await pop(hq, "door"))["json"] == "open"
     await healthy(shop)
     assert await shop.redis.xlen(keys.DEAD) == 1
+    assert not await shop.redis.exists(keys.TOPIC_UNSENT)
