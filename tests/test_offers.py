@@ -32,8 +32,6 @@ TESTED = {
         "rmb-relay partner unshare": _PARTNERS,
     },
     "relay/network/status.py": {
-        "rmb-relay promote": _NETWORK,
-        "rmb-relay relays remove": _NETWORK,
         "rmb-relay remove": _NETWORK,
         "rmb-relay rename": _NETWORK,
         "rmb-relay twins resume": _NETWORK,
@@ -47,10 +45,6 @@ TESTED = {
     "rmb_peer/gateway/configuration/topic_problems.py": {
         "rmb-peer dead purge --all": "gateway/stories/test_unsent_topics.py",
         "rmb-peer dead retry --all": "gateway/stories/test_unsent_topics.py",
-    },
-    "rmb_peer/gateway/monitoring/held_back.py": {
-        "rmb-peer cancel --retries": _CANCELLATIONS,
-        "rmb-peer cancel --site": _SERVICES,
     },
     "rmb_peer/gateway/monitoring/unserved_logins.py": {"DEL": "integration/test_rollbacks.py"},
     "rmb_peer/inspection/dead_offers.py": {

@@ -8,7 +8,7 @@ import orjson
 from relay.commands.common import EXIT_OK, complain, make_parser
 from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, read_site, run_in_network
 from relay.commands.relay_locator import LOCATOR_HELP
-from relay.directory.alarm import clear_alarm
+from relay.directory.alarm import clear_alarm, read_alarm
 from relay.directory.history.records import BY_COMMANDS, BY_PARTNERS, BY_RELAY, KEPT
 from relay.network.history import HEADS, Change, all_changes
 from rmb_peer.protocol.directory.facts import Site, fact_of, site_place
@@ -45,6 +45,8 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument("site", nargs="?", metavar="SITE", type=flag_type(_read_site), help=about)
     about = "also end the alarm of `status` about changes that this relay did not make"
     parser.add_argument("--acknowledge", action="store_true", help=about)
+    about = "with --acknowledge: fail if more such changes have arrived since `status` printed this mark"
+    parser.add_argument("--seen", metavar="MARK", type=int, help=about)
     add_network_flags(parser)
     return parser
 
@@ -66,8 +68,17 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     else:
         print("no changes")
     if flags.acknowledge:
-        complain("history", "the alarm has ended" if await clear_alarm(network.store) else "this relay has no alarm")
+        await _acknowledge(network, flags.seen)
     return EXIT_OK
+
+
+async def _acknowledge(network: OpenNetwork, seen: int | None) -> None:
+    if await clear_alarm(network.store, seen):
+        complain("history", "the alarm has ended")
+    elif (await read_alarm(network.store)).raised_ms:
+        raise RegistryRefused("the alarm stays, because more changes have arrived: check them, and read `status` again")
+    else:
+        complain("history", "this relay has no alarm")
 
 
 async def _of_site(network: OpenNetwork, changes: Sequence[Change], site: int | str) -> list[Change]:

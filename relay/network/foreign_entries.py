@@ -12,19 +12,23 @@ from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Relay, Slot, fact_o
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.runtime.logs import event, get_logger
 
-FOREIGN_ADVICE = (
-    "check `rmb-relay history`. If the changes are yours, run `rmb-relay history --acknowledge`; otherwise, "
-    "`rmb-relay replace-key`"
-)
-
 _MIGRATED_MAX = 2
 _PLACES_SHOWN = 10
 _LOG = get_logger("relay.network")
+_LOGGED_ADVICE = "check `rmb-relay history`. If the changes are not yours, run `rmb-relay replace-key`"
 _NOT_WRITTEN = (
     "the primary has received directory entries that it did not have: "
     "unless a relay was restored or promoted, someone else uses the network key"
 )
 _TOO_EARLY = "directory entries with an impossible version are not stored: someone else has used the network key"
+
+
+def foreign_advice(raised_count: int) -> str:
+    """Return the remedy for an alarm with this `Alarm.raised_count`."""
+    return (
+        "check `rmb-relay history`. If the changes are yours, run "
+        f"`rmb-relay history --acknowledge --seen {raised_count}`; otherwise, `rmb-relay replace-key`"
+    )
 
 
 async def report_foreign(
@@ -38,7 +42,7 @@ async def report_foreign(
         if entries:
             count(len(entries))
             places = ", ".join(str(entry.place) for entry in entries[:_PLACES_SHOWN])
-            event(_LOG, logging.WARNING, text, count=len(entries), places=places, advice=FOREIGN_ADVICE)
+            event(_LOG, logging.WARNING, text, count=len(entries), places=places, advice=_LOGGED_ADVICE)
     primary = replaced.get(PRIMARY_PLACE) or live.directory.get(PRIMARY_PLACE)
     if primary and was_primary and not live.directory.is_shared and (added or early):
         relays = set(live.directory.relays)

@@ -9,7 +9,7 @@ from relay.directory.alarm import read_alarm
 from relay.directory.store import DirectoryStore
 from relay.directory.takeovers import ADVICE, read_clones
 from relay.monitoring.problems import Notice, notice
-from relay.network.foreign_entries import FOREIGN_ADVICE
+from relay.network.foreign_entries import foreign_advice
 from relay.network.listing import ListedSite, SiteListing
 from relay.network.partners.status import PartnerStatus, read_partners
 from relay.network.peer_state import CONTACT_S_MAX, RETIRED, PeerReport, PeerState, PeerStates
@@ -37,6 +37,8 @@ UNREADABLE = notice(
     "network_unknown", "The network cannot be shown: Redis is unavailable", "Check the relay's Redis", joint=None
 )
 
+_AWAIT_RELAY = "This ends by itself when it is back. If it lasts, ask its operator. Only if it is lost for good, see"
+
 RELAY_HEADS = ("relay", "role", "this relay's copy of its data")
 
 
@@ -58,14 +60,14 @@ class ListedRelay(NamedTuple):
             yield notice(
                 "network_primary_silent",
                 f"No contact with the primary relay, {self.name}, so sites cannot join or be changed from here",
-                "If it is lost for good, run `rmb-relay promote`",
+                f"{_AWAIT_RELAY} `rmb-relay promote --help`",
                 detail=detail,
             )
         elif self.is_out_of_contact(now_s):
             yield notice(
                 "network_relay_silent",
                 f"No contact with the relay {self.name}, which may not know of recent changes",
-                f"If it is lost for good, run `rmb-relay relays remove {self.name}`",
+                f"{_AWAIT_RELAY} `rmb-relay relays --help`",
                 detail=detail,
             )
 
@@ -84,6 +86,7 @@ class NetworkStatus:
         is_shared: whether the relays share a px log, and so cannot have one.
         has_safe_defaults: whether the network has the setting `--safe-defaults`.
         alarm_ms: as `Alarm.raised_ms`.
+        alarm_count: as `Alarm.raised_count`.
         displaced: as `DirectoryStore.displaced`. `read_status` leaves them out, because finding them is slow.
         unconfirmed: as `unconfirmed_removals`, which the caller adds too.
     """
@@ -101,6 +104,7 @@ class NetworkStatus:
     is_shared: bool = field(default=False, kw_only=True)
     has_safe_defaults: bool = field(default=False, kw_only=True)
     alarm_ms: int = field(default=0, kw_only=True)
+    alarm_count: int = field(default=0, kw_only=True)
     displaced: list[Site] = field(default_factory=list, kw_only=True)
     unconfirmed: list[Site] = field(default_factory=list, kw_only=True)
 
@@ -126,7 +130,7 @@ class NetworkStatus:
                 "network_foreign_changes",
                 f"Since {datetime.fromtimestamp(self.alarm_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ} this relay has "
                 "received changes that it did not make, so someone else may have the signing key",
-                FOREIGN_ADVICE,
+                foreign_advice(self.alarm_count),
                 joint=": ",
             )
         for relay in self.relays:
@@ -205,6 +209,7 @@ async def read_status(
     is_primary = common.is_primary(relay_key)
     partners = await read_partners(store, common.partners, now_s)
     keys = fact if (entry := common.get(KEYS_PLACE)) and isinstance(fact := fact_of(entry), Keys) else None
+    alarm = await read_alarm(store)
     return NetworkStatus(
         name,
         is_primary,
@@ -218,7 +223,8 @@ async def read_status(
         keys=keys,
         is_shared=common.is_shared,
         has_safe_defaults=await has_safe_defaults(DirectoryStore(store)),
-        alarm_ms=(await read_alarm(store)).raised_ms,
+        alarm_ms=alarm.raised_ms,
+        alarm_count=alarm.raised_count,
     )
 
 

@@ -89,7 +89,8 @@ add --any-sender. After a restore, retry --all leaves earlier messages, which ma
 
 exit codes:
   0  done
-  1  a dead letter or site is unknown, a letter could not be requeued, or too few Redis replicas confirmed the change
+  1  a dead letter or site is unknown, a letter could not be requeued, or too few Redis replicas confirmed the change;
+     or the mark of --seen is outdated
   2  wrong usage
   {EXIT_NO_STORE}  Redis cannot be used
 """
@@ -122,6 +123,11 @@ def build_parser() -> argparse.ArgumentParser:
                 "--only", metavar="REPORT", choices=ACKNOWLEDGED, help=f"only one of: {', '.join(ACKNOWLEDGED)}"
             )
             action.add_argument("--until", metavar="ID", type=_letter_id, help="no failed message after this letter")
+            action.add_argument(
+                "--seen",
+                metavar="MARK",
+                help="with --only dropped or rollback: fail if more was lost since `status` printed this mark",
+            )
         else:
             action.add_argument("--dry-run", action="store_true", help="change nothing, only count")
             which = action.add_mutually_exclusive_group(required=True)
@@ -187,7 +193,10 @@ def _letter_id(text: str) -> str:
 
 def main(argv: list[str]) -> int:
     """Run `rmb-peer dead` and return its exit code; the help lists the codes."""
-    arguments = build_parser().parse_args(argv)
+    parser = build_parser()
+    arguments = parser.parse_args(argv)
+    if getattr(arguments, "seen", None) is not None and arguments.only not in ("dropped", "rollback"):
+        parser.error("--seen needs --only dropped or --only rollback")
     actions: dict[str, Callable[[StoreReader, argparse.Namespace], int]] = {
         "list": _list,
         "show": _show,
@@ -327,6 +336,7 @@ def _purge(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 
 def _acknowledge(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    from rmb_peer.inspection.dead_offers import dropped_mark
     from rmb_peer.inspection.health import rollback_mark
     from rmb_peer.queues.dead.dead_totals import FAILED_FIELD, ROLLBACK_FIELD
 
@@ -342,6 +352,10 @@ def _acknowledge(store: "StoreReader", arguments: argparse.Namespace) -> int:
     mark = rollback_mark(store.gateway_state()["live"])
     if arguments.only in (None, "rollback") and mark and mark != totals.text(ROLLBACK_FIELD):
         fields[ROLLBACK_FIELD] = mark
+    present_mark = mark if arguments.only == "rollback" else dropped_mark(totals.summary())
+    if fields and arguments.seen not in (None, present_mark):
+        complain(PROG, "nothing is acknowledged, because more was lost since that status: read `rmb-peer status` again")
+        return EXIT_FAILED
     store.dead.acknowledge(fields)
     if arguments.json:
         print_json({"dropped": dropped, "near_limits": near, "failed": failed, "rollback": ROLLBACK_FIELD in fields})

@@ -113,6 +113,11 @@ def failure_problem(facts: Mapping[str, Any]) -> Problem:
     return Problem("durable_failed", Severity.WARNING, cause, ". ".join(sentences))
 
 
+def dropped_mark(summary: Mapping[str, Any]) -> str:
+    """Return a text that changes whenever a letter is dropped. `summary` is that of `DeadTotals`."""
+    return str(sum(summary.get("dropped", {}).values()))
+
+
 def _script_selection(latest: Letter, plain: Sequence[Letter], names: Mapping[int, str]) -> str:
     """Narrow the offer for the letters `plain`, whose retry needs no warning, to the command of the latest letter."""
     offer = selection_text(plain[0], names, latest.id) if plain else offer_selection("retry", latest.id)

@@ -4,10 +4,11 @@ The rules here read Redis's state, and the status fields that gateways of earlie
 of a component needs no rule: the component yields it; see `StatusCollector.problem_sources`.
 """
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from rmb_peer.inspection.dead_offers import failure_problem
+from rmb_peer.inspection.dead_offers import dropped_mark, failure_problem
 from rmb_peer.inspection.store_reader import Queue
 from rmb_peer.inspection.waiting_work import stuck_queues
 from rmb_peer.queues.dead.dead_totals import CAUSES, LIMITS
@@ -39,6 +40,11 @@ _COMPONENTS = {
 
 _STARTING = Problem(
     "gateway_starting", Severity.ERROR, "The gateway has not begun to connect to its relays", "see its log"
+)
+
+_AWAIT_RELAY = (
+    "this ends by itself when the relay is reachable again. If it lasts, ask the relay's operator, or "
+    "check the relay and its network with `rmb-peer doctor`, on the active gateway's host"
 )
 
 BRIDGE_NOT_RUNNING = Problem(
@@ -211,11 +217,11 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
             f"This site does not follow its network's relays: {problem}",
             advice,
         )
-    if rollback_mark(live) not in (None, live.get("acknowledged_rollback")):
+    if (mark := rollback_mark(live)) and mark != live.get("acknowledged_rollback"):
         text = f"Redis was flushed or rolled back to an earlier state ({live['store_rollbacks']} since the start)"
         advice = (
             "messages may be lost or duplicated; the gateway's log says when. "
-            "Then run `rmb-peer dead acknowledge --only rollback`"
+            f"Then run `rmb-peer dead acknowledge --only rollback --seen {shlex.quote(mark)}`"
         )
         yield Problem("data_rolled_back", Severity.ERROR, text, advice)
     if failed := live.get("failed_durable"):
@@ -229,7 +235,7 @@ def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
     for relay in relays:
         if not relay.get("connected"):
             why = (relay.get("last_error") or {}).get("text", "it has not responded yet")
-            advice = rejoin or "check the relay and its network with `rmb-peer doctor`, on the active gateway's host"
+            advice = rejoin or _AWAIT_RELAY
             if relay.get("superseded"):
                 advice = "stop one of the gateways that use this mnemonic, or give each its own with `rmb-peer join`"
             yield Problem("relay_disconnected", severity, f"{relay.get('url')} is not connected: {why}", advice)
@@ -318,7 +324,7 @@ def _dead_letter_problems(summary: Mapping[str, Any]) -> Iterator[Problem]:
         causes = "; ".join(f"{count} {CAUSES[cause]}" for cause, count in dropped.items())
         advice = (
             "retry or purge the others in `rmb-peer dead list`, or raise the limit; "
-            "then run `rmb-peer dead acknowledge --only dropped`"
+            f"then run `rmb-peer dead acknowledge --only dropped --seen {dropped_mark(summary)}`"
         )
         yield Problem("dead_letters_dropped", Severity.ERROR, f"Dead letters were dropped: {causes}", advice)
     for limit in summary.get("near_limits", ()):

@@ -47,7 +47,10 @@ def _problems(queue: Queue, serving: Collection[str], has_relay: bool) -> Iterat
         yield from _durable_problems(queue, has_relay)
     elif isinstance(queue, RetryQueue):
         text = f"Retries for {command!r}: {_waiting_text(queue)} ({queue.reason})"
-        advice = "remove the cause of that error; the next attempt follows by itself, as `rmb-peer queues` shows"
+        advice = (
+            "the next attempt follows by itself, as `rmb-peer queues` shows. "
+            "If the error lasts, ask the service's operator to remove its cause"
+        )
         if _is_near_deadline(queue, is_moving=True):
             yield Problem("retries_ending", Severity.WARNING, text, advice, command)
         elif (queue.oldest_s or 0) >= RETRYING_S:
@@ -57,19 +60,26 @@ def _problems(queue: Queue, serving: Collection[str], has_relay: bool) -> Iterat
         advice = "start the service, or give it more workers. If the command is mistyped, run `rmb-peer cancel UID`"
         with suppress(BadRequest):
             advice += f"; the oldest request has the UID {check_uid(queue.oldest_uid)}"
+        if command in serving:
+            advice = "this ends by itself if the workers catch up. If it lasts, ask the service's operator for more"
         if _is_near_deadline(queue, is_moving=command in serving):
             yield Problem("service_stuck", Severity.ERROR, text, advice, command)
         elif command not in serving:
             yield Problem("service_waiting", Severity.WARNING, text, advice, command)
     elif queue.name == keys.OUTBOX and _is_near_deadline(queue, is_moving=has_relay):
         text = f"Messages that no relay has acknowledged: {_waiting_text(queue)}"
-        yield Problem("outbox_stuck", Severity.ERROR, text, "check the link to the relay, and see `rmb-peer where`")
+        advice = (
+            "this ends by itself when a relay takes them. "
+            "If it lasts, ask the relay's operator, check the link to the relay, and see `rmb-peer where`"
+        )
+        yield Problem("outbox_stuck", Severity.ERROR, text, advice)
 
 
 def _durable_problems(queue: DurableQueue, has_relay: bool) -> Iterator[Problem]:
     text = f"Durable messages for {queue_label(queue.site, queue.twin)}: {_waiting_text(queue)} ({queue.reason})"
     action = "remove that cause" if queue.has_error else "check the link's capacity"
     advice = (
+        "this ends by itself when that site takes them. If it lasts, ask its operator, and "
         f"{action} before their `keep` ends. A one-way message that expires becomes a dead letter, which you can "
         "resend. If the site is mistyped or gone for good, see `rmb-peer cancel --help`"
     )

@@ -307,6 +307,22 @@ def test_an_offered_acknowledgement_ends_only_its_own_problem(site, index):
         assert site.problems() == left
 
 
+@pytest.mark.parametrize("loss", ["dropped", "rollback"])
+def test_an_offered_acknowledgement_does_not_hide_a_later_loss(site, loss):
+    def lose(count):
+        if loss == "dropped":
+            site.redis.hset(keys.DEAD_TOTALS, "dropped:age", count)
+        else:
+            site.redis.set(keys.STATUS_LIVE, json.dumps({"store_rollbacks": count}))
+
+    lose(1)
+    outdated = offered(site.remedy(), "rmb-peer dead acknowledge --only")
+    lose(2)
+    assert site.run(*outdated[1:]) == 1
+    site.paste(site.remedy(), "rmb-peer dead acknowledge --only")
+    assert site.problems() == []
+
+
 @pytest.mark.parametrize("text", ["", "17", "017-0", "yesterday"])
 def test_until_needs_a_whole_id(site, text):
     with pytest.raises(SystemExit, match="2"):

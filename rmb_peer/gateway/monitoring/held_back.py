@@ -12,18 +12,26 @@ LISTED_MAX = 10
 
 NameOf = Callable[[int], str | None]
 
+_ASK_DESTINATION = (
+    "this ends by itself when that site has received and finished its messages. "
+    "If it lasts, ask its operator to start its gateway and workers"
+)
+
 _TEXTS = {
     Filling.REQUESTS: (
         "the quota for waiting requests is full",
-        "start the services that `rmb-peer queues` lists, or see --waiting-bytes-max and the free disk",
+        "this ends by itself when workers take them. If it lasts, ask the operators of the services that "
+        "`rmb-peer queues` lists to start them, or see --waiting-bytes-max and the free disk",
     ),
     Filling.RETRIES: (
         "its waiting retries fill its quota",
-        "remove their cause (`rmb-peer queues`), or run `rmb-peer cancel --retries --site {site}`",
+        "this ends by itself when the retries succeed or expire. "
+        "If it lasts, ask the service's operator to remove their cause, which `rmb-peer queues` shows",
     ),
     Filling.FAILED_COPIES: (
         "the copies of its failed messages fill its quota until it takes the reports on them",
-        "run `rmb-peer status` at that site, or see --durable-bytes-max and the free disk here",
+        "this ends by itself if that site is only busy or offline. If it lasts, ask its operator to run "
+        "`rmb-peer status` at that site, or see --durable-bytes-max and the free disk here",
     ),
 }
 
@@ -40,13 +48,7 @@ def sender_problems(held: Iterable[HeldSender], serving: Collection[str], name_o
         )
         if one.is_of_partner:
             cause += ". All sites of its partner share that quota, so another may have filled it"
-        yield Problem(
-            "sender_held_back",
-            Severity.WARNING,
-            cause,
-            remedy.format(site=site if names_a_site(site) else one.twin),
-            site,
-        )
+        yield Problem("sender_held_back", Severity.WARNING, cause, remedy, site)
 
 
 def destination_problems(
@@ -57,15 +59,14 @@ def destination_problems(
         site = _label(destination, name_of)
         if destination not in destinations:
             cause = f"Durable messages for site {site} use over 70 % of its quota; beyond it, new ones are rejected"
-            remedy = "start that site and its workers, or see --durable-share, --durable-bytes-max and the free disk"
+            remedy = f"{_ASK_DESTINATION}, or see --durable-share, --durable-bytes-max and the free disk"
             yield Problem("destination_nearly_full", Severity.WARNING, cause, remedy, site)
             continue
         cause = f"New durable messages for site {site} are rejected: unsent, unfinished or failed ones fill a quota"
         argument = site if names_a_site(site) else destination
         remedy = (
-            "start that site, let its workers respond, retry or purge the letters in "
-            f"`rmb-peer dead list --site {argument}`, or see --durable-bytes-max. "
-            f"To delete all unsent messages without dead letters, run `rmb-peer cancel --site {argument}`"
+            f"{_ASK_DESTINATION}, or see --durable-bytes-max. "
+            f"Failed messages use the quota until you deal with them: see `rmb-peer dead list --site {argument}`"
         )
         yield Problem("destination_held_back", Severity.WARNING, cause, remedy, site)
 
@@ -76,7 +77,7 @@ def cancellation_problems(overdue: Mapping[str, Sequence[str]], name_of: NameOf)
         site = _label(destination, name_of)
         cause = f"Site {site} has not processed {len(uids)} cancellations, so superseded messages may still run there"
         remedy = (
-            "the gateway keeps repeating them, so this ends by itself if that site is only busy or offline. "
+            "this ends by itself if that site is only busy or offline, because the gateway keeps repeating them. "
             f"`rmb-peer where {uids[0]}` shows the attempts. If it lasts, ask that site's operator"
         )
         yield Problem("cancellation_waiting", Severity.WARNING, cause, remedy, site)

@@ -57,7 +57,9 @@ async def test_a_command_is_mistyped_and_retries_fill_a_quota(network):
         if not await hq.redis.llen("msgbus.x"):
             break
         await give_back(hq, "no database", 9000)
-    await paste(hq, await comes(hq, "sender_held_back", everywhere=False), "rmb-peer cancel --retries")
+    remedy = (await comes(hq, "sender_held_back", everywhere=False)).remedy
+    assert remedy.startswith("this ends by itself") and "cancel" not in remedy
+    await run(hq, cancel, "--retries", "--site", "shop")
     await serve(hq, "x")
     await healthy(hq)
     assert await hq.redis.zrange(keys.LATER, 0, -1) == unrelated

@@ -228,7 +228,8 @@ async def test_a_sender_and_a_destination_reach_their_quotas(network):
     await depot.stop()
     await shop.send("depot", "photo", keep=WEEK_S, json="unrelated")
     await asyncio.sleep(5)
-    await paste(shop, problem, "rmb-peer cancel --site")
+    assert problem.remedy.startswith("this ends by itself") and "cancel" not in problem.remedy
+    await run(shop, cancel, "--site", "hq")
     await depot.start()
     assert await serve(depot, "photo") == "unrelated"
     await depot.stop()

@@ -11,6 +11,7 @@ from rmb_peer.protocol.directory.facts import Membership
 from tests.relay.network.test_returned_entries import give_back, lost
 from tests.support.ports import server_port
 from tests.support.relay import receive, request, send
+from tests.support.offers import offered
 from tests.support.relay_problems import machine
 from tests.support.stepped.stories import clock, eventually, story
 
@@ -66,7 +67,8 @@ async def test_relays_stop_move_and_are_replaced(network):
     await gone.stop()
     await replacement.stop()
     await first.shows("network_relay_silent", "network_relay_silent")
-    await first.paste(f"rmb-relay relays remove {gone.name}")
+    assert "relays remove" not in await first.remedies()
+    await first.run(f"relays remove {gone.name}")
     await first.shows("network_relay_silent")
     await replacement.start()
     await first.is_healthy()
@@ -81,7 +83,8 @@ async def test_a_promoted_relay_has_missed_a_change(network):
     await first.stop()
     await second.start()
     await second.shows("network_primary_silent")
-    await second.paste("rmb-relay promote")
+    assert (await second.remedies()).startswith("This ends by itself")
+    await second.run("promote")
     lagos = await second.now.join("lagos")
     await first.start()
     await second.shows("network_changes_dropped", "network_name_lost")
@@ -127,6 +130,10 @@ async def test_the_keys_of_a_site_and_of_the_network_are_used_elsewhere(network)
     await relay.is_healthy()
 
     await give_back(relay.now, await lost(relay.now, Membership(shop.id, "admins")))
+    await relay.shows("network_foreign_changes")
+    outdated = offered(await relay.remedies(), "rmb-relay history --acknowledge")
+    await give_back(relay.now, await lost(relay.now, Membership(shop.id, "owners")))
+    await relay.run(" ".join(outdated[1:]), code=1)
     await relay.shows("network_foreign_changes")
     await relay.paste("rmb-relay history --acknowledge")
     await relay.is_healthy()
