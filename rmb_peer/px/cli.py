@@ -186,10 +186,8 @@ def build_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _run(arguments: list[str]) -> int:
-    from rmb_peer.px.node import FolderDeleted, Node
-    from rmb_peer.runtime.processes.server import run_until_signalled
-
+def member_parser() -> DiscreetParser:
+    """Build the argument parser of `px CONFIG.json`."""
     parser = DiscreetParser(prog="px", description="Run a member of a cluster.", allow_abbrev=False)
     parser.add_argument("config", type=Path, metavar="CONFIG.json", help="configuration file of the member")
     parser.add_argument("-d", "--debug", action="count", default=0, help="increase log verbosity")
@@ -200,8 +198,15 @@ def _run(arguments: list[str]) -> int:
     parser.add_argument(
         "--compression", choices=COMPRESSIONS, help="compress messages on slow links (default: log.compression)"
     )
+    return parser
+
+
+def _run(arguments: list[str]) -> int:
+    from rmb_peer.px.node import FolderDeleted, Node
+    from rmb_peer.runtime.processes.server import run_until_signalled
+
     with hinting_at_order("px", arguments, _COMMANDS):
-        parsed = parser.parse_args(arguments)
+        parsed = member_parser().parse_args(arguments)
     settings = replace(read_settings(parsed.config), first=parsed.first, until_eof=parsed.until_eof)
     settings = replace(settings, compression=parsed.compression or settings.compression)
     if parsed.until_eof and settings.inputs != ("-",):

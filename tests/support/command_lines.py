@@ -1,13 +1,18 @@
 """Checks command lines in documents with the parsers of the programs."""
 
 import os
+import re
 from argparse import ArgumentParser, _SubParsersAction
+from collections.abc import Collection
+from functools import cache
 from importlib import import_module
+from itertools import takewhile
 from unittest.mock import patch
 
 from relay.commands import COMMANDS as RELAY_COMMANDS
 from relay.commands import module_of
 from rmb_peer.commands import COMMANDS
+from rmb_peer.px.cli import member_parser
 from rmb_peer.remaphore import options
 
 MODULES = {
@@ -21,6 +26,9 @@ MODULES = {
 
 PROGRAMS = ("rmb-peer", "rmb-relay", "remaphore")
 REMAPHORE = {"wait": options.WAIT, "lock": options.LOCK, "keys": options.KEYS, "check": options.CHECK}
+
+_ENDS = ("--", "&&", "|", "||")
+_WORD = re.compile("[a-z][a-z-]*")
 
 
 def parser_of(words: list[str]) -> tuple[ArgumentParser, list[str]]:
@@ -75,6 +83,51 @@ def has_command(words: list[str]) -> bool:
     if len(words) > 1 and rest == words[1:] and not rest[0].startswith("-"):
         return False  # no subcommand took the first word
     return flags <= _flags(parser)
+
+
+def is_named_correctly(words: list[str]) -> bool:
+    """Whether a command in a sentence has only subcommands, actions and flags that exist. It may be incomplete."""
+    words = [word.strip("[]()").partition("=")[0] for word in takewhile(lambda word: word not in _ENDS, words)]
+    if words[0] == "remaphore":
+        return has_command(words)
+    if words[1:] and _WORD.fullmatch(words[1]) and words[0] in PROGRAMS and words[1] not in subcommands(words[0]):
+        return False
+    parser, rest = _parser_for(*words[:2]), words[1:]
+    if rest and words[0] in PROGRAMS and rest[0] in subcommands(words[0]):
+        rest = rest[1:]
+    while rest and _WORD.fullmatch(rest[0]) and (choices := _first_choices(parser)):
+        if rest[0] not in choices:
+            return False
+        if not (isinstance(choices, dict) and isinstance(choices[rest[0]], ArgumentParser)):
+            break
+        parser, rest = choices[rest[0]], rest[1:]
+    return {word for word in rest if re.fullmatch("--?[a-z][a-z0-9-]*", word)} <= _flags(parser)
+
+
+def subcommands(program: str) -> Collection[str]:
+    """The words that can follow the program's name."""
+    return {"rmb-peer": COMMANDS, "rmb-relay": RELAY_COMMANDS}.get(program) or _first_choices(_parser_for(program))
+
+
+def all_flags(*programs: str) -> set[str]:
+    """The flags of these programs and of all their subcommands."""
+    found = _flags(member_parser()) if "px" in programs else set()
+    for program in programs:
+        if program == "remaphore":
+            found |= {f"--{flag.name}" for flags in (options.MAIN, *REMAPHORE.values()) for flag in flags}
+        else:
+            found = found.union(*(_flags(_parser_for(program, word)) for word in ("", *subcommands(program))))
+    return found
+
+
+@cache
+def _parser_for(*words: str) -> ArgumentParser:
+    return parser_of(list(words))[0]
+
+
+def _first_choices(parser: ArgumentParser) -> Collection[str]:
+    """The choices of the first positional argument; empty if it takes any word."""
+    return next((action.choices or () for action in parser._actions if not action.option_strings), ())
 
 
 def flags_of(words: list[str]) -> set[str]:
