@@ -25,6 +25,7 @@ from relay.settings.config import RelayConfig
 from relay.settings.sockets import address_of, listen
 from relay.start_failed import StartFailed
 from rmb_peer import __version__
+from rmb_peer.monitoring.offers import Selection
 from rmb_peer.monitoring.status_page.access import Access
 from rmb_peer.monitoring.status_page.routes import Source, StatusPage
 from rmb_peer.protocol.errors import BadRequest
@@ -156,7 +157,7 @@ async def serve_admin(
         raise StartFailed(str(error)) from None
     operator = _operator_access(config, access)
     if operator.opens:
-        StatusPage(source, operator, hidden=host is None).add_to(app)
+        StatusPage(source, operator, hidden=host is None, selection=_selection(config)).add_to(app)
     if site_metrics is not None:
         add_site_metrics(app, site_metrics, operator)
     is_limited = host is None and config.operating.public_metrics != "all"
@@ -168,6 +169,13 @@ async def serve_admin(
     stack.callback(listener.close)
     await web.SockSite(await start_runner(stack, app), listener).start()
     return address_of(listener)
+
+
+def _selection(config: RelayConfig) -> Selection:
+    """Return the flags that lead a command to this relay's Redis. Its data directory names only an embedded one."""
+    if config.redis_url or config.redis_cluster:
+        return Selection("rmb-relay", config.file)
+    return Selection("rmb-relay", data=config.data_folder)
 
 
 def _operator_access(config: RelayConfig, access: Access) -> Access:

@@ -5,11 +5,20 @@ problem, and leave that item.
 """
 
 import ast
+import json
 import re
 
 import pytest
+from redis import Redis
 
+from rmb_peer.cli import main
+from rmb_peer.monitoring.offers import Selection
+from rmb_peer.monitoring.status_page.view import View
+from rmb_peer.queues.keys import DEAD_TOTALS
+from rmb_peer.runtime.problems import Problem, Severity
+from tests.support.command_lines import is_named_correctly
 from tests.support.named_tests import TESTS
+from tests.support.offers import offered
 from tests.support.processes import ROOT
 
 pytestmark = pytest.mark.slow
@@ -116,14 +125,17 @@ def commands_in(source):
     return set(_COMMAND.findall("\n".join(texts)))
 
 
-def test_every_offer_is_listed():
-    found = set()
+def offers():
+    """Yield each command in a problem, after the name of its source file."""
     for path in (*ROOT.glob("rmb_peer/**/*.py"), *ROOT.glob("relay/**/*.py")):
         name = str(path.relative_to(ROOT))
         source = path.read_text()
         if name in TESTED or (_HAS_PROBLEMS.search(source) and not name.startswith(_OTHER_TEXTS)):
-            commands = commands_in(source) - PROCEDURES - OF_REDIS
-            found |= {(name, command) for command in commands if not READING.fullmatch(command)}
+            yield from ((name, command) for command in commands_in(source))
+
+
+def test_every_offer_is_listed():
+    found = {(name, one) for name, one in offers() if one not in PROCEDURES | OF_REDIS and not READING.fullmatch(one)}
     assert found == {(name, command) for name, commands in TESTED.items() for command in commands}
 
 
@@ -133,3 +145,47 @@ def test_every_listed_offer_is_taken_from_a_problem_by_its_test():
             source = (TESTS / file).read_text()
             assert f'"{command}' in source, (command, file)
             assert re.search(r"\b(paste|offered)\(", source), file
+
+
+def test_every_offer_takes_the_flags_that_are_added_to_it():
+    site = Selection("rmb-peer", "site", "redis://host")
+    relay = Selection("rmb-relay", "relay.toml", data=ROOT)
+    commands = {command for _, command in offers() if command.startswith("rmb-")}
+    completed = {relay.in_text(site.in_text(f"`{command}`")).strip("`") for command in commands}
+    assert len(completed - commands) > 30
+    assert [command for command in completed if not is_named_correctly(command.split())] == []
+
+
+@pytest.mark.parametrize("url", ["redis://:secret@host", "redis://host?password=secret", "unix:///a?password=secret"])
+def test_an_offer_shows_no_password(url):
+    assert Selection("rmb-peer", redis=url).in_text("see `rmb-peer queues`") == "see `rmb-peer queues --redis URL`"
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["`rmb-peer status` at that site", "`rmb-relay sites`", "`rmb-peer cancel --help`", "`rmb-peer reload --config b`"],
+)
+def test_a_command_that_is_not_for_this_site_stays_as_it_is(text):
+    assert Selection("rmb-peer", "site").in_text(text) == text
+
+
+def test_a_page_completes_the_remedy_but_not_the_cause():
+    problem = Problem("code", Severity.ERROR, "it says `rmb-peer dead purge --all`", "see `rmb-peer queues`")
+    view = View("", "", "good", "").with_problems([(problem, "")])
+    [card] = view.with_selection(Selection("rmb-peer", "/site")).cards
+    assert (card.cause, card.remedy) == (problem.cause, "see `rmb-peer queues --config /site`")
+
+
+def test_an_offer_of_status_finds_its_site_from_another_directory(store_of_worker, tmp_path, monkeypatch, capsys):
+    (tmp_path / "my site.toml").write_text(f'redis = "{store_of_worker}"')
+    with Redis.from_url(store_of_worker) as redis:
+        redis.flushall()
+        redis.hset(DEAD_TOTALS, "dropped:age", 1)
+        monkeypatch.chdir(tmp_path)
+        main(["status", "--json", "--config", "my site.toml"])
+        remedies = "\n".join(one["remedy"] for one in json.loads(capsys.readouterr().out)["problems"])
+        words = offered(remedies, "rmb-peer dead acknowledge")
+        assert "--config" in words
+        monkeypatch.chdir(ROOT)
+        assert main(words[1:]) == 0
+        assert redis.hget(DEAD_TOTALS, "acknowledged:age") == b"1"

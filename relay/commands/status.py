@@ -34,6 +34,7 @@ from relay.monitoring.registry_copy import copy_status
 from relay.monitoring.totals import carried
 from relay.settings.config import LISTEN_PORT, RelayConfig
 from relay.settings.location import Location, location_of, read_location
+from rmb_peer.monitoring.offers import Selection
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.configuration.settings import flag_type, read_seconds
 from rmb_peer.runtime.display.durations import span_text
@@ -104,12 +105,13 @@ def main(argv: list[str]) -> int:
     """Run `rmb-relay status` and return its exit code; the help lists the codes."""
     parser = build_parser()
     arguments = parser.parse_args(argv)
+    selection = Selection("rmb-relay", arguments.config, data=arguments.data)
     try:
         location = _locate(parser, arguments)
-        report = _read(arguments, location)
+        report = _read(arguments, location, selection)
         if arguments.check and not report.passes:
             for _ in rechecks(_redis_uptime_s(arguments), report.status["uptime_s"]):
-                report = _read(arguments, location)
+                report = _read(arguments, location, selection)
                 if report.passes:
                     break
     except (Unreachable, CertificateBad) as error:
@@ -131,7 +133,7 @@ class _Report(NamedTuple):
     passes: bool
 
 
-def _read(arguments: argparse.Namespace, location: Location) -> _Report:
+def _read(arguments: argparse.Namespace, location: Location, selection: Selection) -> _Report:
     """Read the relay's status.
 
     Raises:
@@ -161,6 +163,7 @@ def _read(arguments: argparse.Namespace, location: Location) -> _Report:
         network = NetworkPart(arguments, second or first, well_known)
         status["network"] = network.fields
         notices += network.notices
+    notices = [_completed(one, selection) for one in notices]
     status["problems"] = [one.problem.to_json() for one in notices]
     decisive = notices if arguments.check else readiness_notices(code, ready)
     return _Report(status, notices, network, is_healthy(one.problem for one in decisive))
@@ -182,6 +185,11 @@ def _redis_uptime_s(arguments: argparse.Namespace) -> float | None:
         with suppress(*STORE_ERRORS, ValueError, TimeoutError):
             return asyncio.run(asyncio.wait_for(read(), UPTIME_S_MAX))
     return None
+
+
+def _completed(notice: Notice, selection: Selection) -> Notice:
+    problem = selection.in_problem(notice.problem)
+    return Notice(problem, notice.text.replace(notice.problem.remedy, problem.remedy))
 
 
 def _notices(ready: tuple[int, dict[str, Any]], samples: Samples, federation: dict[str, Any]) -> list[Notice]:

@@ -89,6 +89,7 @@ class RelayConfig:
         debug: log level: 0 info, 1 debug, 2 trace.
         redis_fsync: when the embedded Redis syncs its writes to disk.
         network: the named network to create or to join.
+        file: the configuration file that these settings are from.
     """
 
     domains: tuple[str, ...] = ()
@@ -121,6 +122,7 @@ class RelayConfig:
     redis_fsync: Literal["always", "everysec"] = "everysec"
     registry_pin: str | None = None
     network: NetworkSettings = field(default_factory=NetworkSettings, kw_only=True)
+    file: Path | None = field(default=None, compare=False, kw_only=True)
 
 
 def registry_problem(config: RelayConfig) -> str | None:

@@ -159,6 +159,7 @@ def config_of(parser: SettingsParser, flags: argparse.Namespace) -> RelayConfig:
         redis_cluster=redis_cluster,
         processes=flags.processes,
         data_folder=flags.data,
+        file=flags.config,
         redis_bytes_max=flags.redis_bytes_max,
         redis_fsync=flags.redis_fsync,
         sessions_max=workers * users,

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.commands import run
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, complain
 from rmb_peer.commands.twin.common import twin_or_name
+from rmb_peer.monitoring.offers import Selection
 from rmb_peer.runtime.configuration.settings import read_flags, read_toml
 from rmb_peer.runtime.configuration.site_files import config_file, read_config_file
 from rmb_peer.runtime.display.error_text import without_wire_prefix
@@ -72,10 +73,11 @@ def main(argv: list[str]) -> int:
     from rmb_peer.protocol.errors import LocalError
 
     logging.getLogger("rmb").setLevel(logging.CRITICAL)  # the findings report all that matters
+    selection = Selection("rmb-peer", flags.get("config"), flags.get("redis"))
     try:
         config, identity = run.load_gateway(flags, mnemonic)
         findings = _examine_names(config, flags.get("config"), quiet=as_json)
-        findings += asyncio.run(_examine(config, identity, twins, flags.get("config"), quiet=as_json))
+        findings += asyncio.run(_examine(config, identity, twins, flags.get("config"), selection, quiet=as_json))
         findings += _examine_safe_values(config, flags, quiet=as_json)
     except LocalError as error:
         complain(PROG, f"{error} (`rmb-peer check-config` validates only the settings)")
@@ -123,11 +125,20 @@ def _examine_safe_values(config: "GatewayConfig", flags: dict[str, Any], *, quie
 
 
 async def _examine(
-    config: "GatewayConfig", identity: "Identity", twins: list[int | str], path: Path | None, *, quiet: bool
+    config: "GatewayConfig",
+    identity: "Identity",
+    twins: list[int | str],
+    path: Path | None,
+    selection: Selection,
+    *,
+    quiet: bool,
 ) -> "list[Finding]":
+    from dataclasses import replace
+
     config.trust().apply()
     found = []
-    async for finding in _findings(config, identity, twins, path):
+    async for plain in _findings(config, identity, twins, path):
+        finding = replace(plain, advice=selection.in_text(plain.advice)) if plain.advice else plain
         found.append(finding)
         if not quiet:
             _print(finding)

@@ -121,12 +121,14 @@ def main(argv: list[str]) -> int:
     setup_logging(config.debug, config.log_format)
 
     from rmb_peer.gateway.app import Gateway
+    from rmb_peer.monitoring.offers import Selection
     from rmb_peer.runtime.configuration.reload_socket import serving_reloads
     from rmb_peer.runtime.configuration.reloads import ReloadResult
     from rmb_peer.runtime.processes.server import run_until_signalled
 
     def make() -> Gateway:
         gateway = Gateway(config, identity)
+        gateway.selection = Selection("rmb-peer", flags["config"], flags.get("redis"))
         gateway.relay_file = flags["config"] and relay_file(flags["config"])
         gateway.own_file = flags["config"] and own_file(flags["config"])
         gateway.pin_file = flags["config"] and pin_file(flags["config"])

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.commands.shared.command_line import EXIT_OK, make_parser, print_fields, print_table
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
+from rmb_peer.monitoring.offers import Selection
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.runtime.display.tables import wrapped
 from rmb_peer.runtime.status_causes import (
@@ -81,8 +82,9 @@ def _read(store: "StoreReader", arguments: argparse.Namespace) -> dict[str, Any]
     problems = site_problems(status, store.waiting_queues(), _entries(file))
     if file is not None and is_bridge_stopped(file):
         problems.append(BRIDGE_NOT_RUNNING)
+    selection = Selection("rmb-peer", arguments.config, arguments.given_redis)
     status["healthy"] = is_healthy(problems)
-    status["problems"] = [problem_fields(problem) for problem in problems]
+    status["problems"] = [problem_fields(selection.in_problem(problem)) for problem in problems]
     return status
 
 

@@ -15,6 +15,7 @@ from rmb_peer.commands.shared.command_line import (
 )
 from rmb_peer.commands.shared.secret import add_secret_flags
 from rmb_peer.commands.shared.site import require_config
+from rmb_peer.monitoring.offers import Selection
 from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.runtime.configuration.settings import flag_type
 from rmb_peer.runtime.files.directory_owner import running_as_owner
@@ -188,7 +189,10 @@ def _execute(arguments: argparse.Namespace, file: "BridgeFile") -> int:
     if arguments.what == "status":
         from rmb_peer.commands.bridge.status import show_status
 
-        return show_status(settings, arguments.json, local_names=file.local_names(), name=file.own_name())
+        selection = Selection("rmb-peer bridge", arguments.config, data=arguments.data)
+        return show_status(
+            settings, arguments.json, local_names=file.local_names(), name=file.own_name(), selection=selection
+        )
     setup_logging(arguments.debug, arguments.log_format)
     if arguments.what in ("confirm", *control.FLAGS) and names_a_site(arguments.source):
         arguments.source = str(asyncio.run(named.id_of(arguments.source)))

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.commands.bridge.buckets import print_buckets, print_rows, readers_text, source_text, source_twin
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, redis_unreachable
 from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.monitoring.offers import Selection
 from rmb_peer.protocol.site_names import twin_label
 from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.problems import Severity, is_healthy
@@ -74,11 +75,17 @@ def _if_fresh(text: str | None) -> str | None:
 
 
 def show_status(
-    settings: "BridgeSettings", as_json: bool, *, local_names: Mapping[str, int] | None = None, name: str | None = None
+    settings: "BridgeSettings",
+    as_json: bool,
+    *,
+    local_names: Mapping[str, int] | None = None,
+    name: str | None = None,
+    selection: Selection | None = None,
 ) -> int:
     """Print the status of the running bridge and return the exit code.
 
     `local_names` is the table `[names]`, and `name` is the name of this site.
+    `selection` completes the offered commands.
 
     Raises:
         OtherError: the bridge's stored state cannot be read.
@@ -96,7 +103,7 @@ def show_status(
     names = {twin: known[twin] for twin in known if twin in shown}
     if name and name not in known.values() and status.get("twin"):
         names.setdefault(status["twin"], name)
-    problems = listed_problems(status)
+    problems = [selection.in_problem(one) if selection else one for one in listed_problems(status)]
     if as_json:
         print(json.dumps(status | {"names": names, "problems": [problem.to_json() for problem in problems]}))
     else:

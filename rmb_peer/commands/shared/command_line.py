@@ -108,7 +108,7 @@ def add_redis_flag(parser: ArgumentParser, *, replicas: bool = False, is_adminis
 def select_redis(prog: str, arguments: Namespace, is_administrative: bool = False) -> None:
     """Set `redis` to the URL that the flags select, and `is_redis_guessed` if no flag, variable or site gave it.
 
-    `site_file` is the site's configuration file, if that gave it.
+    `site_file` is the site's configuration file, if that gave it. `given_redis` keeps the value of the flag.
 
     Raises:
         ValueError, BadRequest: the site's settings are unusable, or name the database of another site.
@@ -119,6 +119,7 @@ def select_redis(prog: str, arguments: Namespace, is_administrative: bool = Fals
     if is_administrative:
         drop_application_url(arguments.config)
     url, site = redis_and_site(arguments.redis, arguments.config, getattr(arguments, "redis_replicas", None))
+    arguments.given_redis = arguments.redis
     arguments.is_redis_guessed = isinstance(url, GuessedUrl)
     arguments.redis = url
     arguments.site_file = site

@@ -10,6 +10,7 @@ from pathlib import Path
 from rmb_peer import __version__
 from rmb_peer.gateway.monitoring.status import StatusProvider
 from rmb_peer.monitoring.http import Page, json_page, serve_pages
+from rmb_peer.monitoring.offers import Selection
 from rmb_peer.monitoring.prometheus import CONTENT_TYPE
 from rmb_peer.protocol.errors import BadRequest, OtherError
 from rmb_peer.runtime.configuration.setting_values import listen_address
@@ -33,7 +34,11 @@ def parse_http_address(text: str) -> tuple[str, int]:
 
 @asynccontextmanager
 async def listening(
-    address: str, observation: StatusProvider, redis_url: str, token_file: Path | None
+    address: str,
+    observation: StatusProvider,
+    redis_url: str,
+    token_file: Path | None,
+    selection: Selection | None = None,
 ) -> AsyncIterator[str]:
     """Run the HTTP server for the duration of the block, and yield the bound `host:port`.
 
@@ -42,6 +47,7 @@ async def listening(
         observation: supplies status, metrics and readiness.
         redis_url: the gateway's Redis, which the status page and the gauge of problems read.
         token_file: holds the token that the status page requires; see `status_page.access`.
+        selection: completes the commands that the status page offers.
 
     Raises:
         BadRequest: `address` is invalid, or the token file cannot be used.
@@ -53,7 +59,9 @@ async def listening(
     from rmb_peer.monitoring.status_page.routes import StatusPage
 
     host, port = parse_http_address(address)
-    status_page = StatusPage(GatewaySource(observation, redis_url).source(), Access.read(token_file))
+    status_page = StatusPage(
+        GatewaySource(observation, redis_url).source(), Access.read(token_file), selection=selection
+    )
     gauge = ProblemsGauge(observation, redis_url)
 
     async def metrics() -> Page:

@@ -15,6 +15,7 @@ from typing import Any
 import orjson
 from aiohttp import hdrs, web
 
+from rmb_peer.monitoring.offers import Selection
 from rmb_peer.monitoring.status_page.access import Access, is_from_the_page
 from rmb_peer.monitoring.status_page.history import STEP_S, History, Series
 from rmb_peer.monitoring.status_page.view import Table, View
@@ -78,17 +79,21 @@ class Source:
 class StatusPage:
     """The HTTP handlers of one program's status page."""
 
-    def __init__(self, source: Source, access: Access, *, hidden: bool = False) -> None:
+    def __init__(
+        self, source: Source, access: Access, *, hidden: bool = False, selection: Selection | None = None
+    ) -> None:
         """Create the page; `add_to` registers it.
 
         Args:
             source: supplies the content.
             access: the access policy.
             hidden: respond to denied clients with 404 instead of 403.
+            selection: completes the commands that the page offers.
         """
         self._source = source
         self._access = access
         self._hidden = hidden
+        self._selection = selection
         self._history = History(source.series)
         self._viewers = 0
         self._view_lock = asyncio.Lock()
@@ -190,6 +195,8 @@ class StatusPage:
             now_s = time.monotonic()
             if self._last is None or now_s - self._last[0] >= LOOK_S / 2:
                 view = replace(await self._source.view(), charts=self._history.charts())
+                if self._selection:
+                    view = view.with_selection(self._selection)
                 self._last = time.monotonic(), orjson.dumps(view.judged())
             return self._last[1]
 

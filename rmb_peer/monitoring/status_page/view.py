@@ -4,6 +4,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
+from rmb_peer.monitoring.offers import Selection
 from rmb_peer.runtime.problem_levels import wakes
 from rmb_peer.runtime.problems import Problem
 
@@ -135,6 +136,10 @@ class View:
         ]
         cards = sorted((*self.cards, *added), key=lambda card: card.level != "wake")
         return replace(self, problems=(*self.problems, *(card.line for card in added)), cards=tuple(cards))
+
+    def with_selection(self, selection: Selection) -> "View":
+        """Return this view with the flags of `selection` in the commands that it offers."""
+        return replace(self, cards=tuple(replace(card, remedy=selection.in_text(card.remedy)) for card in self.cards))
 
     def judged(self) -> "View":
         """Return the view that a browser gets: its banner is never green above a problem that wakes somebody."""

@@ -9,9 +9,9 @@ from relay.directory.takeovers import QUIET_S, REPEATS
 from relay.network.peer_state import DROPPED_KEEP_S
 from rmb_peer.protocol.directory.facts import Membership
 from tests.relay.network.test_returned_entries import give_back, lost
+from tests.support.offers import offered
 from tests.support.ports import server_port
 from tests.support.relay import receive, request, send
-from tests.support.offers import offered
 from tests.support.relay_problems import machine
 from tests.support.stepped.stories import clock, eventually, story
 
