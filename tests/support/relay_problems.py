@@ -99,7 +99,10 @@ class Machine(Relay):
 
     async def remedies(self):
         """Return the remedies of all problems, one per line."""
-        status = await _status_with_redis(self.now, "--json")
+        *_, folder = self._place
+        config = folder.with_name(f"{folder.name}.toml")  # the offered commands name it, so it must stay
+        config.write_text(f'redis = "{self.now.redis_url}"\n')
+        status = await _status(self.now, "--config", str(config), "--json")
         return "\n".join(one["remedy"] for one in json.loads(status.out)["problems"])
 
     async def paste(self, start, text=None, **placeholders):

@@ -49,7 +49,7 @@ async def test_a_partner_stops_throttles_and_cannot_be_reached(network):
         await acme.paste("rmb-relay federation retry", remedies)
         await acme.is_healthy()
 
-        outbox = offered(remedies, "rmb-relay federation retry")[-1]
+        outbox = offered(remedies, "rmb-relay federation retry")[3]
         await acme.run(f"federation pause {outbox}")
         await asyncio.sleep(5)
         await send(client, request(shop.id, plant.id, "paused"))
