@@ -163,7 +163,13 @@ def test_an_offer_shows_no_password(url):
 
 @pytest.mark.parametrize(
     "text",
-    ["`rmb-peer status` at that site", "`rmb-relay sites`", "`rmb-peer cancel --help`", "`rmb-peer reload --config b`"],
+    [
+        "`rmb-peer status` at that site",
+        "`rmb-peer status` there",
+        "`rmb-relay sites`",
+        "`rmb-peer cancel --help`",
+        "`rmb-peer reload --config b`",
+    ],
 )
 def test_a_command_that_is_not_for_this_site_stays_as_it_is(text):
     assert Selection("rmb-peer", "site").in_text(text) == text

@@ -11,7 +11,7 @@ from pathlib import Path
 from rmb_peer.runtime.problems import Problem
 from rmb_peer.store.url import public_url
 
-_QUOTED = re.compile(r"`([^`]*)`( at (?:that|the) )?")
+_QUOTED = re.compile(r"`([^`]*)`( at (?:that|the) | there\b)?")
 """Text in backticks, and the words which say that a command is for another place."""
 
 _IS_COMPLETE = re.compile(r" --(help|config|redis|data)\b")
