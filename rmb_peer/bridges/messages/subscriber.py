@@ -259,11 +259,12 @@ class Follower:
     def blocked(self) -> list[dict[str, Any]]:
         """Return the stream, sequence and reason of each message that blocks copying because NATS rejects it.
 
-        `temporary` marks a rejection that can end by itself.
+        `temporary` marks a rejection that can end by itself, and `draining` a full target that keeps making room.
         """
         return [
             {"stream": stream, "sequence": copy.blocked[0].sequence, "reason": copy.blocked[1]}
             | ({"temporary": True} if copy.may_unblock else {})
+            | ({"draining": True} if copy.is_draining else {})
             for stream, copy in self.copies.items()
             if copy.blocked is not None
         ]
@@ -842,7 +843,7 @@ class Follower:
         """Wait for the publishing bridge's next response. Return true if the response counts as lost.
 
         When the response is overdue after a long poll of `wait_s`, send a test request. If the test request is answered
-        first, the response counts as lost. This happens after that bridge restarts. The loss is reported as an error,
+        first, the response counts as lost. This happens after that bridge restarts. The loss is reported as an absence,
         because the repeated request starts a new wait of `SILENCE_S`.
 
         A slow link can look the same. So after one lost response, the next one is awaited without a test request.
@@ -861,7 +862,7 @@ class Follower:
             await end_tasks(probes)
         if not requests.is_ready:
             self._gave_up.add(stream)
-            self._report(stream, f"a response of {peer} is overdue; requesting it again")
+            self._report(stream, Absence(f"a response of {peer} is overdue; requesting it again"))
         return not requests.is_ready
 
     def _failed(self, stream: str, error: Exception) -> None:
