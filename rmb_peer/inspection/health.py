@@ -12,6 +12,7 @@ from rmb_peer.inspection.dead_offers import dropped_mark, failure_problem
 from rmb_peer.inspection.store_reader import Queue
 from rmb_peer.inspection.waiting_work import stuck_queues
 from rmb_peer.queues.dead.dead_totals import CAUSES, LIMITS
+from rmb_peer.queues.keys import command_list
 from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.runtime.status_causes import (
@@ -131,6 +132,8 @@ def gateway_problems(
         advice = advice_if_full(text) or "run `rmb-peer doctor`, and see the requirements in docs/operations/redis.md"
         yield Problem("store_unsuitable" if store_problem else "store_failing", Severity.ERROR, text, advice)
     has_relay = any(relay.get("connected") for relay in _objects(live.get("relays")))
+    explained = {command_list(command) for command in live.get("entries_down") or ()}  # by `tunnels_not_working`
+    queues = [queue for queue in queues if queue.name not in explained]
     found = [*_published_problems(live), *stuck_queues(queues, live.get("serving") or (), has_relay=has_relay)]
     yield from _with_mistyped(found, live.get("mistyped") or {})
 

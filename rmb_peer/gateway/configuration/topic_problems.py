@@ -102,7 +102,7 @@ def _full_lists(topic: JoinedTopic) -> Iterator[Problem]:
         if subscriber.overflows:
             cause = f"The list {name!r} has no room, and misses messages of the topic {topic.name!r}"
             remedy = 'check the program that reads it, or end the subscription with "exp":0 and delete the list'
-            yield Problem("topic_list_full", Severity.ERROR, cause, remedy)
+            yield Problem("topic_list_full", Severity.ERROR, cause, remedy, topic.name)
 
 
 def _dropped_messages(topic: JoinedTopic, now_s: float) -> Iterator[Problem]:

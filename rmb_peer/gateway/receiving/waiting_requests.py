@@ -115,7 +115,12 @@ class WaitingRequests:
 
     def status(self) -> dict[str, object]:
         """Return its fields of the gateway's published state."""
-        return {"unserved": list(self.unserved()), "serving": self.serving, "mistyped": self.mistyped}
+        return {
+            "unserved": list(self.unserved()),
+            "serving": self.serving,
+            "mistyped": self.mistyped,
+            "entries_down": [command for command in self._stored_s if self.calls.is_entry_down(command)],
+        }
 
     async def run(self) -> None:
         """Watch until cancelled."""
