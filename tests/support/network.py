@@ -16,7 +16,7 @@ from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.queues import keys
 from rmb_peer.registry.urls import network_url
-from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
+from rmb_peer.runtime.concurrency.tasks import Stopped, end_tasks, until_stopped
 from rmb_peer.sdk.direct import DirectClient
 from rmb_peer.store.library import open_synchronous_redis
 from tests.support.named_network import relay_on
@@ -58,6 +58,10 @@ class Site:
     async def stop(self):
         self.gateway.stop()
         await asyncio.wait_for(self._task, PATIENCE_S)
+
+    async def kill(self):
+        """End the gateway without its orderly stop."""
+        await end_tasks([self._task])
 
     async def live(self):
         return json.loads(await self.redis.get(keys.STATUS_LIVE) or "{}")

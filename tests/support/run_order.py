@@ -30,6 +30,7 @@ SLOW_FIRST = (
     "direct/test_on_loopback.py",
     "faults/shops/test_day.py",
     "faults/backlogs",
+    "alarms",
     "manual",
     "workers",
     "clients",

@@ -20,6 +20,7 @@ class Clock(selectors.DefaultSelector):
 
     Attributes:
         servers_ahead_s: how wrong the clock of all Redis servers is.
+        is_coarse: whether timers may fire up to `STEP_S_MAX` late. Many then fire together, which costs less.
         jobs: the number of threads and other work that it cannot observe. Meanwhile, waiting takes real time.
     """
 
@@ -27,6 +28,7 @@ class Clock(selectors.DefaultSelector):
         super().__init__()
         self.file = file
         self.servers_ahead_s = 0
+        self.is_coarse = False
         self.jobs = 0
         self._now_s = 1000.0
         self._booted_s = int(time.time()) - self._now_s
@@ -69,6 +71,8 @@ class Clock(selectors.DefaultSelector):
         if (ready := super().select(0)) or timeout == 0:
             return ready
         step_s = min(timeout or STEP_S_MAX, _REAL_STEP_S if self.jobs else STEP_S_MAX)
+        if self.is_coarse and step_s > _REAL_STEP_S:
+            step_s = STEP_S_MAX
         ready = super().select(step_s) if self.jobs else self._after_servers()
         if not ready:
             self.leap(step_s)
