@@ -45,7 +45,7 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
         remedy = "unless that site has yet to join or a server is down, compare the name with `rmb-peer peers`"
         yield Problem("name_unknown", Severity.WARNING, cause, remedy)
     for entry in (*status["published"], *status["buckets"]["published"]):
-        if cause := _own_error(entry, status):
+        if cause := entry["last_error"]:
             yield Problem("publication_failing", Severity.ERROR, cause, f"check the publication {_name(entry)}")
         for reader in entry.get("durable", {}).get("absent_readers", ()):
             cause = f"messages on {_name(entry)} wait for {peer_name(reader)}, which is not reading them"
@@ -77,13 +77,13 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
         remedy = 'raise the limit with `nats stream edit`, and leave room to grow; `headers = "short"` needs less'
         yield Problem("target_too_small", Severity.WARNING, cause, remedy)
     for entry in (*status["subscribed"], *status["buckets"]["subscribed"]):
-        if isinstance(cause := _own_error(entry, status), Absence):
+        if isinstance(cause := entry["last_error"], Absence):
             remedy = (
                 "this ends by itself when that site is back; unless it is off on purpose, "
                 f"ask its operator to start the bridge that publishes {_name(entry)}"
             )
             yield Problem("publisher_absent", Severity.WARNING, cause, remedy, str(entry["source"]))
-        elif cause and any(one.get("draining") and one["reason"] in cause for one in entry.get("blocked", ())):
+        elif cause and entry.get("draining"):
             remedy = "this ends by itself, because the target keeps making room; more workers end it sooner"
             yield Problem("jobs_waiting", Severity.WARNING, f"jobs wait at their source: {cause}", remedy)
         elif cause:
@@ -132,12 +132,6 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
 def confirm_command(source: str, remote_bucket: str) -> str:
     """Return the command that confirms the deletions of exactly one bucket subscription."""
     return f"rmb-peer bridge confirm --bucket {remote_bucket} --source {source.removeprefix('twin ')}"
-
-
-def _own_error(entry: dict[str, Any], status: dict[str, Any]) -> str:
-    """Return an entry's error, unless it only repeats `nats_disconnected`."""
-    error: str = entry["last_error"]
-    return "" if status["nats"] and "subject" in entry and not isinstance(error, Absence) else error
 
 
 def _distinct(status: dict[str, Any], field: str) -> list[str]:

@@ -330,6 +330,7 @@ class Streams:
             "skipped": {"total": 0, "latest": []} if follower is None else follower.skipped(),
             "recently_missed": sum(copy.recently_missed for copy in copies),
             "blocked": [] if follower is None else follower.blocked(),
+            **({"draining": True} if follower is not None and follower.is_draining() else {}),
             "repeats": [copy.progress.repeats for copy in copies if copy.progress.repeats],
             "key_warnings": [check.warning for check in key_checks if check.warning],
             "waiting": [] if follower is None else sorted(set(follower.waiting.values())),

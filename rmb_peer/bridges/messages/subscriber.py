@@ -256,15 +256,20 @@ class Follower:
             ],
         }
 
+    def is_draining(self) -> bool:
+        """Return whether a full target that keeps making room is the only cause of errors."""
+        draining = {stream for stream, copy in self.copies.items() if copy.is_draining}
+        has_loss = any(copy.progress.lost for copy in self.copies.values())
+        return bool(draining) and draining >= self._errors.keys() and not (has_loss or self._target_error)
+
     def blocked(self) -> list[dict[str, Any]]:
         """Return the stream, sequence and reason of each message that blocks copying because NATS rejects it.
 
-        `temporary` marks a rejection that can end by itself, and `draining` a full target that keeps making room.
+        `temporary` marks a rejection that can end by itself.
         """
         return [
             {"stream": stream, "sequence": copy.blocked[0].sequence, "reason": copy.blocked[1]}
             | ({"temporary": True} if copy.may_unblock else {})
-            | ({"draining": True} if copy.is_draining else {})
             for stream, copy in self.copies.items()
             if copy.blocked is not None
         ]
