@@ -36,6 +36,7 @@ _WARNED_ENDINGS = ",".join(one.value.label for one in Ending if one.value.offer 
 _NO_RETRY = "No retry is offered for {count} (letter {id}): "
 
 _NO_CONTENT = "the content is not stored here. Unless the reason names a site that has it, its program must resend it"
+_LAST_WORD = "it supersedes or cancels, so a retry could undo later requests. Let its program send the present state"
 _RESTORED = "it is from before a restore, and may have run since the backup. Check that, and retry it by its id"
 _OUTDATED = (
     "it is outdated, because a later replacement for it got error 409. Have its program send the current version with "
@@ -148,7 +149,7 @@ def _advice(letter: Letter, restored_s: int, replacements: RejectedReplacements)
     if ending is not None and ending.value.offer is None:
         return _NO_RETRY + _WHY_NOT.get(ending, _ENDED)
     if letter.goes_back_to is None:
-        return _NO_RETRY + _NO_CONTENT
+        return _NO_RETRY + (_LAST_WORD if letter.raw and ending is Ending.UNDELIVERED else _NO_CONTENT)
     if replacements.outdates(letter):
         return _NO_RETRY + _OUTDATED
     if letter.predates(restored_s):

@@ -23,11 +23,13 @@ from rmb_peer.bridges.nats.stamps import message_at
 from rmb_peer.bridges.nats.target import MustWait, NotStored, Target
 from rmb_peer.bridges.problems import state_problems
 from rmb_peer.commands.bridge.status import blocked_text
+from rmb_peer.monitoring.offers import Selection
 from tests.bridges.nats.test_target import nats as nats
 from tests.bridges.nats.test_target import signed, store
 from tests.bridges.test_packed_streams import response
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream
+from tests.support.offers import offered
 from tests.support.scripted_streams import SavedPositions
 from tests.support.waiting import NEVER_S, until
 
@@ -370,5 +372,9 @@ async def test_a_skip_is_offered_only_if_waiting_cannot_help(sites, limit, is_of
     await sites.offer(["s.a"] * 10)
     await make_stream(sites.here.connection, "T", "s.>", discard="new", **limit)
     async with sites.following({}):
-        text = blocked_text("s.>", (await until(lambda: sites.each("blocked")[0]))[0])
+        blocked = (await until(lambda: sites.each("blocked")[0]))[0]
+    text = blocked_text({"subject": "s.>", "source": "twin 7"}, blocked, Selection("rmb-peer", config="/a b"))
+    if is_offered:
+        flags = "--subject=s.>", f"--stream={blocked['stream']}", "--sequence=1", "--source=7", "--config", "/a b"
+        assert tuple(offered(text, "rmb-peer bridge skip")[3:]) == flags
     assert ("bridge skip" in text, "end by itself" in text) == (is_offered, not is_offered)

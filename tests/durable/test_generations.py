@@ -184,9 +184,13 @@ def test_a_message_with_a_field_cancel_stays_a_message():
 
 async def test_a_request_that_was_rejected_as_invalid_cannot_undo_later_ones(sites):
     shop, hub = sites
-    await shop.send("rejected", "k", supersede=True, not_before=in_seconds(KEEP_S + 600))
+    request = {"cmd": "work", "dst": HUB, "json": "rejected", "keep": 60, "key": "k"}
+    request["one_way"] = {"supersede": True, "not_before": in_seconds(600)}
+    await shop.redis.lpush(LOCAL_REQUESTS, json.dumps(request))
+    await shop.take_input()
     await shop.send("current", "k", supersede=True)
     assert await shop.offers("retry") == []
+    assert "could undo" in str(shop._inspect(lambda store: store._failed_durable(store.dead_totals()))["advice"])
     assert await shop.dead("retry", "--all") == []
     await settle(shop, hub)
     assert await jobs(hub) == ["current"]

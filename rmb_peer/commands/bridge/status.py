@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+import shlex
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -107,7 +108,7 @@ def show_status(
     if as_json:
         print(json.dumps(status | {"names": names, "problems": [problem.to_json() for problem in problems]}))
     else:
-        _print(status, names)
+        _print(status, names, selection)
         for problem in problems:
             label = "warning" if problem.severity is Severity.WARNING else "problem"
             remedy = re.sub(r"twin \d+$", lambda twin: source_text(twin[0], names), problem.remedy)
@@ -140,7 +141,7 @@ def _twins_in(status: dict[str, Any]) -> set[int | None]:
     return {twin for twin in twins if not isinstance(twin, str)}  # readers can be groups
 
 
-def _print(status: dict[str, Any], names: Mapping[int, str]) -> None:
+def _print(status: dict[str, Any], names: Mapping[int, str], selection: Selection | None = None) -> None:
     from rmb_peer.bridges.health import NOT_SENT
 
     if status.get("role") == "standby":
@@ -181,7 +182,7 @@ def _print(status: dict[str, Any], names: Mapping[int, str]) -> None:
     print_rows(head, rows)
     for one in status["subscribed"]:
         for blocked in one.get("blocked", ()):
-            print(printable(blocked_text(one["subject"], blocked)))
+            print(printable(blocked_text(one, blocked, selection)))
         _print_skipped(one, names)
         for text in one.get("repeats", ()):
             print(printable(f"repeats in {one['subject']} from {source_text(one['source'], names)}: {text}"))
@@ -191,12 +192,17 @@ def _print(status: dict[str, Any], names: Mapping[int, str]) -> None:
     print_buckets(status["buckets"], names)
 
 
-def blocked_text(subject: str, blocked: Mapping[str, Any]) -> str:
+def blocked_text(subscription: Mapping[str, Any], blocked: Mapping[str, Any], selection: Selection | None) -> str:
     """Describe a message that the target rejects. Discarding it is offered only if waiting cannot help."""
+    subject = subscription["subject"]
     text = f"{subject} is blocked at {blocked['stream']}:{blocked['sequence']}: {blocked['reason']}"
     if blocked.get("temporary"):
         return f"{text}; this can end by itself, as the bridge retries; if it lasts, ask this site's NATS operator"
-    return f"{text}; fix the cause, or discard the message with `rmb-peer bridge skip`"
+    flags = [f"--subject={subject}", f"--stream={blocked['stream']}", f"--sequence={blocked['sequence']}"]
+    if twin := source_twin(subscription["source"]):
+        flags.append(f"--source={twin}")
+    remedy = f"fix the cause, or discard the message with `rmb-peer bridge skip {shlex.join(flags)}`"
+    return f"{text}; {selection.in_text(remedy) if selection else remedy}"
 
 
 def _print_skipped(subscription: dict[str, Any], names: Mapping[int, str]) -> None:

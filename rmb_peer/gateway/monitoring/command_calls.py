@@ -142,13 +142,14 @@ class CommandCalls:
 
     def _count(self, command: str, twin: int, began_s: float, failure: str | None) -> None:
         now_s = self._wall_clock()
+        is_explained = failure == NOT_TAKEN and self.is_entry_down(command)
         if (one := self._served.get(command)) is None:
             one = self._other
             self.unknown.put(command, True)
-        elif twin and (failure is None or not one.in_a_row):  # in an outage, no caller is to blame
+        elif twin and (failure is None or not (one.in_a_row or is_explained)):  # in an outage, no caller is to blame
             self._callers.add(command, twin, began_s, now_s, failure)
         one.calls += 1
         one.durations.add(round(1000 * (now_s - began_s)))
         one.failures += failure is not None
-        if failure != NOT_TAKEN or not self.is_entry_down(command):
+        if not is_explained:
             one.add(began_s, now_s, failure)
