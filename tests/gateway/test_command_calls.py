@@ -7,7 +7,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from rmb_peer.gateway.message_path import _count_denied
-from rmb_peer.gateway.monitoring.command_calls import COMMANDS_MAX, OTHER, CommandCalls, failure_of
+from rmb_peer.gateway.monitoring.command_calls import COMMANDS_MAX, NOT_TAKEN, OTHER, CommandCalls, failure_of
 from rmb_peer.monitoring.failure_run import REPORTED_S, SPAN_S_MIN
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.runtime.problems import is_healthy
@@ -183,6 +183,12 @@ def test_one_sites_failures_are_reported_until_that_site_succeeds(site):
         assert call_from(site, 8, "error 500") == expected
     assert call_from(site, 7, None) == ["caller_failing"]
     assert call_from(site, 8, None) == []
+
+
+def test_a_stopped_tunnel_entry_blames_no_caller(site):
+    site.calls.is_entry_down = lambda _: True
+    call_from(site, 7, None)
+    assert [call_from(site, 8, NOT_TAKEN) for _ in range(4)] == [[]] * 4
 
 
 def test_an_outage_blames_no_caller(site):
