@@ -7,11 +7,11 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import nats.errors
 from nats.js import JetStreamContext
-from nats.js.api import ConsumerInfo
+from nats.js.api import ConsumerConfig, ConsumerInfo, DeliverPolicy
 from nats.js.manager import JetStreamManager
 
 from rmb_peer.transport.nats_client import UrlLoginClient, wait_for_call
@@ -38,6 +38,11 @@ class BacklogClient(UrlLoginClient):
     def is_in_backlog(self) -> bool:
         """Whether a stored message has just arrived that was not the last one."""
         return self._has_more and time.monotonic() < self._backlog_at_s + _PAUSE_S_MAX
+
+    @property
+    def lacks_backlog_end(self) -> bool:
+        """Whether the latest stored message that has arrived was not the last one."""
+        return self._has_more
 
     @property
     def has_seen_backlog(self) -> bool:
@@ -83,6 +88,16 @@ class BacklogContext(JetStreamContext):
 
     has_sent_all = False
     """Whether the server's last response said that no message was pending."""
+
+    after_revision = 0
+    """The revision after which its watchers begin."""
+
+    async def subscribe(self, *arguments: Any, **options: Any) -> JetStreamContext.PushSubscription:
+        """Subscribe as a watcher does, but after `after_revision`. nats-py's watchers have no such option."""
+        if self.after_revision:
+            options["deliver_policy"] = DeliverPolicy.BY_START_SEQUENCE
+            options["config"] = ConsumerConfig(opt_start_seq=self.after_revision + 1)
+        return await super().subscribe(*arguments, **options)
 
     @property
     def _jsm(self) -> JetStreamManager:

@@ -50,6 +50,8 @@ _CLAIM_ROOM = "remaphore-claim-bytes"
 JETSTREAM_S = 5.0
 WATCHER_IDLE_S = 5.0
 """Seconds for which NATS keeps a disconnected watcher's consumer, which counts against the account's quota."""
+SILENT_S = 5.0
+"""Seconds after which the stored messages are pulled, if a new watcher has got none of them."""
 REPLICAS = 3
 """The fewest servers of a cluster that must store a bucket so that one of them can stop."""
 ELECTION_S = 30.0
@@ -247,6 +249,7 @@ class DurableMessages:
         self._kept_ns = int((bucket.config.max_age or 0) * NS_PER_S) or FOR_EVER_NS
         self._wanted_ns = wanted_ns
         self._read_revision = 0
+        self._has_read = False
 
     @property
     def retention_ns(self) -> int:
@@ -399,20 +402,30 @@ class DurableMessages:
             return False
         return True
 
+    async def pull(self, on_subject: str, uuid: bytes, handle: Callable[[bytes, int], None]) -> None:
+        """Pass the stored messages to `handle` at the link's pace, one for each round trip. See `read_next`."""
+        while await self._read_next(on_subject, uuid, handle, BACKLOG_S_MAX):
+            pass
+
     async def read_next(self, on_subject: str, uuid: bytes, handle: Callable[[bytes, int], None]) -> bool:
         """Pass the next message that `follow` has yet to deliver to `handle`, and return whether there was one.
 
-        The arguments are those of `follow`, which will deliver the message again.
+        The arguments are those of `follow`, which will deliver the message again if it has begun.
 
         Raises:
             Denied: the permission is missing, or the server is too old for this request.
             LinkError, Lost: see `ask`.
         """
+        return await self._read_next(on_subject, uuid, handle, JETSTREAM_S)
+
+    async def _read_next(
+        self, on_subject: str, uuid: bytes, handle: Callable[[bytes, int], None], timeout_s: float
+    ) -> bool:
         pattern = f"$KV.{self._has.name}.{subjects.kept_filter(on_subject, uuid)}"
         request = json.dumps({"seq": self._read_revision + 1, "next_by_subj": pattern}).encode()
-        asking = self._connection.client.request(f"$JS.API.STREAM.MSG.GET.KV_{self._has.name}", request, JETSTREAM_S)
-        # Claims are read with the same permission, unless the bucket allows direct reads.
-        reply = await (ask_if_permitted if self._has.config.allow_direct else ask)(self._connection, asking)
+        asking = self._connection.client.request(f"$JS.API.STREAM.MSG.GET.KV_{self._has.name}", request, timeout_s)
+        reply = await (ask if self._has_read else ask_if_permitted)(self._connection, asking)
+        self._has_read = True
         response = json.loads(reply.data)
         if error := response.get("error"):
             if error["code"] == HTTPStatus.NOT_FOUND:
@@ -443,6 +456,7 @@ class DurableMessages:
         client = self._connection.client
         name = self._has.name
         context = BacklogContext(client, timeout=BACKLOG_S_MAX)
+        context.after_revision = self._read_revision
         patient = KeyValue(name, f"KV_{name}", f"$KV.{name}.", context, direct=False)
         watching = patient.watch(subjects.kept_filter(on_subject, uuid), inactive_threshold=WATCHER_IDLE_S)
         try:
@@ -455,12 +469,33 @@ class DurableMessages:
         none_arrived = asyncio.get_running_loop().call_later(IN_TRANSIT_S_MAX, caught_up.set)
         if not context.has_sent_all:  # a pending message may take long on a thin link
             none_arrived.cancel()
+        pulling = asyncio.ensure_future(self._pull_after_silence(on_subject, uuid, handle, caught_up))
+        try:
+            while True:
+                entry = await self._connection.or_lost(anext(watcher))
+                none_arrived.cancel()
+                pulling.cancel()
+                if entry is None:
+                    caught_up.set()
+                    continue
+                self._read_revision = max(self._read_revision, entry.revision or 0)
+                if entry.operation is None and entry.value and entry.created is not None:
+                    handle(entry.value, int(entry.created.timestamp() * NS_PER_S))
+        finally:
+            pulling.cancel()
+
+    async def _pull_after_silence(
+        self, on_subject: str, uuid: bytes, handle: Callable[[bytes, int], None], caught_up: asyncio.Event
+    ) -> None:
+        """Pull the stored messages that a watcher does not get, as when a leaf node has lost its link meanwhile."""
         while True:
-            entry = await self._connection.or_lost(anext(watcher))
-            none_arrived.cancel()
-            if entry is None:
-                caught_up.set()
+            await asyncio.sleep(SILENT_S)
+            try:
+                while await self.read_next(on_subject, uuid, handle):
+                    pass
+            except (Denied, Lost):
+                return
+            except LinkError:  # the link is still down, or is busy with a large message
                 continue
-            self._read_revision = max(self._read_revision, entry.revision or 0)
-            if entry.operation is None and entry.value and entry.created is not None:
-                handle(entry.value, int(entry.created.timestamp() * NS_PER_S))
+            caught_up.set()
+            return

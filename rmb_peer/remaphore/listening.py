@@ -63,6 +63,7 @@ class Listener:
         self.last_error: LinkError | None = None
         self._server_behind_ns = 0
         self._may_read_next = True
+        self._pulls = False
         self._up = asyncio.Event()
         self._connection: Connection | None = None
         self.ready = asyncio.Event()
@@ -81,6 +82,7 @@ class Listener:
                 await self._serve(connection)
             except Lost as error:
                 self._notes.log(f"Connection lost: {error}")
+                self._pulls = self._pulls or connection.client.lacks_backlog_end
             except LinkError as error:
                 awaits_quorum = self._has_timeout and may_lack_quorum(connection, error)
                 if isinstance(error, Denied) or not (self.ready.is_set() or awaits_quorum):
@@ -118,6 +120,8 @@ class Listener:
     async def _follow(self, connection: Connection, wanted_ns: int) -> asyncio.Future[None]:
         kept = self.kept = await DurableMessages.open(connection, self._settings, wanted_ns)
         self._server_behind_ns = await kept.server_behind_ns()
+        if self._pulls and self._may_read_next:
+            await self._pull(kept)
         caught_up = asyncio.Event()
         following = asyncio.ensure_future(kept.follow(self._subject, self._passing.uuid, self._on_stored, caught_up))
         reached = asyncio.ensure_future(caught_up.wait())
@@ -131,6 +135,15 @@ class Listener:
         if following.done():
             following.result()
         return following
+
+    async def _pull(self, kept: DurableMessages) -> None:
+        """Fetch the stored messages one by one, because NATS drops a client that is too slow for all at once."""
+        self._notes.log("Fetching the stored messages one by one")
+        try:
+            await kept.pull(self._subject, self._passing.uuid, self._on_stored)
+        except Denied as error:
+            self._may_read_next = False
+            self._notes.log(f"Fetching the stored messages all at once: {error}")
 
     def _on_stored(self, encoded: bytes, stored_ns: int) -> None:
         assert self.kept is not None

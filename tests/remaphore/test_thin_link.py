@@ -1,6 +1,7 @@
 """At the start of a `--durable` receiver, JetStream's response waits behind all stored messages."""
 
 import asyncio
+from collections import Counter
 from types import SimpleNamespace
 
 import nats.errors
@@ -15,7 +16,9 @@ from rmb_peer.remaphore.core.filters import Filter
 from rmb_peer.remaphore.core.quorum import Quorum, group
 from rmb_peer.remaphore.intake import Intake
 from rmb_peer.remaphore.waiting import WaitOptions, wait
+from tests.remaphore.test_durable import Site
 from tests.remaphore.test_durable import site as site
+from tests.support.remaphore import nats as nats_server
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import NEVER_S, until
 
@@ -226,3 +229,59 @@ async def test_a_named_run_reaches_its_message_despite_slow_claims(site, monkeyp
     monkeypatch.setattr(timeouts.RunDeadlines, "connect_s", None)
     await site.receive_one(name="job", once=True, timeout_ns=1)
     assert site.ran() == list("12345")
+
+
+class DropsSlowConsumers(TcpProxy):
+    """Ends a connection at its third pushed message, as NATS ends one that does not read them in time."""
+
+    def __init__(self, target, cuts_max=1000):
+        super().__init__(target)
+        self.pushed = Counter()
+        self.cuts = 0
+        self.cuts_max = cuts_max
+
+    async def to_client(self, data, connection):
+        first, *rest = data.split(b" $JS.ACK.")
+        room = 3 - self.pushed[connection]
+        self.pushed[connection] += len(rest)
+        if len(rest) < room or self.cuts == self.cuts_max:
+            return data
+        self.cuts += 1
+        connection.client.write(b" $JS.ACK.".join([first, *rest[: room - 1]]))
+        connection.client.close()
+        raise ConnectionError
+
+
+async def test_after_a_lost_backlog_the_messages_are_pulled_and_the_watcher_begins_behind_them(site):
+    await site.send(*map(str, range(30)))
+    async with DropsSlowConsumers(int(site.url.rpartition(":")[2])) as link:
+        site.url = f"nats://127.0.0.1:{link.port}"
+        for _ in range(2):
+            await site.receive_one()
+    assert (site.ran(), link.cuts) == (["0", "1"], 2)
+
+
+async def test_without_the_permission_to_pull_the_messages_are_pushed_again(site, tmp_path):
+    (folder := tmp_path / "denied").mkdir()
+    user = '{user: u, password: p, permissions: {publish: {deny: "$JS.API.STREAM.MSG.GET.>"}}}'
+    async with nats_server(folder, f"authorization {{users: [{user}]}}") as server:
+        denied = Site(folder, server.url.replace("//", "//u:p@"))
+        await denied.send(*map(str, range(30)))
+        async with DropsSlowConsumers(int(server.url.rpartition(":")[2]), cuts_max=1) as link:
+            assert await wait_for_a(denied, f"nats://u:p@127.0.0.1:{link.port}") == 0
+    assert "all at once" in str(denied.log)
+
+
+@pytest.mark.parametrize("is_sent", [True, False])
+async def test_a_wait_pulls_a_signal_that_its_watcher_never_gets(site, monkeypatch, is_sent):
+    process = BacklogClient._process_msg
+
+    async def loses_stored(client, sid, subject, reply, data, headers):
+        if not reply.startswith(b"$JS.ACK."):
+            await process(client, sid, subject, reply, data, headers)
+
+    monkeypatch.setattr(BacklogClient, "_process_msg", loses_stored)
+    monkeypatch.setattr(durable, "SILENT_S", 0.1)
+    report_one_message(monkeypatch, is_sent=is_sent)
+    await site.send("1")
+    assert await wait_for_a(site, site.url) == 0
