@@ -4,7 +4,9 @@ linearizable reads.
 
 from collections.abc import Iterable
 from functools import partial
+from itertools import count
 from operator import ge
+from typing import NamedTuple
 
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.ballot import NO_BALLOT
@@ -15,6 +17,17 @@ from rmb_peer.px.core.outbox import Outbox
 from rmb_peer.px.core.reads import Readers, ReadIndexRequests
 from rmb_peer.px.core.replica import Replica
 from rmb_peer.px.core.submissions import PendingSubmissions
+
+
+class _ReportedGap(NamedTuple):
+    """A leader's report that it lacks the client's message `expected`.
+
+    It concerns only the submissions that were pending when it arrived. `lasts` has their last sequence numbers.
+    """
+
+    client: bytes
+    expected: int
+    lasts: frozenset[int]
 
 
 class Service:
@@ -32,6 +45,9 @@ class Service:
         self._resent_s = self._settled_s = self._received_s = self._received_known_s = float("-inf")
         self._readers = Readers(life)
         self._read_index = ReadIndexRequests(NO_BALLOT)
+        self._gap_queries = count(-1, -1)  # the ids of clients' reads are not negative
+        self._unconfirmed_gaps: dict[int, _ReportedGap] = {}
+        self._clients_with_gaps: set[bytes] = set()
         replica.applied.append(self._applied)
 
     # --- messages -----------------------------------------------------------------------------------------------------
@@ -109,14 +125,25 @@ class Service:
     def on_expected(self, sender: str, message: msg.Expected) -> None:
         """Handle the leader's report that one of a client's messages is missing.
 
-        Resend the missing message if this member holds it. Otherwise reject the client's later messages with `Gap`.
+        Resend the missing message if this member holds it. Otherwise check the report with a linearizable read, because
+        the sender may have been replaced by a leader that has committed the message.
         """
         client, expected = message
         if self._waiting.holds(client, expected):
             if self._replica.round_trips.passed_s(sender) >= self._resent_s:  # or it may be on its way already
                 self._waiting.hurry(client)
-        elif expected > self._replica.state.clients.last(client):
-            for submission in self._waiting.take(client, lambda last: last > expected, self._replica.now_s):
+        elif client not in self._clients_with_gaps and (lasts := self._waiting.lasts_above(client, expected)):
+            query = next(self._gap_queries)
+            self._unconfirmed_gaps[query] = _ReportedGap(client, expected, lasts)
+            self._clients_with_gaps.add(client)
+            self.read(query)
+
+    def _reject_if_still_missing(self, gap: _ReportedGap) -> None:
+        """Reject the client's later messages with `Gap`. Call this once the read for the report has completed."""
+        client, expected, lasts = gap
+        self._clients_with_gaps.remove(client)
+        if expected > self._replica.state.clients.last(client) and not self._waiting.holds(client, expected):
+            for submission in self._waiting.take(client, lasts.__contains__, self._replica.now_s):
                 self._out.act(Gap(submission, expected))
 
     # --- reads --------------------------------------------------------------------------------------------------------
@@ -193,7 +220,10 @@ class Service:
         A read is ready once this member has applied the log up to the commit index that the leader reported for it.
         """
         for query in self._readers.due(self._replica.acceptor.mark):
-            self._out.act(AnswerRead(query, self._replica.state.number))
+            if gap := self._unconfirmed_gaps.pop(query, None):
+                self._reject_if_still_missing(gap)
+            else:
+                self._out.act(AnswerRead(query, self._replica.state.number))
 
     # --- every heartbeat ----------------------------------------------------------------------------------------------
 

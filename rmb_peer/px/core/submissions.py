@@ -34,6 +34,10 @@ class PendingSubmissions:
         """Return whether the client's message with this sequence number is pending."""
         return any(first <= seq <= last for first, last in self._waiting.get(client, ()))
 
+    def lasts_above(self, client: bytes, seq: int) -> frozenset[int]:
+        """Return the last sequence number of each of the client's pending submissions that ends above `seq`."""
+        return frozenset(last for _, last in self._waiting.get(client, ()) if last > seq)
+
     def add(self, submission: Submission, now_s: float) -> bool:
         """Keep a submission (a batch of one client's messages) for resending until it is committed.
 

@@ -152,6 +152,8 @@ class Node:
                     self.referee.delivered(self, action)
                 case ev.Agreed():
                     self.referee.agreed(self, action)
+                case ev.Gap(submission, expected):
+                    self.referee.gaps.append((submission.seq, expected))
                 case ev.AnswerRead():
                     self.referee.read(self, action)
                 case ev.Load(snapshot):

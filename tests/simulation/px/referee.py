@@ -33,6 +33,7 @@ class Referee:
         self.durable_promise = defaultdict(lambda: NO_BALLOT)
         self.strict = True  # whether a message that leaves too early is a fault already, before it does harm
         self.told = set()  # (client, seq) of every answer
+        self.gaps = []  # (seq, expected seq) of every rejection
         self.confirmed = 0
         self.answered = 0
         self.reads = {}
