@@ -13,7 +13,7 @@ import pytest
 from rmb_peer.px import cli
 from rmb_peer.px.api import pipes
 from rmb_peer.px.api.clients import Window
-from rmb_peer.px.api.pipe_ends import Output
+from rmb_peer.px.api.pipe_ends import Output, Place
 from rmb_peer.px.commands.backup import back_up, restore
 from rmb_peer.px.commands.control import describe
 from rmb_peer.px.node import Node, NodeError
@@ -309,3 +309,76 @@ def test_a_reader_that_returns_at_once_gets_no_line_twice(tmp_path, monkeypatch)
         assert not output.check()
         output.write(b"one\ntwo\n")
         assert readers[0].read(100) == b"o\n"
+
+
+async def print_before_a_kill(members, monkeypatch, lines: list[bytes]) -> None:
+    """Print the lines, and restore the position that was on disk when their first write began."""
+    file = members.settings("a").data / pipes.PRINTED
+    positions = []
+    write = Output._write_what_fits
+
+    def note_then_write(output) -> None:
+        positions.append(file.read_bytes())
+        write(output)
+
+    members.start("a")
+    await members["a"].submit(b"one")
+    await until(lambda: printed(members) == 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(Output, "_write_what_fits", note_then_write)
+        await asyncio.gather(*map(members["a"].submit, lines))
+        await until(lambda: printed(members) == 1 + len(lines))
+    await members.stop("a")
+    file.write_bytes(positions[0])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("left", "is_rotated", "added"),
+    [
+        ("one\nsame\nsame\n", False, ""),
+        ("one\nsame\nsa", False, "me\n"),
+        ("one\nsame\n", False, "same\n"),
+        ("one\n", False, "same\nsame\n"),
+        ("", False, "same\nsame\n"),
+        ("one\nsame\nnote\n", False, "same\nsame\n"),
+        ("one\nsame\nsame\n", True, "same\nsame\n"),
+    ],
+    ids=["all written", "cut line", "half written", "not written", "truncated", "appended to", "rotated"],
+)
+async def test_a_killed_member_skips_only_its_own_lines(members, monkeypatch, left, is_rotated, added) -> None:
+    members.make("a", out="file:agreed")
+    await print_before_a_kill(members, monkeypatch, [b"same", b"same"])
+    path = members.folder / "agreed"
+    if is_rotated:
+        path.rename(path.with_suffix(".1"))
+    path.write_text(left)
+    await print_and_stop(members, "last")
+    assert path.read_text() == left + added + "last\n"
+
+
+@pytest.mark.slow
+async def test_a_line_appended_after_a_stop_does_not_count_as_printed(members) -> None:
+    members.make("a", out="file:agreed")
+    await print_and_stop(members, "one")
+    (members.folder / "agreed").write_text("one\ntwo\n")
+    assert await print_and_stop(members, "two") == ["one", "two", "two"]
+
+
+def test_a_second_kill_while_lines_are_skipped_repeats_none(tmp_path) -> None:
+    (path := tmp_path / "agreed").write_text("one\ntwo\nthr")
+    place = Place(path.stat().st_ino, 0)
+    for data in (b"one\n", b"", b"two\n", b"three\n"):
+        with closing(Output(str(path))) as output:
+            output.place = place
+            output.skip_written(data)
+            assert output.write(data) == len(data)
+            place = output.place
+    assert (path.read_text(), place) == ("one\ntwo\nthree\n", None)
+
+
+def test_a_place_is_ignored_after_an_earlier_release_has_moved_the_position(tmp_path) -> None:
+    (file := tmp_path / pipes.PRINTED).write_bytes(pipes._POSITION.pack(7, b"") + pipes._PLACE.pack(7, 11, 40))
+    assert pipes._read_place(file) == Place(11, 40)
+    pipes.read_note(tmp_path, printed_max=6)
+    assert pipes._read_place(file) is None

@@ -12,6 +12,7 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from rmb_peer.px.api.pipe_buffer import PIPE_BYTES_MAX, bytes_in_pipe, enlarge, room_bytes, take_back
 from rmb_peer.runtime.logs import event, get_logger
@@ -21,6 +22,13 @@ STEP_S = 0.1
 
 _NO_READER = "it has no reader"
 _log = get_logger("px")
+
+
+class Place(NamedTuple):
+    """A byte offset in a particular file."""
+
+    inode: int
+    offset: int
 
 
 class _End:
@@ -135,6 +143,7 @@ class Output(_End):
     Attributes:
         waits_for_reader: bytes in a pipe count as delivered only when its reader has read them.
         total_bytes: how much `write` has written since the start.
+        place: where the first undelivered line starts in a regular file, while the file may already contain that line.
     """
 
     def __init__(self, way: str) -> None:
@@ -146,6 +155,8 @@ class Output(_End):
         super().__init__(way)
         self.waits_for_reader = self.path is not None
         self.total_bytes = 0
+        self.place: Place | None = None
+        self._data_offset = self._size_before_data = 0
         self._data = b""
         self._written = 0
         self._is_pipe = self._is_linked_file = self._is_end_unchecked = False
@@ -159,6 +170,28 @@ class Output(_End):
             if not self._is_pipe or error.errno != errno.ENXIO:
                 raise
             self._fail(error)
+
+    def is_regular_file(self) -> bool:
+        """Return whether the output is a regular file, for which `skip_written` must precede the writes of new data."""
+        return self._is_linked_file
+
+    def skip_written(self, data: bytes) -> None:
+        """Set `place` to where `data` starts in the file, and let `write` skip the lines that are already there.
+
+        Lines are skipped only if the same file continues at the previous `place` with `data`, or ends within `data`.
+        """
+        self._data = data
+        if not self.check():
+            self.place = None
+            return
+        status = os.fstat(self._file)
+        self._data_offset = self._size_before_data = status.st_size
+        if self.place and self.place.inode == status.st_ino and self.place.offset < status.st_size:
+            found = self._read_back(self.place.offset, len(data))
+            if data.startswith(found):
+                self._data_offset = self.place.offset
+                self._written = found.rfind(b"\n") + 1
+        self.place = Place(status.st_ino, self._data_offset)
 
     def write_at_once(self, data: bytes) -> bool:
         """Try to deliver short `data` to standard output without blocking, and return whether that succeeded.
@@ -183,6 +216,7 @@ class Output(_End):
             except OSError as error:
                 self._fail(error)
         unread = self._unread()
+        self._move_place()
         if self._written < len(data) or (unread and (self.waits_for_reader or self.problem)):
             return max(0, self._written - unread)
         self._data = b""
@@ -231,8 +265,22 @@ class Output(_End):
         """Return whether this is a pipe that no program has open for reading."""
         return self._is_pipe and bool(self._poll(0, 0))
 
+    def _move_place(self) -> None:
+        """Move `place` past the written lines, or clear it if no more lines of the member can follow in the file."""
+        if self.place:
+            offset = self._data_offset + self._data.rfind(b"\n", 0, self._written) + 1
+            is_finished = self._written == len(self._data) and offset >= self._size_before_data
+            self.place = None if is_finished else self.place._replace(offset=offset)
+
+    def _read_back(self, offset: int, size: int) -> bytes:
+        """Return up to `size` bytes of the output file, or none if it is not readable."""
+        with suppress(OSError), (self.path or Path(f"/dev/fd/{self._file}")).open("rb") as file:
+            file.seek(offset)
+            return file.read(size)
+        return b""
+
     def _advance(self, deadline_s: float) -> None:
-        if self._is_end_unchecked and self._data:
+        if self._is_end_unchecked and self._written < len(self._data):
             self._continue_last_line()
             self._is_end_unchecked = False
         while self._written < len(self._data) and (left_s := deadline_s - time.monotonic()) > 0:
@@ -258,10 +306,8 @@ class Output(_End):
     def _continue_last_line(self) -> None:
         """Complete a file's unfinished last line if it is the start of the next one to write, and otherwise end it."""
         line = self._data[self._written :].partition(b"\n")[0]
-        begun = b""
-        with suppress(OSError), (self.path or Path(f"/dev/fd/{self._file}")).open("rb") as file:
-            file.seek(max(0, os.fstat(self._file).st_size - len(line) - 1))
-            begun = file.read().rpartition(b"\n")[2]
+        size = len(line) + 1
+        begun = self._read_back(max(0, os.fstat(self._file).st_size - size), size).rpartition(b"\n")[2]
         if line.startswith(begun):
             self._written += len(begun)
         else:

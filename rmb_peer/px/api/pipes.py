@@ -21,7 +21,7 @@ from rmb_peer.px.api.bookmark import Bookmark
 from rmb_peer.px.api.clients import Clients, Lines
 from rmb_peer.px.api.formats import FORMS, LineSplitter
 from rmb_peer.px.api.pipe_buffer import PIPE_BYTES_MAX
-from rmb_peer.px.api.pipe_ends import Input, Output
+from rmb_peer.px.api.pipe_ends import Input, Output, Place
 from rmb_peer.px.api.written_lines import Run, WrittenLines
 from rmb_peer.px.core.events import Deliver
 from rmb_peer.px.core.state import CLUSTER_ID_BYTES, Era
@@ -59,6 +59,12 @@ The first field is the number of the last printed message. The second is a clust
 cluster a new id, which the output announces in a notice. The field holds the id that was announced last.
 """
 
+_PLACE = Struct("<QQQ")
+"""Follows `_POSITION` in that file: the same number, and the `Place` of the next line in an output file, or zeros.
+
+Releases up to 0.9.0 change only `_POSITION`. The repeated number shows whether the place still belongs to it.
+"""
+
 Call = Callable[[Callable[[], Any]], "asyncio.Future[Any]"]
 _log = get_logger("px")
 
@@ -88,6 +94,8 @@ class Pipes:
         self._printed, self._reported_cluster = read_note(settings.data)
         if settings.first:
             self._printed = settings.first - 1
+        elif self._output is not None and self._output.is_regular_file():
+            self._output.place = _read_place(settings.data / PRINTED)
         self.has_cut_output = False
         self._is_stopping = False
         self._draining = False
@@ -340,6 +348,9 @@ class Pipes:
         last = part[-1]
         if isinstance(part[0], Deliver) and output.writes_ahead():
             self._written.add(Run(output.total_bytes, part[0].first, data), output.read_bytes())
+        if output.is_regular_file():
+            await call(partial(output.skip_written, data))
+            self._save_position(self._printed)  # with the place, so that a start after a kill finds the lines
         if output.write_at_once(data) or await self._write(call, output, data, part[0]):
             if isinstance(last, Era):
                 self._reported_cluster = bytes.fromhex(last.cluster)
@@ -369,8 +380,10 @@ class Pipes:
     def _save_position(self, printed: int) -> None:
         self._printed = printed
         self._moved.set()
+        place = (self._output and self._output.place) or Place(0, 0)
+        position = _POSITION.pack(printed, self._reported_cluster) + _PLACE.pack(printed, *place)
         try:
-            os.pwrite(self._position_file.fileno(), _POSITION.pack(printed, self._reported_cluster), 0)
+            os.pwrite(self._position_file.fileno(), position, 0)
         except OSError as error:
             event(_log, logging.WARNING, "cannot store the output position; a restart repeats lines", reason=str(error))
 
@@ -410,6 +423,14 @@ def read_note(folder: Path, printed_max: int = sys.maxsize) -> tuple[int, bytes]
         return min(printed, printed_max), told
     finally:
         os.close(file)
+
+
+def _read_place(file: Path) -> Place | None:
+    """Return the place in the output file where a write began that the saved position does not include."""
+    content = file.read_bytes().ljust(_POSITION.size + _PLACE.size, b"\0")
+    printed, _ = _POSITION.unpack_from(content)
+    number, inode, offset = _PLACE.unpack_from(content, _POSITION.size)
+    return Place(inode, offset) if inode and number == printed else None
 
 
 @contextmanager
