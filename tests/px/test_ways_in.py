@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import queue
 
 import pytest
 from hypothesis import given
@@ -9,9 +10,11 @@ from hypothesis import strategies as st
 
 from rmb_peer.px.api.formats import LineSplitter
 from rmb_peer.px.cli import main
+from rmb_peer.px.commands import control
 from rmb_peer.px.core import clients
 from tests.px.members import Members
 from tests.px.test_processes import px
+from tests.support.waiting import until
 
 
 @given(st.lists(st.text("ab\n", min_size=1).map(str.encode)))
@@ -107,3 +110,47 @@ def test_a_member_as_a_filter(tmp_path, monkeypatch) -> None:
     ]:
         ended = px("cluster/a.json", "--until-eof", *flags, text=text)
         assert (ended.returncode, ended.stdout) == (0, out), ended.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_pending", [False, True])
+async def test_send_outlasts_a_restart_of_its_member(members, monkeypatch, capsys, is_pending) -> None:
+    monkeypatch.setattr("rmb_peer.px.node.DRAIN_S", 0)
+    members.make("ab")
+    members.start("ab")
+    await members.vote("ab")
+    await until(members.settings("a").socket.exists)
+    portions = queue.SimpleQueue()
+    sending = asyncio.ensure_future(asyncio.to_thread(control.send, members.settings("a"), iter(portions.get, None)))
+    try:
+        portions.put([b"one"])
+        await until(lambda: members.words["a"].words)
+        await members.stop("b" if is_pending else "ab")
+        portions.put([b"two"])
+        if is_pending:
+            await until(lambda: members["a"]._clients._waiting)
+            await members.stop("a")
+        await until(lambda: "waiting for it to start again" in capsys.readouterr().err)
+        members.start("ab")
+        portions.put([b"three"])
+    finally:
+        portions.put(None)
+    assert await sending == 0
+    assert members.words["a"].words == ["one", "two", "three"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("timeout_s", [None, 1])
+async def test_send_fails_if_its_member_stays_down(members, monkeypatch, timeout_s) -> None:
+    monkeypatch.setattr(control, "TIMEOUT_S", 3600 if timeout_s else 0.2)
+    members.make("a")
+    members.start("a")
+    await until(members.settings("a").socket.exists)
+    loop = asyncio.get_running_loop()
+
+    def portions():
+        asyncio.run_coroutine_threadsafe(members.stop("a"), loop).result()
+        yield [b"one"]
+
+    with pytest.raises(control.NoAnswer, match="has stopped: lines without a number"):
+        await asyncio.to_thread(control.send, members.settings("a"), portions(), timeout_s)

@@ -27,13 +27,17 @@ READ_BYTES = 1 << 16
 OPEN_MAX = 1000
 ASK_S = 0.1
 TIMEOUT_S = 30.0
-"""How long a command waits for a response, or for a membership change to take effect."""
+"""How long a command waits for a response, for a membership change to take effect, or for a member to restart."""
 
 _STILL_NEEDED = "no majority of the voters has the whole log; keep this member and its data until it exits"
 
 
 class NoAnswer(Exception):
     """The member is not running, has stopped, or does not respond."""
+
+
+class _MemberStopped(NoAnswer):
+    """The member has closed the connection."""
 
 
 class ControlConnection:
@@ -45,7 +49,12 @@ class ControlConnection:
         Raises:
             NoAnswer: the member is not running.
         """
-        self._name = settings.name
+        self._settings = settings
+        self._timeout_s = timeout_s
+        self._connect()
+
+    def _connect(self) -> None:
+        settings = self._settings
         self.socket = socket.socket(socket.AF_UNIX)
         try:
             with socket_address(settings.socket) as address:
@@ -56,8 +65,23 @@ class ControlConnection:
                 f"the member {settings.name} is not running here ({settings.socket}: {error.strerror or error}); "
                 f"start it with `px {settings.file}`"
             ) from None
-        self.socket.settimeout(timeout_s)
+        self.socket.settimeout(self._timeout_s)
         self.answers = self.socket.makefile("rb")
+
+    def reconnect(self, deadline_s: float) -> bool:
+        """Wait until the monotonic time `deadline_s` for the member to run again, and return whether it does.
+
+        Raises:
+            ValueError: the member was removed.
+        """
+        while time.monotonic() < deadline_s:
+            self.__exit__()
+            time.sleep(ASK_S)
+            with suppress(NoAnswer):
+                self._connect()
+                _status_unless_removed(self)
+                return True
+        return False
 
     def __enter__(self) -> "ControlConnection":
         return self
@@ -77,9 +101,9 @@ class ControlConnection:
             self.socket.sendall(b"".join(map(json_line, questions)))
             answers: list[dict[str, Any]] = [orjson.loads(self.answers.readline()) for _ in questions]
         except TimeoutError:
-            raise NoAnswer(f"the member {self._name} does not respond") from None
+            raise NoAnswer(f"the member {self._settings.name} does not respond") from None
         except (OSError, orjson.JSONDecodeError):
-            raise NoAnswer(f"the member {self._name} has stopped") from None
+            raise _MemberStopped(f"the member {self._settings.name} has stopped") from None
         for answer in answers:
             if "error" in answer:
                 raise ValueError(answer["error"])
@@ -141,7 +165,7 @@ def _numbers(talk: ControlConnection, messages: list[dict[str, Any]], timeout_s:
     """Send `messages` to the px member over `talk`, retrying until all are committed, and return their positions in the
     log.
 
-    The cluster deduplicates the retries.
+    The cluster deduplicates the retries, also across a restart of the member.
     """
     unknown = "lines without a number may or may not be committed"
     ends_s = time.monotonic() + (timeout_s or math.inf)
@@ -151,6 +175,10 @@ def _numbers(talk: ControlConnection, messages: list[dict[str, Any]], timeout_s:
         except NoAnswer as error:
             if time.monotonic() >= ends_s:
                 break
+            if isinstance(error, _MemberStopped):
+                print(f"px: {error}; waiting for it to start again", file=sys.stderr)
+                if talk.reconnect(ends_s if timeout_s else time.monotonic() + TIMEOUT_S):
+                    continue
             raise NoAnswer(f"{error}: {unknown}; `px tail` shows them") from None
         if all("number" in answer for answer in answers):
             return sorted(answer["number"] or 0 for answer in answers)
