@@ -69,7 +69,7 @@ TESTED = {
     "rmb_peer/inspection/waiting_work.py": {"rmb-peer cancel": _CANCELLATIONS},
     "rmb_peer/px/admin.py": {"px members CONFIG.json add": _PX, "px members CONFIG.json remove": _PX},
     "rmb_peer/px/api/removal.py": {"px members CONFIG.json add": _PX},
-    "rmb_peer/px/problems.py": {"px members CONFIG.json found --without": _PX, "px recover": _PX},
+    "rmb_peer/px/problems.py": {"px members CONFIG.json found --without": _PX},
     "rmb_peer/registry/name_changes.py": {"rmb-peer twin accept": _MEMBERSHIP},
     "rmb_peer/registry/network_view.py": {"rmb-relay rename": "gateway/stories/test_settings.py"},
     "rmb_peer/store/advice.py": {"CONFIG SET": "gateway/stories/test_outages.py"},

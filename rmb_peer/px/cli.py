@@ -169,7 +169,9 @@ def build_parser() -> argparse.ArgumentParser:
     recover = add(
         "recover",
         _recover,
-        "Create a new cluster from a surviving member's data; the others start empty.",
+        "Create a new cluster from a surviving member's data; the others start empty. "
+        "Use it only if most members have lost their data. "
+        "Stop all members, and choose the survivor with the most messages.",
         config=False,
     )
     recover.add_argument(

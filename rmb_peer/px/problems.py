@@ -36,7 +36,10 @@ def cluster_problems(status: dict[str, Any]) -> Iterator[Problem]:
         yield Problem("not_bootstrapped", Severity.CRITICAL, cause, remedy)
     elif not status["majority"]:
         cause = "no majority can be reached: nothing is committed until more members are back"
-        remedy = "if their disks are lost: stop the survivor with the most messages, and run `px recover DATA` there"
+        remedy = (
+            "this ends by itself when they return; if it lasts, check that they run and can be reached. "
+            "Only if their disks are lost for good, read `px recover --help`"
+        )
         if any(map(is_about_certificate, status["not_connected"].values())):
             remedy = "check the certificates and the clocks"
         yield Problem("no_majority", Severity.CRITICAL, cause, remedy)

@@ -25,7 +25,7 @@ async def paste(members, text, command, **placeholders):
     assert await asyncio.to_thread(main, words[1:]) == 0
 
 
-async def test_a_cluster_is_founded_and_recovered(members):
+async def test_a_cluster_is_founded_and_a_lost_majority_returns_by_itself(members):
     members.make("abc")
     members.start("ab")
     await until(lambda: members["a"].status()["carriers"] and members.settings("a").socket.exists())
@@ -36,12 +36,11 @@ async def test_a_cluster_is_founded_and_recovered(members):
 
     await members.stop("b")
     [remedy] = await until(lambda: remedies(members["a"], "no_majority"))
-    await members.stop("a")
-    words = offered(remedy, "px recover", DATA=members.settings("a").data)
-    assert await asyncio.to_thread(main, [*words[1:], "--yes"]) == 0  # its dry run asks for that
-    members.start("a")
+    assert remedy.startswith("this ends by itself")
+    assert offered(remedy, "px recover") == ["px", "recover", "--help"]
+    members.start("b")
     assert await members["a"].submit(b"next") == 2
-    assert not remedies(members["a"], "no_majority")
+    await until(lambda: not remedies(members["a"], "no_majority"))
 
 
 async def test_one_of_two_unlisted_or_removed_members_is_changed(members):
