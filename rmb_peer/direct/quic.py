@@ -16,6 +16,7 @@ from rmb_peer.direct.core.addresses import Address
 from rmb_peer.direct.core.frames import ALPN, HEAD_BYTES, QUESTION_BYTES_MAX, Reply
 from rmb_peer.direct.errors import CannotListen, NoDirectLink
 from rmb_peer.direct.side_loop import aside
+from rmb_peer.runtime.concurrency.tasks import finish
 from rmb_peer.runtime.network.address import address_text, parse_address
 
 QUESTIONS_MAX = 512
@@ -432,9 +433,15 @@ async def open_endpoint(
                     await endpoint.online()  # until then, the local address lacks the relay
         yield endpoint, tuple(known)
     finally:
-        with suppress(iroh.IrohError, TimeoutError):
-            async with asyncio.timeout(CLOSE_S):
-                await endpoint.close()
+        await finish(_close(endpoint), CLOSE_S)  # a program that stops may cancel this repeatedly
+
+
+async def _close(endpoint: Any) -> None:
+    import iroh
+
+    with suppress(iroh.IrohError, TimeoutError):
+        async with asyncio.timeout(CLOSE_S):
+            await endpoint.close()
 
 
 def sockets_for(listen: str) -> list[str]:

@@ -17,7 +17,7 @@ from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.known_twins import KNOWN_TWINS
 from rmb_peer.registry.pin_copy import PinCopy
 from rmb_peer.registry.pin_tables import RedisPinTable, storage
-from rmb_peer.runtime.concurrency.tasks import end_tasks, is_set_within
+from rmb_peer.runtime.concurrency.tasks import end_tasks, finish, is_set_within
 from rmb_peer.runtime.files.output_files import replacing
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -58,10 +58,13 @@ class PinFile:
         try:
             yield
         finally:
-            await end_tasks([saving])
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_LAST_SAVE_S_MAX):
-                    await self._save()
+            await finish(self._save_last(saving), _LAST_SAVE_S_MAX)  # a gateway that stops may cancel this repeatedly
+
+    async def _save_last(self, saving: "asyncio.Task[None]") -> None:
+        await end_tasks([saving])
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LAST_SAVE_S_MAX):
+                await self._save()
 
     async def _restore(self) -> None:
         """Put back the pins that Redis has lost. Raises `RegistryUnavailable`."""

@@ -1,10 +1,13 @@
 """Pins survive a Redis that loses them while the gateway is down."""
 
+import asyncio
+
 import pytest
 
 from rmb_peer.registry.known_twins import KNOWN_TWINS
 from rmb_peer.registry.pin_copy import PinCopy
 from rmb_peer.registry.pin_file import SAVES, PinFile
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.services import emptied
 from tests.support.waiting import until
 
@@ -59,3 +62,20 @@ async def test_a_damaged_file_is_reported_and_replaced(redis, file, content, cap
     async with gateway(redis, file):
         assert "the saved pins are unusable" in caplog.text
     assert '"first"' in file.read_text()
+
+
+async def test_repeated_cancellation_does_not_cut_the_last_save(redis, file, monkeypatch):
+    monkeypatch.setattr("rmb_peer.runtime.concurrency.tasks.AGAIN_S", 0)
+    monkeypatch.setattr("rmb_peer.registry.pin_file._LAST_SAVE_S_MAX", 60)
+    pinned = asyncio.Event()
+
+    async def run():
+        async with gateway(redis, file):
+            await redis.hset(KNOWN_TWINS, "9", "last")
+            pinned.set()
+            await asyncio.Event().wait()
+
+    running = asyncio.create_task(run())
+    await pinned.wait()
+    await end_tasks([running])
+    assert '"last"' in file.read_text()

@@ -12,11 +12,11 @@ from rmb_peer.direct import links as module
 from rmb_peer.direct.core.frames import ANSWER_BYTES_MAX
 from rmb_peer.direct.errors import CannotListen, NoDirectLink
 from rmb_peer.direct.links import Links
-from rmb_peer.direct.quic import open_socket
+from rmb_peer.direct.quic import open_endpoint, open_socket
 from rmb_peer.direct.twins import Twins
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import NoAnswer
-from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
+from rmb_peer.runtime.concurrency.tasks import Stopped, end_tasks, until_stopped
 from tests.support.ports import CLOSED, CLOSED_2
 from tests.support.steady_clock import steady_clock
 from tests.support.waiting import NEVER_S, PATIENCE_S, until
@@ -260,3 +260,28 @@ async def test_a_restart_of_the_peer_ends_a_long_pause(monkeypatch):
             assert not one.links.reach(2).is_running
             one.links.retry_soon(2)
             await until(lambda: one.links.reach(2) and one.links.is_open(2))
+
+
+async def test_repeated_cancellation_does_not_cut_the_close(monkeypatch):
+    monkeypatch.setattr("rmb_peer.runtime.concurrency.tasks.AGAIN_S", 0)
+    monkeypatch.setattr("rmb_peer.direct.quic.CLOSE_S", 60)
+    opened, closed = asyncio.Event(), asyncio.Event()
+
+    async def run():
+        async with open_endpoint(bytes(32), "127.0.0.1:0", (), b"test") as (endpoint, _):
+            close = endpoint.close
+
+            async def close_slowly():
+                for _ in range(20):
+                    await asyncio.sleep(0)
+                await close()
+                closed.set()
+
+            endpoint.close = close_slowly
+            opened.set()
+            await asyncio.Event().wait()
+
+    running = asyncio.create_task(run())
+    await opened.wait()
+    await end_tasks([running])
+    assert closed.is_set()
