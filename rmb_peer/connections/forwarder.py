@@ -13,6 +13,7 @@ from functools import partial
 from rmb_peer.connections.connection import LOCAL_RESET, Connection, Reset
 from rmb_peer.connections.connections import Connections, NoGateway
 from rmb_peer.connections.drain import Drain
+from rmb_peer.connections.local_buffers import bound_buffers
 from rmb_peer.connections.log_line import CountedPipe, LogLine
 from rmb_peer.connections.pipes import PROTOCOL, Pipe, StandardPipe, TcpPipe, join, reset_on_close
 from rmb_peer.connections.waiting_client import GONE, LOOK_EVERY_S, ClientGone, WaitingClient
@@ -150,6 +151,8 @@ class Forwarder:
         self._client = Client(redis_url)
         self._connections = Connections(redis_url, waits=target.waits)
         self._listeners = listeners
+        for listener in listeners:
+            bound_buffers(listener)
         self._target = target
         self._connections_max = connections_max
         self._joined: TaskSet[asyncio.Task[None]] = TaskSet()
@@ -204,6 +207,7 @@ class Forwarder:
                 event(_LOG, logging.WARNING, "cannot accept a connection", reason=error.strerror)
                 await asyncio.sleep(ACCEPT_AGAIN_S)
                 continue
+            bound_buffers(accepted)
             pipe = TcpPipe(accepted)
             line = LogLine(_LOG, self._target.site, self._target.command, client=address[0])
             if len(self._joined) < self._connections_max:

@@ -22,6 +22,7 @@ from rmb_peer.connections.connections import Connections, NoGateway
 from rmb_peer.connections.core import frames, limits
 from rmb_peer.connections.core.frames import Kind, Side, parse_message
 from rmb_peer.connections.forwarder import Forwarder, Target
+from rmb_peer.connections.local_buffers import SEGMENT_BYTES
 from rmb_peer.connections.pipes import reset_on_close
 from rmb_peer.connections.tcp_service import TcpService
 from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
@@ -737,3 +738,11 @@ async def test_only_a_client_that_has_finished_writing_waits_for_an_offline_site
     assert await reader.read() == b"report"
     await setup.pair()
     assert setup.accepted.empty()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the sizes are those of Linux")
+async def test_a_local_client_gets_small_segments(setup):
+    await setup.serve()
+    await setup.forward()
+    (_, writer), _ = await setup.pair()
+    assert writer.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) <= SEGMENT_BYTES

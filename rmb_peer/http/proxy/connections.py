@@ -15,6 +15,7 @@ from aiohttp import StreamReader, http_exceptions, web
 from aiohttp.abc import AbstractStreamWriter
 
 from rmb_peer.connections.core.limits import UNSENT_BYTES
+from rmb_peer.connections.local_buffers import bound_buffers
 from rmb_peer.http.header_bytes import keep_header_bytes
 from rmb_peer.http.internals import overrides_fit
 from rmb_peer.http.messages import HttpResponse
@@ -67,6 +68,7 @@ class Connections(web.Server):
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         super().connection_made(handler, transport)
         limit_unsent(transport, UNSENT_BYTES)
+        bound_buffers(transport.get_extra_info("socket"))
         SizedReads(transport, self._reads, cast(_Connection, handler).last_body)
         self._open[handler] = transport
         self.set_idle(handler)

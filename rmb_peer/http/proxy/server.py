@@ -10,6 +10,7 @@ from pathlib import Path
 from aiohttp import web
 
 from rmb_peer.connections.drain import Drain
+from rmb_peer.connections.local_buffers import bound_buffers
 from rmb_peer.http.proxy.access import check_client, check_origin, is_navigation
 from rmb_peer.http.proxy.connected import ServiceConnections
 from rmb_peer.http.proxy.connections import (
@@ -20,6 +21,7 @@ from rmb_peer.http.proxy.errors import ProxyError
 from rmb_peer.http.proxy.exchange import Exchange
 from rmb_peer.http.proxy.limits import Limits, MemoryBudget
 from rmb_peer.http.proxy.routes import Route
+from rmb_peer.http.proxy.slots import Slots
 from rmb_peer.monitoring.prometheus import family
 from rmb_peer.monitoring.request_counts import RequestCounts, by_code
 from rmb_peer.monitoring.status_page.access import TokenFile
@@ -31,6 +33,7 @@ from rmb_peer.sdk.errors import STOPPED
 STOP_S = 2.0
 """Seconds that running requests get to finish when the proxy stops."""
 
+_BACKLOG = 128
 _LOG = get_logger("proxy")
 
 
@@ -73,6 +76,7 @@ class Proxy:
         self._host = host
         self.port = port
         self._limits = limits
+        self._slots = Slots(limits.requests)
         self._memory = MemoryBudget()
         self._counts = RequestCounts()
         self._services = ServiceConnections(redis_url, limits)
@@ -100,11 +104,11 @@ class Proxy:
         runner = web.ServerRunner(self._connections, shutdown_timeout=STOP_S / 2)  # aiohttp waits twice
         await runner.setup()
         async with self._client, self._services.connections, aclosing(self._services):
+            listeners = ExitStack()
             try:
-                await web.TCPSite(runner, None if self._host == "::" else self._host, self.port).start()
-                self.port = runner.addresses[0][1]
+                self.port = await self._listen(listeners, None if self._host == "::" else self._host)
                 if self._also_ipv6:
-                    await self._listen_on_ipv6(runner)
+                    await self._listen_on_ipv6(listeners)
                 address = address_text(self._host, self.port)
                 event(
                     _LOG,
@@ -115,11 +119,11 @@ class Proxy:
                 )
                 self.listening.set()
                 await self._stopped.wait()
-                for site in runner.sites:
-                    await site.stop()
+                listeners.close()
                 self._connections.stop_reuse()
                 await self.drain.wait(self._connections.count_busy)
             finally:
+                listeners.close()
                 self._services.interruption = STOPPED, "the proxy was stopped"
                 await runner.cleanup()
 
@@ -136,9 +140,17 @@ class Proxy:
             *self._services.connections.metrics(),
         ]
 
-    async def _listen_on_ipv6(self, runner: web.BaseRunner) -> None:
+    async def _listen(self, listeners: ExitStack, host: str | None) -> int:
+        """Accept clients until `listeners` is closed. Return the port."""
+        server = await asyncio.get_running_loop().create_server(self._connections, host, self.port, backlog=_BACKLOG)
+        listeners.callback(server.close)
+        for listener in server.sockets:
+            bound_buffers(listener)
+        return int(server.sockets[0].getsockname()[1])
+
+    async def _listen_on_ipv6(self, listeners: ExitStack) -> None:
         try:
-            await web.TCPSite(runner, "::1", self.port).start()
+            await self._listen(listeners, "::1")
         except OSError as error:  # if the port is in use, clients of `localhost` may reach another program
             level = logging.WARNING if error.errno == errno.EADDRINUSE else logging.DEBUG
             event(_LOG, level, "not listening on ::1", port=self.port, reason=error.strerror)
@@ -160,7 +172,7 @@ class Proxy:
             return web.Response(status=307, headers={"Location": url, "Cache-Control": "no-store"})
         try:
             with (
-                self._slot(request) as free_slot,
+                self._slot(request, route.site) as free_slot,
                 self._memory.share() as memory,
                 self._memory.share() as response_memory,
             ):
@@ -182,13 +194,12 @@ class Proxy:
         return headers
 
     @contextmanager
-    def _slot(self, request: web.BaseRequest) -> Iterator[Callable[[], None]]:
-        if (running := self._counts.running) >= self._limits.requests:
-            raise ProxyError(429, f"{running} requests are running. Try again later, or raise --requests-max.")
-        self._connections.set_busy(request.protocol)
-        try:
-            with ExitStack() as counted:
-                counted.enter_context(self._counts.request())
+    def _slot(self, request: web.BaseRequest, site: int | str) -> Iterator[Callable[[], None]]:
+        with ExitStack() as counted:
+            counted.enter_context(self._slots.taken(site))
+            counted.enter_context(self._counts.request())
+            self._connections.set_busy(request.protocol)
+            try:
                 yield counted.close
-        finally:
-            self._connections.set_idle(request.protocol)
+            finally:
+                self._connections.set_idle(request.protocol)

@@ -1,10 +1,13 @@
 """The proxy with slow, idle and large clients."""
 
 import asyncio
+import socket
+import sys
 from contextlib import suppress
 
 import pytest
 
+from rmb_peer.connections.local_buffers import RECEIVE_BYTES, SEGMENT_BYTES
 from rmb_peer.http.messages import SCHEMA, HttpResponse, encode_response
 from rmb_peer.http.proxy import limits
 from rmb_peer.sdk.payloads import Payload
@@ -94,3 +97,14 @@ async def test_a_request_body_leaves_room_for_its_response(setup, monkeypatch):
     setup.server.scripts = [response(bytes(200_000))]
     status, _, body = await setup.fetch("POST", data=bytes(limits.OWN_BYTES))
     assert (status, len(body)) == (200, 200_000)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the sizes are those of Linux")
+async def test_a_local_client_gets_small_buffers(setup):
+    await setup.start()
+    setup.server.scripts = [response()]
+    reader, _ = await setup.connect("GET")
+    await reader.readuntil(b"\r\n\r\n")
+    (accepted,) = (handler.transport.get_extra_info("socket") for handler in setup.connections.connections)
+    assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) <= SEGMENT_BYTES
+    assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) == 2 * RECEIVE_BYTES
