@@ -196,11 +196,11 @@ class Arrivals:
         now = Position(publication.epoch, publication.number, arrival.life, arrival.batch)
         last = topic.positions.pop(author, now)
         topic.positions[author] = max(last, now) if now.epoch == last.epoch else now  # epochs have no order
-        topic.given_up.discard(author)
+        topic.end_gap(author, is_counted=now.epoch == last.epoch)
         if len(topic.positions) > AUTHORS_MAX:
             oldest = next(iter(topic.positions))
             del topic.positions[oldest]
-            topic.given_up.discard(oldest)
+            topic.end_gap(oldest, is_counted=False)
         if now.epoch == last.epoch and now.number > last.number + 1:
             topic.counts["missed"] += now.number - last.number - 1
 

@@ -185,9 +185,11 @@ class GapNotices:
             for name, subscriber in topic.subscribers.items():
                 if abs(now_s - subscriber.since_s) > KEPT_S:
                     watch.owed[name] = _AWAY
+                    topic.has_unknown_losses = True
         if watch.hint != (hint := topic.id[:HINT_BYTES].hex()):
             watch.hint = hint
             watch.owed |= dict.fromkeys(topic.subscribers, _MOVED)
+            topic.has_unknown_losses = True
         watch.had_contact = True
         watch.contact_s = now_s - now_s % CONTACT_STEP_S
         for loss in watch.ledger.settle(partial(self._lacks, topic.id)):
@@ -201,6 +203,8 @@ class GapNotices:
         text = f"messages of twin {loss.author} may be missing"
         for name, subscriber in topic.subscribers.items():
             is_concerned = subscriber.accepts(loss.author) and loss.after_s <= subscriber.since_s < loss.before_s
+            if is_concerned and owed is self._watch(topic).owed:
+                topic.note_loss(loss.author)
             if is_concerned and owed.setdefault(name, text) not in (text, _AWAY, _MOVED):
                 owed[name] = "messages of several sites may be missing"
 

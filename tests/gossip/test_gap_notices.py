@@ -233,3 +233,34 @@ async def test_a_reported_loss_does_not_hold_back_an_author_that_has_joined_agai
         buffer.came(site.topic, AUTHOR, arrival(3, life=2))
         await there.until(1, 3)
     assert not site.topic.given_up
+
+
+@pytest.mark.parametrize("is_same_epoch", [True, False])
+async def test_a_lost_end_is_uncounted_until_the_next_message_of_its_epoch(site, is_same_epoch):
+    there = Recipients()
+    later = arrival(3)
+    if not is_same_epoch:
+        later = later._replace(publication=later.publication._replace(epoch=later.publication.epoch + 1))
+    async with asyncio.TaskGroup() as tasks:
+        buffer = arrivals.Arrivals(there, there.give, tasks)
+        buffer.came(site.topic, AUTHOR, arrival(1))
+        site.deliver(1, 1)
+        site.claim(1, 2)
+        assert site.topic.is_missed_exact
+        await site.run()
+        assert not site.topic.is_missed_exact
+        buffer.came(site.topic, AUTHOR, later)
+        await there.until(1, 3)
+    assert (site.topic.counts["missed"], site.topic.is_missed_exact) == (is_same_epoch, is_same_epoch)
+
+
+async def test_the_losses_of_an_unknown_author_stay_uncounted(site):
+    await site.run(11)
+    site.claim(1, 1)
+    assert await site.run() == 1
+    assert not site.topic.is_missed_exact
+
+
+async def test_the_losses_of_a_long_absence_stay_uncounted(site):
+    assert await site.start(after_s=1000) == 1
+    assert not site.topic.is_missed_exact

@@ -25,6 +25,7 @@ class TopicPeer:
         self.responsive = asyncio.Event()
         self.responsive.set()
         self.largest_bytes = 0
+        self.payloads = []
 
     @property
     def twin(self):
@@ -68,6 +69,8 @@ class TopicPeer:
                 self.send(topic, Pong(body.nonce))
             elif type(body) is HistoryRequest:
                 self.send(topic, Summary(()))
+            elif type(body) is Gossip:
+                self.payloads.append((topic, body))
 
     async def on_data(self, arrival):
         arrival.settle()

@@ -316,10 +316,11 @@ def _row(topic: dict[str, Any], names: dict[int, str]) -> Sequence[str]:
         " ".join(map(str, topic.get(name, ()))) for name in ("neighbors", "direct", "closed_by")
     )
     sites = twin_labels((twin for twin in topic.get("neighbors", ()) if twin in names), names)
-    numbers = (
-        str(topic.get(name, 0)) for name in ("subscribers", "published", "received", "missed", "duplicates", "per_s")
-    )
-    return (printable(str(topic["name"])), neighbors or "none", *numbers, direct or "-", closed_by or "-", sites)
+    counted = ("subscribers", "published", "received", "missed", "duplicates", "per_s")
+    cells = {name: str(topic.get(name, 0)) for name in counted}
+    if topic.get("missed_is_lower_bound"):
+        cells["missed"] = f"at least {cells['missed']}"
+    return (printable(str(topic["name"])), neighbors or "none", *cells.values(), direct or "-", closed_by or "-", sites)
 
 
 def _sites(text: str) -> tuple[int | str, ...]:

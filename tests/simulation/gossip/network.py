@@ -109,7 +109,8 @@ class Network:
 
     def add(self, number: PeerId) -> None:
         """A node starts; it does nothing before its first command."""
-        self._nodes[number] = GossipNode(number, self._profile, random.Random(f"{self._seed}/node/{number}"))
+        rng = random.Random(f"{self._seed}/node/{number}")
+        self._nodes[number] = GossipNode(number, self._profile, rng, subscribes_to=lambda topic, author: True)
 
     def command(self, number: PeerId, command: Command) -> None:
         """An application on a node wants something, now."""
