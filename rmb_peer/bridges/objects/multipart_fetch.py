@@ -3,7 +3,7 @@
 The outboard (hash tree) is fetched first, then byte ranges in any order, each verified before use. Parts are uploaded
 as they complete, and the object appears when the upload is complete. After a crash, S3 lists the uploaded parts and
 only the rest is fetched. A single-part object is stored with one PUT. Data that has not changed is taken from
-the version that the local bucket has.
+the version that the local bucket has. After an outage, the next attempt also continues within a part.
 """
 
 import asyncio
@@ -12,10 +12,9 @@ import json
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from tempfile import TemporaryFile
 from typing import Any, BinaryIO
 
 from rmb_peer.bao.core import Damage
@@ -26,11 +25,13 @@ from rmb_peer.bridges.core.object_requests import Piece
 from rmb_peer.bridges.core.parts import CHUNK_LOG, part_bytes, pieces
 from rmb_peer.bridges.objects.earlier_version import EarlierVersion
 from rmb_peer.bridges.objects.hashing import ObjectHasher
+from rmb_peer.bridges.objects.partial_downloads import InterruptedDownloads, PartialDownload
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 from rmb_peer.bridges.objects.sources import NotFetched
 from rmb_peer.bridges.objects.subscriber_db import PendingObject, SubscribedBucket
 from rmb_peer.bridges.objects.transfer import TransferContext
 from rmb_peer.bridges.objects.tree_file import TreeFile
+from rmb_peer.bridges.objects.tree_parts import gaps
 from rmb_peer.bridges.s3.headers import lacks_headers
 from rmb_peer.bridges.s3.store import ObjectGone, Part, S3Store
 from rmb_peer.runtime.former_names import keep_former_names
@@ -64,10 +65,12 @@ class LargeFetch:
         notes: SubscribedBucket,
         line: TransferContext,
         folder: Path,
+        interrupted: InterruptedDownloads | None = None,
     ) -> None:
         """Prepare to download the object `wanted` into `target` (bucket and key), with temporary files in `folder`.
 
         `notes` is the subscription's record of its progress, and `line` holds the peers and limits for the download.
+        `interrupted` keeps the data between attempts; without it, only complete parts are kept.
         """
         self._store = store
         self._target = target
@@ -75,12 +78,14 @@ class LargeFetch:
         self._notes = notes
         self._transfer = line
         self._folder = folder
+        self._interrupted = interrupted or InterruptedDownloads(folder, count_max=0)
         self.outboard = folder / f"{wanted.id}-{wanted.root.hex()}.pairs"
         self._earlier_outboard = folder / f"{wanted.id}-earlier.pairs"
         self._tree = TreeFile(self.outboard, wanted.size)
         self._outboard_from: int | None = None
         self._earlier = EarlierVersion(store, target, line.local_pace)
         self._writing = threading.Lock()
+        self._has_ended = False
         self._downloading = asyncio.Lock()
         fixed_at_start = json.dumps(store.options.arguments(target[1], wanted.headers), sort_keys=True)
         self._identity = hashlib.sha256(wanted.root + fixed_at_start.encode()).hexdigest()
@@ -96,39 +101,37 @@ class LargeFetch:
         return self._has_downloaded and not self._has_stored_part
 
     async def run(self) -> str:
-        """Download the object, store it in the local bucket, and return its ETag.
+        """Download what is missing of the object, store it in the local bucket, and return its ETag.
 
         Raises:
             NotFetched: no source can provide the object at present.
             Superseded: the author has changed the object.
             StoreError, OSError: the object cannot be stored.
         """
+        self._has_ended = False
         try:
-            return await self._run()
+            with self._interrupted.resumed(self._wanted) as arrived:
+                return await self._run(arrived)
         finally:
+            with self._writing:
+                self._has_ended = True
             with suppress(OSError):
                 self._earlier_outboard.unlink()
 
-    async def _run(self) -> str:
+    async def _run(self, arrived: PartialDownload) -> str:
         size = self._wanted.size
+        self._has_downloaded = arrived.verified_bytes > 0
         if size <= part_bytes(size):
-            try:
-                await self._load_trees()
-                with TemporaryFile(dir=self._folder) as file:
-                    await self._fill(file, range(size))
-                    return await self._store.put(*self._target, file, self._wanted.headers)
-            except BaseException:
-                self.outboard.unlink(missing_ok=True)  # no database row refers to it
-                raise
-        done = await self._resume_upload()
-        if done is None and (etag := await self._recover_completed()) is not None:
+            arrived.own(self.outboard)  # no database row refers to it
+            await self._load_trees(arrived)
+            etag = await self._store.put(*self._target, await self._filled(arrived, range(size)), self._wanted.headers)
+            arrived.disown(self.outboard)
             return etag
-        await self._load_trees()
-        with ExitStack() as stack:
-            files: list[BinaryIO] = [
-                stack.enter_context(TemporaryFile(dir=self._folder)) for _ in range(PARTS_UNDER_WAY)
-            ]
-            return await self._in_parts(done, partial(self._fetched_part, files))
+        done = await self._resume_upload()
+        if done is None and (recovered := await self._recover_completed()) is not None:
+            return recovered
+        await self._load_trees(arrived)
+        return await self._in_parts(done, partial(self._fetched_part, arrived))
 
     async def copy(self, source: tuple[str, str], etag: str) -> str:
         """Create the object by a server-side copy in the local S3 server, and return its ETag.
@@ -218,46 +221,42 @@ class LargeFetch:
 
     # --- fetching -----------------------------------------------------------------------------------------------------
 
-    async def _load_trees(self) -> None:
-        await self._fetch_outboard()
+    async def _load_trees(self, arrived: PartialDownload) -> None:
+        await self._fetch_outboard(arrived)
         if self._wanted.held_etag is not None:
             await self._earlier.load(self._earlier_outboard)
 
-    async def _fetch_outboard(self) -> None:
+    async def _fetch_outboard(self, arrived: PartialDownload) -> None:
         size = pairs_bytes(self._wanted.size, CHUNK_LOG)
         if self.outboard.exists() and self.outboard.stat().st_size == size:
             return
         self._transfer.check_path(self._wanted)
         self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         coming = self.outboard.with_suffix(".coming")
-        try:
-            with coming.open("wb") as file:
-                whole = Piece(self._wanted.root, 0, size, is_outboard=True)
-                self._outboard_from = await self._transfer.from_one_source(whole, partial(self._write, file))
-            coming.replace(self.outboard)
-        finally:
-            coming.unlink(missing_ok=True)
+        arrived.own(coming)
+        if not coming.exists():
+            arrived.tree_spans.clear()
+        with coming.open("r+b" if arrived.tree_spans else "wb") as file:
+            whole = Piece(self._wanted.root, 0, size, is_outboard=True)
+            write = partial(self._write, file)
+            self._outboard_from = await self._transfer.from_one_source(whole, write, arrived.tree_spans)
+        coming.replace(self.outboard)
 
-    async def _fetched_part(self, free_files: list[BinaryIO], number: int, span: range) -> Part:
+    async def _fetched_part(self, arrived: PartialDownload, number: int, span: range) -> Part:
         """Download the object's byte range `span`, upload it to the local S3 as multipart upload part `number`, and
         return that part.
-
-        The data is buffered in a temporary file from `free_files`, not in memory. The files are reused, because
-        allocating new pages costs more than overwriting them.
         """
-        file = free_files.pop()
-        file.truncate(len(span))
-        await self._fill(file, span)
-        part = await self._store.upload_part(*self._target, self._upload, number, file)
+        part = await self._store.upload_part(*self._target, self._upload, number, await self._filled(arrived, span))
         self._has_stored_part = True
-        free_files.append(file)
+        arrived.release(span)
         return part
 
-    async def _fill(self, file: BinaryIO, span: range) -> None:
-        """Download the object's byte range `span` into `file`. The range is one part of an S3 multipart upload.
+    async def _filled(self, arrived: PartialDownload, span: range) -> BinaryIO:
+        """Download what `arrived` lacks of the part with the byte range `span`, and return the part's temporary file.
 
         Parts download one at a time. The upload of one part thus overlaps with the download of the next.
         """
+        file, verified = arrived.part(span)
 
         def check_and_keep(start: int, data: Bytes) -> Damage | None:
             damage = self._tree.damage(self._wanted.root, start, data)
@@ -266,11 +265,19 @@ class LargeFetch:
             return damage
 
         async def keep(start: int, data: Bytes) -> Damage | None:
-            return await asyncio.to_thread(check_and_keep, start, data)
+            damage = await asyncio.to_thread(check_and_keep, start, data)
+            if damage is None:
+                verified.append(range(start, start + len(data)))
+                arrived.verified_bytes += len(data)
+            return damage
 
-        missing = await self._earlier.reuse(self._tree, span, partial(self._reused, keep))
+        self.done_bytes += sum(map(len, verified))
+        missing: list[range] = []
+        for gap in gaps(span, sorted(verified, key=lambda one: one.start)):
+            missing += await self._earlier.reuse(self._tree, gap, partial(self._reused, keep))
         await self._transfer.each_piece(missing, partial(self._piece, keep), turn=self._downloading)
         file.seek(0)
+        return file
 
     async def _reused(self, keep: _Keep, start: int, data: Bytes) -> bool:
         if await keep(start, data) is not None:
@@ -299,8 +306,9 @@ class LargeFetch:
 
     def _write(self, file: BinaryIO, place: int, data: Bytes) -> None:
         with self._writing:  # unlike pwrite, this writes all or fails, and never to a file that was closed
-            file.seek(place)
-            file.write(data)
+            if not self._has_ended:  # a cancelled thread must not disturb the next attempt
+                file.seek(place)
+                file.write(data)
 
 
 def remove_leftovers(folder: Path, is_queued: Callable[[int], bool]) -> None:

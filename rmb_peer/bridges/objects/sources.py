@@ -62,6 +62,7 @@ class Sources:
         wrong: for each twin, how often its data failed hash verification.
         window: limits the requested data by the measured speed of the responses.
         received_bytes, saved_bytes: the bytes of responses with object data, and those that compression has saved.
+        responses: the number of responses from any twin, to any request.
     """
 
     network: str
@@ -77,6 +78,7 @@ class Sources:
     _deprioritised_until_s: dict[int, float] = field(default_factory=dict)
     _turn: int = 0
     _direct_roots: set[bytes] = field(default_factory=set)
+    responses: int = field(default=0, init=False)
     _open: dict[asyncio.Timeout, tuple[int, float]] = field(default_factory=dict)  # twin and start of the wait
 
     @property
@@ -198,12 +200,14 @@ class Sources:
         self._open[timeout] = twin, time.monotonic() + grace_s
         try:
             async with timeout:
-                return await self.ask(twin, command, question, timeout_s + grace_s)
+                answer = await self.ask(twin, command, question, timeout_s + grace_s)
         except (RmbError, TimeoutError):
             self.rest(twin, max(REST_S, REST_SHARE * (clock() - began_s)))
             raise
         finally:
             del self._open[timeout]
+        self.responses += 1
+        return answer
 
     def rest(self, twin: int, for_s: float = REST_S) -> None:
         """Deprioritise a twin for `for_s` seconds, so that other sources are tried first."""

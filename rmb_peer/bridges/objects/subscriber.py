@@ -39,6 +39,7 @@ from rmb_peer.bridges.objects.last_copies import LastCopies
 from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.multipart_fetch import LargeFetch, Superseded, remove_leftovers
 from rmb_peer.bridges.objects.ownership import FOREIGN, KeyInUse, Ownership
+from rmb_peer.bridges.objects.partial_downloads import InterruptedDownloads
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
 from rmb_peer.bridges.objects.sidecars import Sidecars
 from rmb_peer.bridges.objects.sources import Archived, Ask, NotFetched, NotThere, Sources
@@ -50,7 +51,7 @@ from rmb_peer.bridges.s3.headers import has_headers
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import RmbError
-from rmb_peer.runtime.concurrency.tasks import TaskGroup
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -70,6 +71,19 @@ S3 copies at most 5 GiB per request, and may send nothing until a long copy has 
 
 RETRY_S_MAX = 5.0
 """Maximum backoff between failed requests to the author."""
+
+INTERRUPTED_MAX = 16
+"""Maximum interrupted downloads whose data one subscription keeps."""
+
+RESUME_S_MIN = 1.0
+RESUME_S_MAX = 15.0
+"""Seconds between the attempts of an interrupted download: while the publisher responds, and while it does not.
+
+The latter exceeds a lane's backoff, so that another subscription can claim the same content meanwhile.
+"""
+
+RESUME_ATTEMPTS = 2
+"""Attempts without progress, although a source responds, after which an interrupted download gives up its slot."""
 
 SIDECARS_MAX = 100_000
 """Maximum number of existing sidecars (files with an object's hash) that a new subscription lists.
@@ -147,7 +161,8 @@ class BucketFollower:
             self.sources, notes, self._wake, deletions=self.deletions, needs_fresh=single_run is not None,
             metered=metered and single_run is None,
         )  # fmt: skip
-        self._has_author = False
+        self._has_author = asyncio.Event()
+        self._interrupted = InterruptedDownloads(folder, INTERRUPTED_MAX)
         self._fetches: dict[PendingObject, LargeFetch] = {}
         self._busy: set[int] = set()
         self.local = LocalObjects(store, wanted, folder, pace)
@@ -291,6 +306,12 @@ class BucketFollower:
 
     async def run(self) -> None:
         """Replicate the bucket until cancelled."""
+        try:
+            await self._run()
+        finally:
+            self._interrupted.discard(lambda one: True)
+
+    async def _run(self) -> None:
         async with TaskGroup() as tasks:
             tasks.create_task(self._changes())
             tasks.create_task(self.audit.run())
@@ -354,14 +375,14 @@ class BucketFollower:
                     has_looked = True
                 while True:
                     taken_over = self.counts["taken over"]
-                    await self.feed.ask_author(wait=self._has_author)
+                    await self.feed.ask_author(wait=self._has_author.is_set())
                     if self.counts["taken over"] != taken_over:
                         self.sidecars.wake()
                     # The publisher is back. Requests from before its outage would only run into their timeouts.
-                    if not self._has_author:
+                    if not self._has_author.is_set():
                         self.sources.abandon(self.sources.twins[0], STALL_S)
                         self._wake()
-                    self._has_author = True
+                    self._has_author.set()
                     self.failures.feed = ""
                     backoff.reset()
                     if self.feed.has_reached_end:
@@ -369,7 +390,7 @@ class BucketFollower:
             except StoreError as error:
                 self.failures.feed_failed(error_text(error))
             except (RmbError, TimeoutError) as error:
-                self._has_author = False
+                self._has_author.clear()
                 self.failures.feed_failed(error_text(error) or "the publisher does not respond")
                 self._has_asked.set()
                 await self.feed.ask_holders()
@@ -391,8 +412,14 @@ class BucketFollower:
         self._wake()
 
     def _wake(self) -> None:
+        self._interrupted.discard(lambda one: self._still_pending(one) is None)
         for lane in self._lanes:
             lane.news.set()
+
+    def _still_pending(self, one: PendingObject) -> PendingObject | None:
+        """Return the current row of the download `one`, or `None` if that version is no longer to be fetched."""
+        rows = self.notes.wanted(one.number - 1, 1, one.size, one.size)
+        return next((row for row in rows if (row.id, row.root) == (one.id, one.root)), None)
 
     @contextmanager
     def _reported(self, *objects: PendingObject) -> Iterator[None]:
@@ -683,16 +710,45 @@ class BucketFollower:
 
     def _fetch_of(self, one: PendingObject) -> LargeFetch:
         target = self.subscription.local, self.subscription.prefix + one.key
-        return LargeFetch(self._store_for(one), target, one, self.notes, self._transfer, self._folder)
+        return LargeFetch(
+            self._store_for(one), target, one, self.notes, self._transfer, self._folder, self._interrupted
+        )
 
     async def _large(self, batch: Sequence[PendingObject]) -> None:
+        """Replicate one object. An interrupted download keeps its slot for as long as no source responds.
+
+        Otherwise, each outage would start other downloads, and none might ever finish.
+        """
         (one,) = batch
+        attempts = 1
+        responses = self.sources.responses
+        while True:
+            progress = self._interrupted.progress(one)
+            await self._attempt(one)
+            if not self._interrupted.progress(one):
+                return
+            if self._interrupted.progress(one) > progress:
+                attempts = RESUME_ATTEMPTS
+            elif self.sources.responses > responses:
+                attempts -= 1
+            responses = self.sources.responses
+            if not attempts:
+                return
+            await asyncio.sleep(RESUME_S_MIN)
+            await is_set_within(self._has_author, RESUME_S_MAX)
+            if (current := await asyncio.to_thread(self._still_pending, one)) is None:
+                self._wake()
+                return
+            one = current  # it may have gained the id of a multipart upload
+
+    async def _attempt(self, one: PendingObject) -> None:
         await self.audit.may_store.wait()
         with ExitStack() as claims, self._reported(one):
             fetch = self._fetches[one] = self._fetch_of(one)
             claims.callback(self._fetches.pop, one)
             is_ours = self._claim(one, claims)
             if await self._complete_locally(one, fetch):
+                self._interrupted.discard(lambda kept: kept.id == one.id)
                 await fetch.clear_away()
             elif is_ours:
                 try:

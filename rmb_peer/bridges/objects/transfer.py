@@ -15,10 +15,14 @@ from rmb_peer.bridges.core.object_requests import Piece
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter, Rate
 from rmb_peer.bridges.objects.sources import NotFetched, Sources
 from rmb_peer.bridges.objects.subscriber_db import PendingObject
+from rmb_peer.bridges.objects.tree_parts import gaps
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
 
 BATCH_BYTES = 1024 * 1024
 """Maximum bytes in one request for several small objects."""
+
+BEGUN_MAX = 64
+"""Maximum small objects whose first byte ranges are kept in memory for the next attempt."""
 
 Data = bytes | memoryview
 
@@ -41,6 +45,7 @@ class TransferContext:
     rate: Rate
     local_pace: ByteRateLimiter = field(default_factory=ByteRateLimiter)
     reused_bytes: int = 0
+    _begun: dict[Piece, tuple[bytearray, list[range]]] = field(default_factory=dict)
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     _released: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -101,14 +106,26 @@ class TransferContext:
         if again:
             await self.each_piece(again, fetch, is_tree=is_tree)
 
-    async def from_one_source(self, whole: Piece, write: Callable[[int, Data], object]) -> int:
+    async def from_one_source(
+        self, whole: Piece, write: Callable[[int, Data], object], arrived: list[range] | None = None
+    ) -> int:
         """Download a hash tree or a small object from a single twin, and return that twin's id.
 
         Each received byte range is passed to `write(start, data)`. The ranges cannot be verified one by one. Using a
         single twin shows who is to blame if the result fails verification.
+
+        The received ranges are added to `arrived`. Those of an earlier attempt count only if there is no other source.
         """
+        spans = [] if arrived is None else arrived
+        if len(self.sources.twins) > 1:
+            spans.clear()
+        missing = gaps(range(whole.length), sorted(spans, key=lambda span: span.start))
         sender: int | None = None
         first = asyncio.Lock()
+
+        def keep(start: int, data: Data) -> None:
+            write(start, data)
+            spans.append(range(start, start + len(data)))
 
         async def fetch(start: int, reservation: Reservation) -> None:
             nonlocal sender
@@ -116,13 +133,13 @@ class TransferContext:
             async with first:
                 if sender is None and len(self.sources.twins) > 1:
                     (data,), sender = await self.ask(pieces, reservation)
-                    write(start, data)
+                    keep(start, data)
                     return
             (data,), sender = await self.ask(pieces, reservation, sender)
-            write(start, data)
+            keep(start, data)
 
-        await self.each_piece([range(whole.length)], fetch, is_tree=whole.is_outboard)
-        return sender or 0
+        await self.each_piece(missing, fetch, is_tree=whole.is_outboard)
+        return self.sources.twins[0] if sender is None else sender
 
     async def small_objects(self, wanted: Sequence[Piece]) -> tuple[list[Data], int]:
         """Download the first of the `wanted` small objects, and as many of the following ones as fit in the same
@@ -134,15 +151,31 @@ class TransferContext:
             NotThere: no source has the first object.
             NotFetched: no source responds.
         """
-        while wanted[0].length <= self.sources.window.content_bytes():
+        while wanted[0] not in self._begun and wanted[0].length <= self.sources.window.content_bytes():
             try:
                 async with self._batch(wanted) as (pieces, reservation):
                     return await self.ask(pieces, reservation)
             except TooLarge:
                 continue
-        parts: dict[int, Data] = {}
-        twin = await self.from_one_source(wanted[0], parts.__setitem__)
-        return [b"".join(parts[start] for start in sorted(parts))], twin
+        content, twin = await self._in_pieces(wanted[0])
+        return [content], twin
+
+    async def _in_pieces(self, whole: Piece) -> tuple[Data, int]:
+        """Download a small object that exceeds the window. Return its content and the sender's twin id."""
+        content, arrived = self._begun.pop(whole, None) or (bytearray(whole.length), [])
+
+        def write(start: int, data: Data) -> None:
+            content[start : start + len(data)] = data
+
+        try:
+            twin = await self.from_one_source(whole, write, arrived)
+        except NotFetched:
+            if arrived:
+                self._begun[whole] = content, arrived
+            if len(self._begun) > BEGUN_MAX:
+                del self._begun[next(iter(self._begun))]
+            raise
+        return bytes(content), twin
 
     @asynccontextmanager
     async def _batch(self, wanted: Sequence[Piece]) -> AsyncIterator[tuple[Sequence[Piece], Reservation]]:
