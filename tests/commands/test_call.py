@@ -261,6 +261,27 @@ async def test_a_signal_ends_a_call_whose_reader_has_paused(redis_url, redis, nu
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_answered", [True, False], ids=["small response", "timeout line"])
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
+async def test_one_signal_ends_a_call_whose_pipe_is_full(redis_url, redis, number, code, is_answered):
+    ours, theirs = os.pipe()
+    with os.fdopen(ours, "rb"), os.fdopen(theirs, "wb"):
+        os.set_blocking(theirs, False)
+        os.write(theirs, bytes(2**21))
+        os.set_blocking(theirs, True)
+        words = "call", "7", "x", "--json", "-r", redis_url, "--timeout", "600" if is_answered else "1"
+        process = await start_peer(*words, env={"PYTHONUNBUFFERED": ""}, stdout=theirs)
+        async with background(process), asyncio.timeout(PATIENCE_S):
+            if is_answered:
+                request = json.loads((await redis.brpop(["msgbus.system.local"]))[1])
+                await redis.lpush(request["ret"], json.dumps(response(request)))
+            threads = Path(f"/proc/{process.pid}/task")
+            await until(lambda: any("pipe_write" in path.read_text() for path in threads.glob("*/wchan")))
+            process.send_signal(number)
+            assert await process.wait() == code
+
+
+@pytest.mark.slow
 async def test_redis_may_restart_while_the_answer_is_awaited(tmp_path: Path) -> None:
     """The call waits for a store that comes back within its time."""
     server = await EmbeddedValkey.start(tmp_path, port=0, fsync="always")

@@ -74,3 +74,24 @@ def test_a_closed_standard_output() -> None:
     """As with `>&-` in a shell."""
     program = [sys.executable, "-c", _RUN.format("lambda: 0")]
     assert subprocess.run(["sh", "-c", 'exec "$@" >&-', "sh", *program], check=False).returncode == 0
+
+
+@pytest.mark.parametrize("use", ["isatty()", "buffer.write(b'x')", "write('x')"])
+def test_a_command_that_needs_its_closed_output_says_so(use: str) -> None:
+    program = [sys.executable, "-c", _RUN.format(f"lambda: sys.stdout.{use}")]
+    ended = subprocess.run(["sh", "-c", 'exec "$@" >&-', "sh", *program], capture_output=True, check=False)
+    assert (ended.returncode, ended.stderr) == (1, b"-c: standard output is closed: to discard it, use >/dev/null\n")
+
+
+@pytest.mark.parametrize("encoding", ["ascii", "ascii:surrogateescape"])
+def test_characters_that_the_encoding_lacks_are_escaped(encoding: str) -> None:
+    program = [sys.executable, "-c", _RUN.format("lambda: print(chr(0x2026)) or 0")]
+    ended = subprocess.run(program, env=os.environ | {"PYTHONIOENCODING": encoding}, capture_output=True, check=True)
+    assert ended.stdout == b"\\u2026\n"
+
+
+def test_buffered_output_waits_for_a_full_pipe_that_does_not_block() -> None:
+    program = "import os; os.set_blocking(1, False); " + _RUN.format("lambda: sys.stdout.write('x' * 2**23) - 2**23")
+    env = os.environ | {"PYTHONUNBUFFERED": ""}
+    with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, env=env) as process:
+        assert (len(process.stdout.read()), process.wait()) == (2**23, 0)

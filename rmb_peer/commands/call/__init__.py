@@ -9,10 +9,8 @@ import contextlib
 import os
 import sys
 from collections.abc import AsyncIterator
-from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TextIO
 
-from rmb_peer.commands.call.blocking_output import print_unless_signalled
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
     EXIT_OK,
@@ -33,6 +31,7 @@ from rmb_peer.commands.shared.request_arguments import (
 from rmb_peer.queues.keys import LOCAL_REQUESTS
 from rmb_peer.runtime.configuration.quantities import read_duration
 from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 if TYPE_CHECKING:
     from rmb_peer.sdk.calls import Answer, Call, Outcome
@@ -150,8 +149,6 @@ def main(argv: list[str]) -> int:
 
 
 async def _call(arguments: argparse.Namespace, call: "Call") -> int:
-    import asyncio
-
     from rmb_peer.sdk.client import CommandClient
 
     try:
@@ -160,12 +157,9 @@ async def _call(arguments: argparse.Namespace, call: "Call") -> int:
         complain(PROG, redis_unreachable(arguments.redis, error))
         return EXIT_USAGE
     report = _Report(arguments)
-    terminated = False
 
     def terminate() -> None:
-        nonlocal terminated
         # as after a timeout, the handler may finish
-        terminated = True
         client.cancel_abandoned = False
 
     with cancelled_by_sigterm(terminate):
@@ -176,16 +170,16 @@ async def _call(arguments: argparse.Namespace, call: "Call") -> int:
                 calls = await _to_members(client, call, arguments, report) if arguments.group else [call]
                 async with contextlib.aclosing(client.outcomes(calls, timeout_s=arguments.timeout)) as outcomes:
                     async for outcome in outcomes:
-                        client.cancel_abandoned = False  # a closed pipe must not cancel the other destinations
-                        is_printed = print_unless_signalled(partial(report.add, outcome))
-                        client.cancel_abandoned = not terminated
-                        if not is_printed:
-                            await asyncio.Future()  # until the signal's handler cancels this task
+                        try:
+                            await report.add(outcome)
+                        except Exception:
+                            client.cancel_abandoned = False  # a closed pipe must not cancel the other destinations
+                            raise
             if report.missing:
                 from rmb_peer.commands.call.timeouts import verify_causes
 
                 await verify_causes(client, report.missing, call.command)
-    return report.exit_code()
+        return await report.finish()
 
 
 @contextlib.asynccontextmanager
@@ -225,7 +219,7 @@ async def _to_members(client: "Client", call: "Call", arguments: argparse.Namesp
     try:
         arguments.twin = await client.members(arguments.group)
     except CallError as error:
-        report.add(CallError(error.text, code=error.code))
+        await report.add(CallError(error.text, code=error.code))
         return []
     calls = [copy(call) for _ in arguments.twin]
     for one, site in zip(calls, arguments.twin, strict=True):
@@ -248,7 +242,7 @@ async def _print_stream(stream: "Stream", arguments: argparse.Namespace, report:
     try:
         await write_parts(stream, render, sys.stdout.fileno())
     except CallError as error:
-        report.add(error)
+        await report.add(error)
 
 
 class _Report:
@@ -262,7 +256,7 @@ class _Report:
         self._timed_out = False
         self._not_taken = False
 
-    def add(self, outcome: "Outcome") -> None:
+    async def add(self, outcome: "Outcome") -> None:
         from rmb_peer.sdk.calls import Answer
         from rmb_peer.sdk.errors import MessageExpired, NoAnswer, NotTaken
 
@@ -272,55 +266,66 @@ class _Report:
             self._not_taken = isinstance(outcome, NotTaken)
             return
         if isinstance(outcome, Answer):
-            if self._arguments.json:
-                _print_json(outcome, None, self._arguments)
-            else:
-                _print_payload(outcome, self._arguments)
+            arguments = self._arguments
+            await _print(_json_line(outcome, None, arguments) if arguments.json else _shown(outcome, arguments))
             return
         if self._arguments.json:
-            _print_json(None, outcome, self._arguments)
-        self._complain(outcome)
+            await _print(_json_line(None, outcome, self._arguments))
+        await self._explain(outcome)
         if isinstance(outcome, MessageExpired) and outcome.source == "":  # the gateway noticed before we did
             self._timed_out = True
         else:
             self._failed = True
 
-    def exit_code(self) -> int:
+    async def finish(self) -> int:
+        """Report the missing responses, and return the exit code."""
         if self.missing:
             count = len(self._arguments.twin)
             which = "no response" if count == 1 else f"{len(self.missing)} of {count} responses missing"
             if self.parts:
                 which = "the output is incomplete: no further part"
             taken = f": the request was never dequeued from {LOCAL_REQUESTS}; is a gateway running on this Redis?"
-            complain(PROG, f"{which} within {self._arguments.timeout:g} s{taken if self._not_taken else ''}")
+            await _complain(f"{which} within {self._arguments.timeout:g} s{taken if self._not_taken else ''}")
         for cause in {error.explanation for error in self.missing if error.explanation and error.uid is None}:
-            complain(PROG, printable(cause))
+            await _complain(printable(cause))
         for error in self.missing:
             if self._arguments.json:
-                _print_json(None, error, self._arguments)
+                await _print(_json_line(None, error, self._arguments))
             if error.uid is not None:
                 site = f"{error.name or f'twin {error.twin}'}: " if _are_several(self._arguments) else ""
-                complain(PROG, printable(f"{site}{error.explanation}; see `rmb-peer where {error.uid}`"))
+                await _complain(printable(f"{site}{error.explanation}; see `rmb-peer where {error.uid}`"))
         if self._failed:
             return EXIT_FAILED
         return EXIT_TIMEOUT if self._timed_out else EXIT_OK
 
-    def _complain(self, error: "CallError") -> None:
+    async def _explain(self, error: "CallError") -> None:
         from rmb_peer.sdk.errors import BadAnswer, RelayError
 
         if isinstance(error, BadAnswer):
-            complain(PROG, printable(error.text))
+            await _complain(printable(error.text))
         else:
             site = error.name or error.twin if error.source in ("", "0") and _are_several(self._arguments) else None
             about = f" (for {site})" if site else ""
-            complain(PROG, f"{_origin(error)}: error {error.code}: {printable(error.text)}{about}")
+            await _complain(f"{_origin(error)}: error {error.code}: {printable(error.text)}{about}")
             if isinstance(error, RelayError) and error.advice:
-                complain(PROG, error.advice)
+                await _complain(error.advice)
 
 
-def _print_json(answer: "Answer | None", error: "CallError | None", arguments: argparse.Namespace) -> None:
-    sys.stdout.buffer.write(_json_line(answer, error, arguments))
-    sys.stdout.flush()
+async def _print(data: bytes) -> None:
+    from rmb_peer.commands.shared.output_pipe import write_output
+
+    await write_output(sys.stdout, data)
+
+
+async def _complain(text: str) -> None:
+    """Do what `complain` does, without blocking the event loop: standard error may be a full pipe too."""
+    from rmb_peer.commands.shared.output_pipe import write_output
+
+    await write_output(sys.stderr, _encoded(f"{PROG}: {without_wire_prefix(text)}\n", sys.stderr))
+
+
+def _encoded(text: str, output: TextIO) -> bytes:
+    return text.encode(output.encoding, "backslashreplace")
 
 
 def _json_line(answer: "Answer | None", error: "CallError | None", arguments: argparse.Namespace) -> bytes:
@@ -355,36 +360,34 @@ def _json_line(answer: "Answer | None", error: "CallError | None", arguments: ar
     return f"{{{line}}}\n".encode()
 
 
-def _print_payload(answer: "Answer", arguments: argparse.Namespace) -> None:
-    out = sys.stdout.buffer
+def _shown(answer: "Answer", arguments: argparse.Namespace) -> bytes:
     if arguments.raw:
-        out.write(answer.payload)
-    elif _are_several(arguments):
+        return answer.payload
+    if _are_several(arguments):
         source = answer.name if answer.name in arguments.twin else answer.source
-        out.write(f"{printable(source or '')}\t{one_line(answer.payload)}\n".encode())
-    elif sys.stdout.isatty():
-        _print_on_terminal(answer)
-    else:
-        out.write(answer.payload)
-        if as_text(answer.payload) is not None and not answer.payload.endswith(b"\n"):
-            out.write(b"\n")
-    sys.stdout.flush()
+        return f"{printable(source or '')}\t{one_line(answer.payload)}\n".encode()
+    if sys.stdout.isatty():
+        return _encoded(_for_terminal(answer), sys.stdout)
+    lacks_line_end = as_text(answer.payload) is not None and not answer.payload.endswith(b"\n")
+    return answer.payload + b"\n" if lacks_line_end else answer.payload
 
 
-def _print_on_terminal(answer: "Answer") -> None:
+def _for_terminal(answer: "Answer") -> str:
     from rich.console import Console
     from rich.highlighter import JSONHighlighter
     from rich.text import Text
 
     shown = for_eyes(answer.payload)
     if shown is None:
-        print(f"({len(answer.payload)} bytes of {printable(answer.schema or 'unknown type')}; --raw writes them)")
-        return
+        return f"({len(answer.payload)} bytes of {printable(answer.schema or 'unknown type')}; --raw writes them)\n"
     text = Text(shown[0])
     is_json = shown[1]
     if is_json:
         JSONHighlighter().highlight(text)
-    Console().print(text, soft_wrap=True)
+    console = Console()
+    with console.capture() as captured:
+        console.print(text, soft_wrap=True)
+    return captured.get()
 
 
 def _origin(error: "CallError") -> str:

@@ -6,13 +6,11 @@ import contextlib
 import errno
 import fcntl
 import os
-import select
 import stat
 import sys
-import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
 
+from rmb_peer.commands.shared.output_pipe import write_in_thread
 from rmb_peer.commands.shared.payload_text import one_line, printable
 from rmb_peer.queues.codec.program_side import JSON_SCHEMA
 from rmb_peer.sdk.calls import Answer
@@ -46,7 +44,7 @@ async def write_parts(stream: Stream, render: Callable[[Answer], bytes], descrip
                 part = await anext(stream, None)
             if part is None:
                 return
-            await _write(descriptor, render(part))
+            await write_in_thread(descriptor, render(part))
 
 
 @contextlib.contextmanager
@@ -76,23 +74,3 @@ def _while_pipe_is_open(descriptor: int) -> Iterator[None]:
         raise
     finally:
         loop.remove_reader(descriptor)
-
-
-async def _write(descriptor: int, data: bytes) -> None:
-    """Write all of `data` in a daemon thread, so that a reader that has paused cannot delay Ctrl-C or the exit."""
-    written: Future[None] = Future()
-    written.set_running_or_notify_cancel()
-
-    def write() -> None:
-        try:
-            rest = memoryview(data)
-            while rest:
-                select.select([], [descriptor], [])  # the descriptor may be non-blocking
-                rest = rest[os.write(descriptor, rest) :]
-        except OSError as error:
-            written.set_exception(error)
-        else:
-            written.set_result(None)
-
-    threading.Thread(target=write, name="rmb-output", daemon=True).start()
-    await asyncio.wrap_future(written)

@@ -1,4 +1,4 @@
-"""Waiting until the next program of a pipeline has read this command's output."""
+"""Writing a command's output from the event loop, and waiting until the next program of a pipeline has read it."""
 
 import asyncio
 import fcntl
@@ -7,10 +7,41 @@ import select
 import stat
 import sys
 import termios
+import threading
 import time
+from concurrent.futures import Future
+from typing import TextIO
+
+from rmb_peer.runtime.processes.whole_writes import write_whole
 
 _SPIN_S = 0.001  # a fast reader needs less than the event loop's shortest sleep
 _POLL_S_MAX = 0.05
+
+
+async def write_output(output: TextIO, data: bytes) -> None:
+    """Write `data` to standard output or standard error, as `write_in_thread` does."""
+    output.flush()
+    try:
+        descriptor = output.fileno()
+    except OSError:  # replaced by an object in memory
+        output.buffer.write(data)
+    else:
+        await write_in_thread(descriptor, data)
+
+
+async def write_in_thread(descriptor: int, data: bytes) -> None:
+    """Write all of `data` in a daemon thread, so that a reader that has paused cannot delay a signal or the exit."""
+    written: Future[int] = Future()
+    written.set_running_or_notify_cancel()
+
+    def write() -> None:
+        try:
+            written.set_result(write_whole(descriptor, data))
+        except OSError as error:
+            written.set_exception(error)
+
+    threading.Thread(target=write, name="rmb-output", daemon=True).start()
+    await asyncio.wrap_future(written)
 
 
 async def until_output_is_read() -> None:

@@ -26,6 +26,7 @@ The value is an estimate: processing one batch of envelopes allocates a few thou
 
 _DISK_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _STDOUT = 1
+_OUTPUT_ATTRIBUTES = ("buffer", "fileno", "flush", "isatty", "write")
 
 
 def start_quickly() -> None:
@@ -41,7 +42,7 @@ def exit_quickly() -> None:
 def run_command(run: Callable[[], int]) -> int:
     """Call `run`, the main function of a command-line tool, and return its exit code.
 
-    Ctrl-C and a broken pipe end it without a message; a full disk is reported as an error.
+    Ctrl-C and a broken pipe end it without a message; a full disk and a closed output are reported as errors.
     """
     if sys.stderr is None:  # closed by the parent process: logging would fail, and `print` would use standard output
         sys.stderr = Path(os.devnull).open("w")  # noqa: SIM115
@@ -58,6 +59,12 @@ def run_command(run: Callable[[], int]) -> int:
         return NO_READER
     except OwnerCannot as error:
         sys.stderr.write(f"{Path(sys.argv[0]).name}: {printable(str(error))}\n")
+        return FAILED
+    except AttributeError as error:
+        # A closed output stays `None`, so that a command which does not need it still works.
+        if sys.stdout is not None or error.obj is not None or error.name not in _OUTPUT_ATTRIBUTES:
+            raise
+        sys.stderr.write(f"{Path(sys.argv[0]).name}: standard output is closed: to discard it, use >/dev/null\n")
         return FAILED
     except OSError as error:
         if error.errno not in _DISK_FULL:
