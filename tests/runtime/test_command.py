@@ -90,6 +90,7 @@ def test_characters_that_the_encoding_lacks_are_escaped(encoding: str) -> None:
     assert ended.stdout == b"\\u2026\n"
 
 
+@pytest.mark.slow
 def test_buffered_output_waits_for_a_full_pipe_that_does_not_block() -> None:
     program = "import os; os.set_blocking(1, False); " + _RUN.format("lambda: sys.stdout.write('x' * 2**23) - 2**23")
     env = os.environ | {"PYTHONUNBUFFERED": ""}

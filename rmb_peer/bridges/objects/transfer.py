@@ -162,7 +162,7 @@ class TransferContext:
 
     async def _in_pieces(self, whole: Piece) -> tuple[Data, int]:
         """Download a small object that exceeds the window. Return its content and the sender's twin id."""
-        content, arrived = self._begun.pop(whole, None) or (bytearray(whole.length), [])
+        content, arrived = self._begun.pop(whole, (bytearray(whole.length), []))
 
         def write(start: int, data: Data) -> None:
             content[start : start + len(data)] = data
