@@ -40,11 +40,6 @@ class BacklogClient(UrlLoginClient):
         return self._has_more and time.monotonic() < self._backlog_at_s + _PAUSE_S_MAX
 
     @property
-    def lacks_backlog_end(self) -> bool:
-        """Whether the latest stored message that has arrived was not the last one."""
-        return self._has_more
-
-    @property
     def has_seen_backlog(self) -> bool:
         """Whether a backlog has begun on this connection, which shows that JetStream works."""
         return self.had_backlog_after(-math.inf)

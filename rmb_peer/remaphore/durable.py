@@ -235,6 +235,9 @@ class DurableMessages:
     """A JetStream key-value bucket that stores messages for receivers that start later (`--durable`).
 
     An instance uses one NATS connection, and covers one root subject: the configured prefix of remaphore's subjects.
+
+    Attributes:
+        has_read_all: whether `follow` has delivered the messages that were stored when it began.
     """
 
     def __init__(self, connection: Connection, bucket: Bucket, wanted_ns: int) -> None:
@@ -250,6 +253,7 @@ class DurableMessages:
         self._wanted_ns = wanted_ns
         self._read_revision = 0
         self._has_read = False
+        self.has_read_all = False
 
     @property
     def retention_ns(self) -> int:
@@ -476,6 +480,7 @@ class DurableMessages:
                 none_arrived.cancel()
                 pulling.cancel()
                 if entry is None:
+                    self.has_read_all = True
                     caught_up.set()
                     continue
                 self._read_revision = max(self._read_revision, entry.revision or 0)
@@ -497,5 +502,6 @@ class DurableMessages:
                 return
             except LinkError:  # the link is still down, or is busy with a large message
                 continue
+            self.has_read_all = True
             caught_up.set()
             return

@@ -82,7 +82,7 @@ class Listener:
                 await self._serve(connection)
             except Lost as error:
                 self._notes.log(f"Connection lost: {error}")
-                self._pulls = self._pulls or connection.client.lacks_backlog_end
+                self._pulls = self.kept is not None and not self.kept.has_read_all
             except LinkError as error:
                 awaits_quorum = self._has_timeout and may_lack_quorum(connection, error)
                 if isinstance(error, Denied) or not (self.ready.is_set() or awaits_quorum):

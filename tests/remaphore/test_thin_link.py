@@ -232,17 +232,18 @@ async def test_a_named_run_reaches_its_message_despite_slow_claims(site, monkeyp
 
 
 class DropsSlowConsumers(TcpProxy):
-    """Ends a connection at its third pushed message, as NATS ends one that does not read them in time."""
+    """Ends a connection at its pushed message number `cut_at`, as NATS ends one that does not read them in time."""
 
-    def __init__(self, target, cuts_max=1000):
+    def __init__(self, target, cut_at=3, cuts_max=1000):
         super().__init__(target)
         self.pushed = Counter()
         self.cuts = 0
+        self.cut_at = cut_at
         self.cuts_max = cuts_max
 
     async def to_client(self, data, connection):
         first, *rest = data.split(b" $JS.ACK.")
-        room = 3 - self.pushed[connection]
+        room = self.cut_at - self.pushed[connection]
         self.pushed[connection] += len(rest)
         if len(rest) < room or self.cuts == self.cuts_max:
             return data
@@ -252,9 +253,10 @@ class DropsSlowConsumers(TcpProxy):
         raise ConnectionError
 
 
-async def test_after_a_lost_backlog_the_messages_are_pulled_and_the_watcher_begins_behind_them(site):
+@pytest.mark.parametrize("cut_at", [1, 3])
+async def test_after_a_lost_backlog_the_messages_are_pulled_and_the_watcher_begins_behind_them(site, cut_at):
     await site.send(*map(str, range(30)))
-    async with DropsSlowConsumers(int(site.url.rpartition(":")[2])) as link:
+    async with DropsSlowConsumers(int(site.url.rpartition(":")[2]), cut_at) as link:
         site.url = f"nats://127.0.0.1:{link.port}"
         for _ in range(2):
             await site.receive_one()
