@@ -85,9 +85,9 @@ def test_a_command_that_needs_its_closed_output_says_so(use: str) -> None:
 
 @pytest.mark.parametrize("encoding", ["ascii", "ascii:surrogateescape"])
 def test_characters_that_the_encoding_lacks_are_escaped(encoding: str) -> None:
-    program = [sys.executable, "-c", _RUN.format("lambda: print(chr(0x2026)) or 0")]
+    program = [sys.executable, "-c", _RUN.format("lambda: print(chr(0x2026) + chr(0xE9) + chr(0x1F600)) or 0")]
     ended = subprocess.run(program, env=os.environ | {"PYTHONIOENCODING": encoding}, capture_output=True, check=True)
-    assert ended.stdout == b"\\u2026\n"
+    assert ended.stdout == b"\\u2026\\u00e9\\ud83d\\ude00\n"  # valid in a JSON string
 
 
 @pytest.mark.slow

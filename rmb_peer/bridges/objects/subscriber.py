@@ -129,7 +129,7 @@ class BucketFollower:
         """Set up the replication of the remote bucket that `wanted` describes into the local S3 server `store`.
 
         `twins` are the bridges to fetch from, the publisher's first. All subscriptions of a bridge share the rate
-        limiter `pace` and the set `coming`, which has the content hashes of the objects that are being downloaded.
+        limiter `pace` and the set `coming`, which has the publisher and content hash of each object being downloaded.
         With `compression`, compressed object data is requested on slow links. `metered` makes long polls longer.
         Objects that were stored under the publisher's `earlier_keys` count as the subscription's own.
         """
@@ -470,14 +470,16 @@ class BucketFollower:
         """Mark the content hash of the object `one` as being downloaded by the caller, until `claims` is closed.
 
         Return true if the caller may download the object. Return false if another task is already downloading the same
-        content; the object is then copied locally once that download has finished.
+        content from this publisher; the object is then copied locally once that download has finished. A download from
+        another publisher does not count, because that one may be absent.
         """
         if not one.size:
             return True
-        if one.root in self._fetching_roots:
+        claim = self.author + one.root
+        if claim in self._fetching_roots:
             return False
-        self._fetching_roots.add(one.root)
-        claims.callback(self._fetching_roots.discard, one.root)
+        self._fetching_roots.add(claim)
+        claims.callback(self._fetching_roots.discard, claim)
         return True
 
     # --- small objects ------------------------------------------------------------------------------------------------

@@ -4,11 +4,21 @@ Python's own fails on a full pipe that does not block. Under `PYTHONUNBUFFERED`,
 system call per write. If a signal such as Ctrl-Z ends that call early, the rest is dropped.
 """
 
+import codecs
 import io
+import json
 import os
 import select
 import sys
 from typing import Any
+
+_JSON_ESCAPES = "rmb-json-escapes"
+
+
+def _json_escapes(error: UnicodeError) -> tuple[str, int]:
+    """Escape the characters that an encoding lacks in the way that keeps JSON valid."""
+    assert isinstance(error, UnicodeEncodeError)
+    return json.dumps(error.object[error.start : error.end])[1:-1], error.end
 
 
 def _write_some(descriptor: int, data: Any) -> int:
@@ -54,7 +64,8 @@ def complete_short_writes() -> None:
     else:
         file = io.BufferedWriter(_WaitingWrites(output.fileno(), "w", closefd=False))
     can_fail = output.errors == "strict" or (output.errors == "surrogateescape" and output.encoding != "utf-8")
-    errors = "backslashreplace" if can_fail else output.errors
+    codecs.register_error(_JSON_ESCAPES, _json_escapes)
+    errors = _JSON_ESCAPES if can_fail else output.errors
     sys.stdout = io.TextIOWrapper(
         file, output.encoding, errors, line_buffering=output.line_buffering, write_through=output.write_through
     )
