@@ -1,0 +1,65 @@
+"""Names of the entries in a target bucket's trash.
+
+A version of the object `KEY` is kept as `FOLDER/LEFT_WRITTEN/KEY`. The two times say when it left its key, and when it
+was written there. So a listing describes each entry, and begins with the oldest.
+
+A key that is too long for this, or has an empty path segment, is replaced by its hash: `FOLDER/LEFT_WRITTEN_hash/HASH`.
+The real key is then the content of a *key file*, `FOLDER/LEFT_WRITTEN_key/HASH`.
+"""
+
+import re
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from hashlib import blake2s
+
+from rmb_peer.bridges.core.changes import KEY_BYTES_MAX
+from rmb_peer.bridges.core.sidecars import PREFIX
+
+FOLDER = f"{PREFIX}{PREFIX}trash/"
+"""No sidecar is below it, because no key below `PREFIX` is copied."""
+
+_LEFT = "%Y-%m-%dT%H%M%S.%fZ"
+_WRITTEN = "%Y-%m-%dT%H%M%SZ"
+_SECOND = r"\d{4}-\d\d-\d\dT\d{6}"
+_NAME = re.compile(rf"{re.escape(FOLDER)}({_SECOND}\.\d{{6}}Z)_({_SECOND}Z)(_hash)?/(.+)", re.DOTALL | re.ASCII)
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A version of an object in the trash.
+
+    Attributes:
+        key: the object's full key in the target bucket; `None` if it must be read from the key file.
+        left: when the version left its key, by the bridge's clock.
+        written: when the version was written to its key, by the S3 server's clock, rounded down to a second.
+    """
+
+    key: str | None
+    left: datetime
+    written: datetime
+
+
+def name(key: str, left: datetime, written: datetime) -> str:
+    """Return the name of the entry for the version that was at `key` from `written` until `left`."""
+    folder = f"{FOLDER}{left.astimezone(UTC):{_LEFT}}_{written.astimezone(UTC):{_WRITTEN}}"
+    plain = f"{folder}/{key}"
+    if len(plain.encode()) <= KEY_BYTES_MAX and all(key.split("/")):
+        return plain
+    return f"{folder}_hash/{blake2s(key.encode()).hexdigest()}"
+
+
+def parse(listed: str) -> Entry | None:
+    """Return the entry with the name `listed`, or `None` for any other object, such as a key file."""
+    if (match := _NAME.fullmatch(listed)) is None:
+        return None
+    left, written, is_hashed, key = match.groups()
+    try:
+        return Entry(None if is_hashed else key, datetime.fromisoformat(left), datetime.fromisoformat(written))
+    except ValueError:
+        return None
+
+
+def key_file(entry_name: str) -> str | None:
+    """Return the name of the object that holds the entry's key in UTF-8, or `None` if the entry's name has the key."""
+    match = _NAME.fullmatch(entry_name)
+    return entry_name.replace("_hash/", "_key/", 1) if match and match[3] else None
