@@ -47,14 +47,16 @@ async def examine_buckets(settings: BridgeSettings, bucket: str | None) -> Reaso
     if settings.buckets is None:
         return {}
     chosen = [one for one in settings.buckets.subscribe if bucket in (None, one.remote, one.local)]
-    targets = list({one.local for one in chosen})
+    targets = list({one.local for one in chosen if not one.trash_days})
     store = S3Store(settings.buckets.login)
     try:
         found = await asyncio.gather(*(_versioning_reasons(store, target) for target in targets))
     finally:
         await store.close()
     of_target = dict(zip(targets, found, strict=True))
-    return {one: [*_setting_reasons(settings, one), *of_target[one.local]] for one in chosen}
+    return {
+        one: [*_setting_reasons(settings, one), *(() if one.trash_days else of_target[one.local])] for one in chosen
+    }
 
 
 def _setting_reasons(settings: BridgeSettings, entry: Entry) -> Iterator[str]:
@@ -69,7 +71,9 @@ async def _versioning_reasons(store: S3Store, bucket: str) -> list[str]:
         is_versioned = await store.is_versioned(bucket)
     except StoreError as error:
         return [_unknown(f"the versioning of {bucket} (s3:GetBucketVersioning)", error)]
-    return [] if is_versioned else [f"versioning is off in {bucket}, so a deleted or replaced copy cannot be restored"]
+    if is_versioned:
+        return []
+    return [f"versioning is off in {bucket}, so a deleted or replaced copy cannot be restored: set `trash-days`"]
 
 
 async def _nats_reasons(settings: BridgeSettings) -> Reasons:

@@ -32,6 +32,8 @@ from rmb_peer.runtime.configuration.quantities import read_size, read_whole_dura
 
 POLL_S = 10
 RHIO_POLL_MS = 60_000
+TRASH_DAYS_MAX = 36_500
+
 RELAY_BYTES = 64 * 1024 * 1024
 """Default size of the largest S3 object that is transferred through relays; larger objects wait for a direct connection
 between the bridges.
@@ -116,6 +118,7 @@ class BucketSubscription:
             subscription's default (`SubscribedBucket.repairs`).
         write: storage class, encryption and tags of the local objects.
         small_sidecars: if false, a copy of up to 256 KiB gets a mark in its metadata instead of sidecars.
+        trash_days: for how long a deleted or overwritten object stays in the trash; 0 means no trash.
     """
 
     remote: str
@@ -136,6 +139,7 @@ class BucketSubscription:
     repair: bool | None = None
     write: WriteOptions = field(default_factory=WriteOptions)
     small_sidecars: bool = True
+    trash_days: int = 0
 
     @property
     def delete_limit(self) -> DeleteLimit | None:
@@ -328,6 +332,7 @@ def of_toml(
                 repair=entry.switch("repair", True) if "repair" in entry else None,
                 write=_write_options(entry),
                 small_sidecars=entry.switch("small-sidecars", True),
+                trash_days=entry.number("trash-days", 0, least=0, most=TRASH_DAYS_MAX),
             )
         )
         entry.refuse_unknown()

@@ -13,6 +13,12 @@ PART_BYTES = 16 * 1024 * 1024
 PUT_BYTES_MAX = 5 * 1024**3
 """Maximum size of a single S3 upload. The hash tree of an object above 1.25 TiB exceeds it, and gets no sidecar."""
 
+COPY_BYTES_MAX = 256 * 1024**2
+"""Size above which a server-side copy of an object is made in parts.
+
+S3 copies at most 5 GiB per request, and may send nothing until a long copy has finished.
+"""
+
 PARTS_MAX = 10_000
 """S3's maximum number of parts in a multipart upload."""
 

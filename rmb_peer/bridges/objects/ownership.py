@@ -15,6 +15,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
+from rmb_peer.bridges.core import trash_keys
 from rmb_peer.bridges.core.changes import GONE, Change
 from rmb_peer.bridges.core.copy_marks import has_room, mark, marked_root
 from rmb_peer.bridges.core.sidecars import META_BYTES_MAX, META_TYPE, PREFIX, Meta, meta_key
@@ -195,7 +196,7 @@ class Ownership:
         policy = self._policy
         has_copied_before = not self._began_empty or self._counts["taken over"] > 0
         sidecars = KeyFilter()
-        async for page in self._local.store.pages(policy.local, PREFIX):
+        async for page in self._local.store.pages(policy.local, PREFIX, leave_out=trash_keys.FOLDER):
             for key in page:
                 sidecars.add(key)
         async for page in self._local.store.pages(policy.local, policy.prefix, leave_out=PREFIX):

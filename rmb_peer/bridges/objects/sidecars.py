@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import BinaryIO, Protocol
 
+from rmb_peer.bridges.core import trash_keys
 from rmb_peer.bridges.core.object_safety import unsafe_key
 from rmb_peer.bridges.core.parts import GROUP_BYTES
 from rmb_peer.bridges.core.sidecars import (
@@ -191,7 +192,7 @@ class Sidecars:
         Stop after about `limit` of them. `taken_over` reads the listed files.
         """
         try:
-            async for page in self._store.pages(self._bucket, PREFIX):
+            async for page in self._store.pages(self._bucket, PREFIX, leave_out=trash_keys.FOLDER):
                 self._found.update(key for key in page if key.endswith(META))
                 if limit is not None and len(self._found) >= limit:
                     return

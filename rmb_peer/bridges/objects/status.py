@@ -112,8 +112,14 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
         "replaced": follower.audit.latest.counts[REPLACED],
         "repair": follower.notes.repairs,
         "repair_origin": follower.notes.repair_origin,
+        **_trash(follower.subscription, follower.trash.size),
         "problems": _problems(follower, listing),
     }
+
+
+def _trash(wanted: BucketSubscription, size: tuple[int, int] | None) -> Status:
+    count, size_bytes = size or (None, None)
+    return {"trash_days": wanted.trash_days, "trash_objects": count, "trash_bytes": size_bytes}
 
 
 def _problems(follower: BucketFollower, listing: Listing) -> list[dict[str, str]]:
@@ -168,5 +174,6 @@ def of_unknown(wanted: BucketSubscription, why: str) -> Status:
         **dict.fromkeys(("listed_objects", "hashed_bytes", "outdated", "held_deletions", "replaced"), 0),
         **dict.fromkeys(("reused_bytes", "saved_bytes", "kept"), 0),
         **dict.fromkeys(("source_hashing", "source_unreadable", "source_archived"), 0),
+        **_trash(wanted, None),
         "problems": [],
     }

@@ -25,7 +25,7 @@ from rmb_peer.bridges.core.changes import GONE, Change
 from rmb_peer.bridges.core.fetch_window import FetchWindow
 from rmb_peer.bridges.core.object_requests import ARCHIVED, Piece
 from rmb_peer.bridges.core.object_safety import unsafe_headers, unsafe_key
-from rmb_peer.bridges.core.parts import GROUP_BYTES, PUT_BYTES_MAX, SMALL_BYTES
+from rmb_peer.bridges.core.parts import COPY_BYTES_MAX, GROUP_BYTES, PUT_BYTES_MAX, SMALL_BYTES
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.objects.audit import REPLACED, Audit, Comparison
@@ -45,6 +45,8 @@ from rmb_peer.bridges.objects.sidecars import Sidecars
 from rmb_peer.bridges.objects.sources import Archived, Ask, NotFetched, NotThere, Sources
 from rmb_peer.bridges.objects.subscriber_db import OUTDATED, PendingObject, SubscribedBucket
 from rmb_peer.bridges.objects.transfer import BATCH_BYTES, TransferContext
+from rmb_peer.bridges.objects.trash import Trash
+from rmb_peer.bridges.objects.trash_attempts import TrashAttempts
 from rmb_peer.bridges.problems import confirm_command
 from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.s3.headers import has_headers
@@ -62,12 +64,6 @@ BATCHES_UNDER_WAY = 4
 
 MEDIUM_UNDER_WAY = 4
 """Number of medium-sized S3 objects fetched concurrently: those above `SMALL_BYTES` that need no multipart upload."""
-
-COPY_BYTES_MAX = 256 * 1024**2
-"""Size above which a server-side copy of an object is made in parts.
-
-S3 copies at most 5 GiB per request, and may send nothing until a long copy has finished.
-"""
 
 RETRY_S_MAX = 5.0
 """Maximum backoff between failed requests to the author."""
@@ -117,6 +113,7 @@ class BucketFollower:
         counts: objects fetched, removed and copied, and failures.
         rate: the measured download rate.
         sidecars: the files in the local bucket that hold each object's hashes.
+        trash: keeps the objects that are deleted or overwritten.
     """
 
     def __init__(
@@ -146,6 +143,7 @@ class BucketFollower:
         self.counts: Counter[str] = Counter()
         self.failures = Failures(wanted.remote, self.counts)
         self.sidecars = Sidecars(store, wanted.local, self.failures.sidecar_failed)
+        self.trash = Trash(store, wanted, TrashAttempts(database, notes.id))
         self._lost_count = 0
         self.rate = Rate()
         self._transfer = TransferContext(
@@ -212,7 +210,7 @@ class BucketFollower:
         # A publisher that cannot list its bucket announces nothing more, so waiting would not help.
         is_known = self.has_caught_up or (listing is not None and bool(listing.trouble) and self.feed.has_all_so_far)
         is_idle = is_known and not self.deletions.awaits_successors and not self._has_backlog() and not self._busy
-        return is_idle and self.sidecars.is_idle and self.audit.verified_s is not None
+        return is_idle and self.sidecars.is_idle and self.trash.is_settled and self.audit.verified_s is not None
 
     @property
     def last_error(self) -> str:
@@ -227,7 +225,7 @@ class BucketFollower:
             stuck += "; deletions wait for the downloads"
         mirrors = [f"the mirror {twin} fails too: {why}" for twin, why in self.feed.mirror_errors.items()]
         of_feed = self.failures.feed or ("" if listing is None else listing.trouble)
-        errors = [of_feed, self.audit.error, stuck, self.failures.sidecar, *mirrors]
+        errors = [of_feed, self.audit.error or self.trash.error, stuck, self.failures.sidecar, *mirrors]
         if self._lost_count:
             errors.append(f"{self._lost_count} objects were lost from the local bucket and are being fetched again")
         if self.failures.feed == STARTING:
@@ -265,7 +263,8 @@ class BucketFollower:
         return bool(self.notes.wanted(0, 1, 0, 2**62))
 
     def _stall(self) -> str:
-        done = self.counts.total() - self.counts["failed"], self.local.hashed_bytes, self.sources.received_bytes
+        local_bytes = self.local.hashed_bytes + self.trash.copied_bytes
+        done = self.counts.total() - self.counts["failed"], local_bytes, self.sources.received_bytes
         progress = (*done, sum(fetch.done_bytes for fetch in self._fetches.values())) if self._has_backlog() else None
         limit = self.subscription.bytes_per_s
         # Under a rate limit, the batches in flight can take this long before the first one completes.
@@ -315,6 +314,7 @@ class BucketFollower:
         async with TaskGroup() as tasks:
             tasks.create_task(self._changes())
             tasks.create_task(self.audit.run())
+            tasks.create_task(self.trash.run())
             await self._adopt_outstanding()
             await asyncio.to_thread(remove_leftovers, self._folder, self.notes.is_queued)
             tasks.create_task(self.sidecars.run(self.notes, self.subscription.prefix, lambda: bool(self._busy)))
@@ -646,9 +646,10 @@ class BucketFollower:
 
     def _store_for(self, one: PendingObject) -> S3Store:
         """Return the client that writes `one`. Another writer may take the key while the object is in transit."""
+        store = self._store.preserving(partial(self.trash.keeping, is_expected=one.held_etag is not None))
         if self.subscription.overwrite:
-            return self._store
-        return self._store.replacing(partial(self._ownership.replaceable, one))
+            return store
+        return store.replacing(partial(self._ownership.replaceable, one))
 
     async def _etag_to_delete(self, one: PendingObject) -> str | None:
         """Return the ETag of the copy of `one`, empty if it is gone already; or `None` if it must not be deleted."""
@@ -696,7 +697,8 @@ class BucketFollower:
         if policy.follows_deletion(one.key) and one.held_etag is not None:
             await asyncio.to_thread(self.notes.tombstones.add, one.key)
         if (etag := await self._etag_to_delete(one)) is not None:
-            await self._delete(one, etag)
+            async with self.trash.keeping(key, is_expected=True) if etag or policy.overwrite else nullcontext():
+                await self._delete(one, etag)
             event(_LOG, logging.INFO, "object deleted", bucket=policy.local, key=printable(key), source=policy.source)
             if one.may_have_sidecars:
                 await self.sidecars.remove(key)

@@ -8,7 +8,7 @@ import base64
 import copy
 import hashlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from email.utils import mktime_tz, parsedate_tz
@@ -61,6 +61,12 @@ class StoreError(Exception):
     def concerns_all_keys(self) -> bool:
         """Whether a write to another key would fail too. A policy, for example, may deny only some keys."""
         return self.status in _OUTAGE_STATUSES or self.code in (*_FULL, *_BAD_LOGIN, *_OUTAGE, "NoSuchBucket")
+
+    def with_response_of(self, cause: "StoreError") -> "StoreError":
+        """Take over the code and status of `cause`, and return this error."""
+        self.code = cause.code
+        self.status = cause.status
+        return self
 
 
 class ObjectGone(StoreError):
@@ -129,6 +135,7 @@ class S3Store:
         self._connection = Connection(login, CONNECTIONS, guard)
         self.options = WriteOptions()
         self._replaceable: Callable[[], Awaitable[str | None]] | None = None
+        self._preserve: Callable[[str], AbstractAsyncContextManager[object]] = nullcontext
 
     @property
     def login(self) -> S3Login:
@@ -165,6 +172,15 @@ class S3Store:
         view._replaceable = replaceable
         return view
 
+    def preserving(self, preserve: Callable[[str], AbstractAsyncContextManager[object]]) -> "S3Store":
+        """Return a copy of this client that writes each object within the context `preserve(key)`.
+
+        That context can save the object that the write replaces. It raises `StoreError` to prevent the write.
+        """
+        view = copy.copy(self)
+        view._preserve = preserve
+        return view
+
     async def close(self) -> None:
         """Shut down the thread pool and close the connections."""
         await self._connection.close()
@@ -183,6 +199,10 @@ class S3Store:
                 request.add_done_callback(abandoned.pop)
 
     async def _write(self, work: Callable[..., T], bucket: str, key: str) -> T:
+        async with self._preserve(key):
+            return await self._write_if_replaceable(work, bucket, key)
+
+    async def _write_if_replaceable(self, work: Callable[..., T], bucket: str, key: str) -> T:
         """Write an object with `work(s3, **condition)`, within the restriction of `replacing`."""
         if self._replaceable is not None:
             etag = await self._replaceable()
@@ -387,7 +407,7 @@ class S3Store:
         try:
             return await request
         except (ObjectArchived, AccessDenied, _Unsupported) as error:
-            raise CopyRejected(f"cannot copy: {error}") from None
+            raise CopyRejected(f"cannot copy: {error}").with_response_of(error) from None
 
     async def delete(self, bucket: str, key: str, etag: str | None = None) -> None:
         """Delete an object; a missing object is not an error. With `etag`, the server may delete no other version."""

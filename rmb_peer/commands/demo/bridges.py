@@ -66,7 +66,7 @@ async def bridge_sides(
     offers = f'[[bridge.publish.subjects]]\nsubject = "{FILTER}"\nstream = "{STREAM}"\nreaders = [{network.twins[1]}]\n'
     offers += f'[[bridge.publish.buckets]]\nbucket = "{BUCKET}"\nreaders = [{network.twins[1]}]\n'
     wants = f'[[bridge.subscribe.subjects]]\nsubject = "{FILTER}"\nstream = "{STREAM}"\ntwin = {network.twins[0]}\n'
-    wants += f'[[bridge.subscribe.buckets]]\nbucket = "{BUCKET}"\ntwin = {network.twins[0]}\n'
+    wants += f'[[bridge.subscribe.buckets]]\nbucket = "{BUCKET}"\ntwin = {network.twins[0]}\ntrash-days = 30\n'
     for number, (side, entries) in enumerate((("a", offers), ("b", wants))):
         server = await EmbeddedNats.start(folder / f"nats-{side}")
         stack.push_async_callback(server.stop)
