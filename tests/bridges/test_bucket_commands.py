@@ -106,6 +106,15 @@ async def test_an_operator_checks_repairs_and_confirms(tmp_path, relay, capsys):
                 assert f"in the trusted setup: {inside} of 1" in notes
                 assert ("versioning is off in into" in notes) == (not inside)
 
+            config.write_text(config.read_text().replace("max-delete = 1", "max-delete = 1\ntrash-days = 7"))
+            assert await asyncio.to_thread(bridge.main, ["check", "--setup", "--config", str(config)]) == 0
+            assert "in the trusted setup: 1 of 1" in capsys.readouterr().err
+            await store.put("into", "a", b"x")
+            assert (await command("check", "--repair"))[0] == 0
+            await store.delete("out", "b")
+            code, (result,) = await command("sync")
+            assert (code, result["trash_days"], result["trash_objects"], result["trash_bytes"]) == (0, 7, 2, 4)
+
 
 @pytest.mark.parametrize("words", [["--dry-run"], ["check", "--dry-run"], ["sync", "--repair"]])
 def test_a_flag_of_another_command_is_rejected(words, capsys):

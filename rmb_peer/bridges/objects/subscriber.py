@@ -216,12 +216,13 @@ class BucketFollower:
     def last_error(self) -> str:
         """The errors that keep the local bucket from being verifiably in sync with the source; empty if none."""
         listing = self.feed.listing
-        if not self.notes.totals().wanted:
+        has_downloads = self.notes.totals().wanted > 0
+        if not has_downloads:
             self._lost_count = 0
         if self.failures.sidecar and not self.notes.without_sidecar(0, 1):
             self.failures.sidecar = ""
         stuck = next((one.summary for one in self.stuck), "") or self._stall()
-        if stuck and any(one.root == GONE for one in self.notes.wanted(0, 1, 0, 0)):
+        if stuck and has_downloads and any(one.root == GONE for one in self.notes.wanted(0, 1, 0, 0)):
             stuck += "; deletions wait for the downloads"
         mirrors = [f"the mirror {twin} fails too: {why}" for twin, why in self.feed.mirror_errors.items()]
         of_feed = self.failures.feed or ("" if listing is None else listing.trouble)

@@ -281,7 +281,9 @@ def test_the_limit_of_the_site_is_for_subscriptions_that_set_none():
         toml_settings.read({"max-delete": "half"})
 
 
-@pytest.mark.parametrize("text", ["max-delete = -1", 'max-delete = "101%"', "max-delete = 0.5", 'encryption = "yes"'])
+@pytest.mark.parametrize(
+    "text", ["max-delete = -1", "trash-days = -1", 'max-delete = "101%"', "max-delete = 0.5", 'encryption = "yes"']
+)
 def test_wrong_settings_are_rejected(text):
     with pytest.raises(BadSetting, match="expected"):
         subscription(text)
