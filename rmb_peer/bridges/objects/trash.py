@@ -109,7 +109,7 @@ class Trash:
 
     async def _withdraw(self, entry: str, version: Version) -> None:
         await self._delete(entry)
-        self._added.subtract(objects=1, bytes=version.size)
+        self._added.subtract(Counter(objects=1, bytes=version.size))
 
     async def _exists(self, entry: str) -> bool:
         with suppress(ObjectGone):
