@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from rmb_peer.bridges.core.headers import Headers, value_of
 from rmb_peer.bridges.core.subjects import ONE, REST, covers, matches
+from rmb_peer.bridges.core.transforms import function_result
 
 ROLLUP = b"Nats-Rollup"
 TTL = b"Nats-TTL"
@@ -22,7 +23,6 @@ _OBJECT_INFO = re.compile(r"\$O\.[\w-]+\.M\.[\w=-]+", re.ASCII)
 _NUID = re.compile(r"[\w-]{1,64}", re.ASCII)
 _REASON = re.compile(rb"[A-Za-z]{1,32}")
 _DURATION_PART = re.compile(rb"(\d{1,10}(?:\.\d{1,9})?)(h|ms|m|s)")
-_PLACEHOLDER = re.compile(r"\{\{[wW]ildcard\((\d+)\)\}\}")
 _UNIT_S = {b"h": 3600, b"m": 60, b"s": 1, b"ms": 0.001}
 _TTL_S_MAX = 100 * 365 * 86400
 
@@ -40,17 +40,22 @@ def keeps_subjects(config: Mapping[str, Any]) -> bool:
 
 
 def stored_subject(config: Mapping[str, Any], subject: str) -> str | None:
-    """Return the subject under which a stream stores `subject`; `None` if that needs a function besides `wildcard`."""
+    """Return the subject under which a stream stores `subject`; `None` if that cannot be predicted."""
     transform = config.get("subject_transform") or {}
     source = transform.get("src") or REST
     if not transform.get("dest") or not matches(source, subject):
         return subject
     pattern = source.split(".")
     tokens = subject.split(".", len(pattern) - 1)
-    wild = (token for want, token in zip(pattern, tokens, strict=True) if want == ONE)
+    wild = [token for want, token in zip(pattern, tokens, strict=True) if want == ONE]
     values = {REST: tokens[-1]} | {f"${number}": token for number, token in enumerate(wild, 1)}
-    dest = _PLACEHOLDER.sub(r"$\1", transform["dest"].replace(" ", ""))
-    return None if "{{" in dest else ".".join(values.get(token, token) for token in dest.split("."))
+    stored = []
+    for token in transform["dest"].replace(" ", "").split("."):
+        result = function_result(token, subject, wild) if "{{" in token else values.get(token, token)
+        if result is None:
+            return None
+        stored.append(result)
+    return ".".join(stored)
 
 
 def is_kv_stream(name: str) -> bool:

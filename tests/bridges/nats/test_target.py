@@ -48,13 +48,17 @@ async def stored(connection, stream="PLANT"):
 
 @pytest.mark.slow
 async def test_the_subject_behind_a_transform_is_predicted_as_the_server_stores_it(nats):
-    subjects = ["plant.a", "plant.a.b", "plant.$2.{{b}}.c.d"]
+    subjects = ["plant.a", "plant.a.b", "plant.$2.{{b}}.c.d", "plant.-ab--cde-.fghi"]
     transforms = (
         {"src": "", "dest": "$KV.>"},
         {"src": "plant.>", "dest": "t.>"},
         {"src": "plant.a", "dest": "t"},
         {"src": "plant.*.*", "dest": "t.$2.x$1"},
         {"src": "plant.*.*.>", "dest": "{{Wildcard(2)}}.{{wildcard(1)}}.$1.>"},
+        {"src": "plant.*.*", "dest": "t.{{partition(1000,2,1)}}.{{Partition(7,1)}}.{{partition(1000)}}"},
+        {"src": "plant.*.*", "dest": "t.{{split(1,-)}}.{{left(1,2)}}.{{right(2,3)}}"},
+        {"src": "plant.*.*", "dest": "t.{{splitFromLeft(1,2)}}.{{SplitFromRight(2,1)}}"},
+        {"src": "plant.*.*", "dest": "t.{{sliceFromLeft(1,2)}}.{{sliceFromRight(1,4)}}.{{slicefromright(2,2)}}"},
     )
     for number, transform in enumerate(transforms):
         name = f"PLANT{number}"  # a stream with the name of a deleted one can get its messages back
@@ -64,7 +68,8 @@ async def test_the_subject_behind_a_transform_is_predicted_as_the_server_stores_
         config = (await nats.api(f"STREAM.INFO.{name}"))["config"]
         assert [stored_subject(config, one) for one in subjects] == [one.subject for one in await stored(nats, name)]
         await nats.api(f"STREAM.DELETE.{name}")
-    assert stored_subject({"subject_transform": {"src": "plant.*", "dest": "{{partition(3,1)}}"}}, "plant.a") is None
+    for dest in ("{{random(3)}}", "{{left(1,1)}}", "{{unknown(1,1)}}"):
+        assert stored_subject({"subject_transform": {"src": "plant.*", "dest": dest}}, "plant.é") is None
 
 
 @pytest.mark.slow
