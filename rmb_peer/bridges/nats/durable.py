@@ -54,7 +54,7 @@ PASSED_MAX = 100_000
 """Maximum number of passed-over messages behind which a queue still drains. Each takes memory here and in NATS."""
 
 _REDELIVERIES_MAX = 5000  # per `ACK_WAIT_S`
-_SLOWDOWN_WHILE_ABSENT = 10
+_SLOWDOWN_WHILE_ABSENT = 360
 _NOT_UNIQUE = 10100
 _PULL_MESSAGES = 1000
 _PULL_BYTES = 256 * 1024
@@ -113,6 +113,8 @@ class Durable:
         self._slowdown = 1
         self._not_redelivered: set[int] = set()
         self._forgot_s = 0.0
+        self._all_held_s = 0.0
+        self._created = ""
         self._undelivered = 0
         self._has_changed = False
 
@@ -204,6 +206,11 @@ class Durable:
         info = await self._connection.api(f"CONSUMER.CREATE.{self._stream}.{self.name}", request)
         was_used = info["delivered"]["consumer_seq"] > 0
         self._lost_through = min(facts.last, max([self._lost_through, *(() if was_used else self._held)]))
+        is_replacement = not was_used and self._created not in ("", info["created"])
+        if is_replacement and facts.retention == "interest":  # NATS discarded what came while there was no consumer
+            self._lost_through = (await stream_facts(self._connection, self._stream)).last
+        self._created = info["created"]
+        self._all_held_s = asyncio.get_running_loop().time() + (2 * ACK_WAIT_S if info["num_ack_pending"] else 0)
         self._held, self._undelivered = {}, info["num_pending"] + info["num_ack_pending"]
         self._passed = {}
         self._config = info["config"]
@@ -250,10 +257,12 @@ class Durable:
     async def _make_room(self) -> None:
         """Let NATS deliver as many messages as if none was passed over.
 
-        It redelivers them less often if they are many or wait for an absent reader, which spares the disk.
+        It redelivers them less often if they are many or wait for an absent reader, which spares the disk. But it must
+        first redeliver those from before this start, or their loss would go unnoticed.
         """
         room = len(self._passed)
-        least = _SLOWDOWN_WHILE_ABSENT if self.absent_readers or self._awaits_reader else 1
+        holds_all = asyncio.get_running_loop().time() >= self._all_held_s
+        least = _SLOWDOWN_WHILE_ABSENT if holds_all and (self.absent_readers or self._awaits_reader) else 1
         slowdown = max(least, 1 + (room + len(self._held)) // _REDELIVERIES_MAX)
         if (room, slowdown) == (self._room, self._slowdown):
             return

@@ -11,7 +11,7 @@ from rmb_peer.bridges.core.start import Start
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection
 from rmb_peer.bridges.nats.cursor import StreamGone
 from rmb_peer.bridges.nats.stamps import headers_across_leaf, message_at
-from rmb_peer.bridges.nats.stream import StreamFacts
+from rmb_peer.bridges.nats.stream import StreamFacts, keeps_creation_time
 
 
 class Mark(NamedTuple):
@@ -48,7 +48,8 @@ class History:
         if found == (after, position.time_ns):
             return Position(created_ns, after, position.time_ns)
         differs = after > self._facts.last or (found is not None and found.sequence == after)
-        if differs and not is_same and created_ns > position.incarnation_ns:
+        is_newer = not is_same and created_ns > position.incarnation_ns
+        if is_newer and (differs or await keeps_creation_time(self._connection, self._facts.name)):
             oldest = await self.first_from(1)
             if oldest is None or oldest.time_ns >= created_ns:  # recreated; this does not rely on the clock
                 return Position(created_ns, 0, position.time_ns)

@@ -13,6 +13,7 @@ from rmb_peer.bridges.nats.cursor import StreamGone
 HOLES_MAX = 100_000
 """Maximum number of a stream's removed sequences that are listed. Beyond that, all of them count."""
 
+_KEEPS_CREATION_TIME_FROM = (2, 14, 6)
 _TIME = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)")
 
 
@@ -52,6 +53,16 @@ async def dated_facts(connection: NatsConnection, name: str) -> tuple[StreamFact
     first = state["first_seq"] if state["messages"] else 0
     created_ns = nanoseconds(response["created"])
     return StreamFacts(name, created_ns, first, state["last_seq"], response["config"]["retention"]), state["last_ts"]
+
+
+async def keeps_creation_time(connection: NatsConnection, name: str) -> bool:
+    """Return whether a stream's server is of a version whose restarts do not change the stream's creation time."""
+    try:
+        config = (await connection.api(f"STREAM.INFO.{name}"))["config"]
+    except JetStreamRefused as error:
+        raise StreamGone(f"stream {name}: {error.text}") from None
+    version = re.findall(r"\d+", (config.get("metadata") or {}).get("_nats.ver", ""))
+    return tuple(map(int, version[:3])) >= _KEEPS_CREATION_TIME_FROM
 
 
 async def check_not_recreated(connection: NatsConnection, facts: StreamFacts) -> None:

@@ -94,7 +94,7 @@ async def test_jobs_are_redelivered_rarely_while_their_reader_is_offline(connect
 
         for _ in range(2):
             await connection.request("s.a", b"")
-        await until(ack_wait_s, equals=10)
+        await until(ack_wait_s, equals=360)
         cursor = await opened(connection, "S", ALL)
         await read_all(cursor)
         # As after a long wait: the jobs' last redelivery is further back than the usual interval allows.
@@ -106,6 +106,32 @@ async def test_jobs_are_redelivered_rarely_while_their_reader_is_offline(connect
         assert durable.has_kept(ALL, 0, 1), "no job counts as lost"
         durable.confirm(7, ALL, 2, cursor)
         await until_left(connection, 0)
+
+
+@pytest.mark.slow
+async def test_a_restarted_bridge_learns_of_the_waiting_jobs_before_it_slows_down(connection, monkeypatch):
+    monkeypatch.setattr("rmb_peer.bridges.nats.durable.ACK_WAIT_S", 1)
+    await make_stream(connection, "S", "s.>", retention="workqueue")
+    await connection.request("s.a", b"")
+    for _ in range(2):
+        async with running(connection) as durable:
+            await until(lambda: not durable.has_kept(ALL, 0, 2))
+
+
+@pytest.mark.slow
+async def test_what_an_interest_stream_discarded_without_the_consumer_counts_as_lost(connection):
+    await make_stream(connection, "S", "s.>", retention="interest")
+    await connection.request("s.a", b"")
+    async with running(connection) as durable:
+        assert durable.has_kept(ALL, 0, 2), "a message from before the publication is no loss"
+    await connection.api(f"CONSUMER.DELETE.S.{durable.name}")
+    await connection.request("s.a", b"")
+    task = asyncio.create_task(durable.run())
+    try:
+        await until(lambda: not durable.has_kept(ALL, 1, 3))
+        assert durable.has_kept(ALL, 2, 4)
+    finally:
+        await end_tasks([task])
 
 
 async def test_a_subject_that_a_reader_does_not_subscribe_to_stays_and_is_reported(connection):
