@@ -22,6 +22,7 @@ from rmb_peer.runtime.files.directory_owner import running_as_owner
 from rmb_peer.store.replica_setting import REPLICAS_HELP, read_replicas
 
 if TYPE_CHECKING:
+    from rmb_peer.bridges.configuration.settings import BridgeSettings
     from rmb_peer.commands.shared.bridge_file import BridgeFile
 
 PROG = "rmb-peer bridge"
@@ -206,7 +207,20 @@ def _execute(arguments: argparse.Namespace, file: "BridgeFile") -> int:
         name = settings.waiting[0].name
         advice = "see `rmb-peer peers`, or use [names]"
         complain(PROG, f"cannot resolve the site name {name} ({named.why_unresolved(name)}): {advice}")
+        if _has_other_entries(arguments.what, settings):
+            _execute_resolved(arguments, file, settings)
         return EXIT_USAGE
+    return _execute_resolved(arguments, file, settings)
+
+
+def _has_other_entries(command: str, settings: "BridgeSettings") -> bool:
+    """Return whether `check` or `sync` has work besides the entries that wait for a site name."""
+    if command in ("check", "sync") and settings.buckets and settings.buckets.subscribe:
+        return True
+    return command == "check" and bool(settings.publish or settings.subscribe)
+
+
+def _execute_resolved(arguments: argparse.Namespace, file: "BridgeFile", settings: "BridgeSettings") -> int:
     if arguments.what in ("check", "confirm"):
         from rmb_peer.commands.bridge.check import check, confirm
 
@@ -226,5 +240,5 @@ def _execute(arguments: argparse.Namespace, file: "BridgeFile") -> int:
         return sync(settings, file.identity(), arguments.json, arguments.bucket, dry_run=arguments.dry_run)
     from rmb_peer.bridges.runner import run
 
-    run(named.read, file.identity(), arguments.config, names=named)
+    run(file.named.read, file.identity(), arguments.config, names=file.named)
     return EXIT_OK
