@@ -27,7 +27,8 @@ from rmb_peer.bridges.identity.signing_key import author_key
 from rmb_peer.bridges.messages.streams import Streams
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.problems import state_problems
-from rmb_peer.bridges.state.former_stores import TakingOver, leave, left_in
+from rmb_peer.bridges.state.former_stores import TakingOver, is_own, leave, left_in
+from rmb_peer.bridges.state.local_copy import LocalCopy
 from rmb_peer.bridges.state.positions import OWNER, SAVED_BY, STATUS_EVERY_S, Positions, open_positions
 from rmb_peer.bridges.state.positions import STATUS as STATUS
 from rmb_peer.bridges.state.store_note import StoreNote
@@ -88,6 +89,7 @@ class Bridge:
         settings: the current settings.
         reload_failure: why the last changed settings were rejected, if they were.
         name_problems: returns a sentence for each site name that still stands for its former holder.
+        unknown_names: returns the problems with site names for which no entry waits, as those in rules.
         why_unresolved: returns why a site name in `settings.waiting` has no twin.
         author: this bridge's public key, which subscribers name in their subscriptions.
     """
@@ -105,6 +107,7 @@ class Bridge:
         self.reload_failure = ""
         self.name_problems: Callable[[], list[str]] = list
         self.why_unresolved: Callable[[str], str] = lambda name: "it has no twin"
+        self.unknown_names: Callable[[BridgeSettings], list[Problem]] = lambda settings: []
         self._identity = identity
         self._health_is_liveness = health_is_liveness
         self._key = author_key(identity)
@@ -190,17 +193,32 @@ class Bridge:
                 stack.push_async_callback(end_tasks, [asyncio.create_task(_check_replicas(self.settings.redis))])
             if self._standby is None:
                 positions = await stack.enter_async_context(open_positions(self.settings.redis, self.settings.data))
-                self._unnoted_store = positions  # a standby needs no note, because it has a copy in `data`
-                # The bridge has run without Redis before. Without those positions, it would copy everything again.
-                if self.settings.redis is not None and (former := left_in(self.settings.data)):
-                    await leave(former, self.author)
-                    positions = TakingOver(positions, former)
+                self._unnoted_store = positions
+                if self.settings.redis is not None:
+                    positions = await stack.enter_async_context(self._with_local_copy(positions))
             if self.settings.http is not None:
                 await stack.enter_async_context(self._http(self.settings.http))
             if self._standby is None:
                 await self._serve(positions)
             else:
                 await self._standby.run(self._stop, self._serve_term, self.status)
+
+    @asynccontextmanager
+    async def _with_local_copy(self, in_redis: Positions) -> AsyncIterator[Positions]:
+        """Yield the store in Redis, completed from `data`, and keep a copy of it there."""
+        positions = in_redis
+        if (former := left_in(self.settings.data)) and await is_own(former, self.author):
+            await leave(former, self.author)
+            positions = TakingOver(in_redis, former)
+        copy = LocalCopy(in_redis, self.settings.data, self.author)
+        ending = asyncio.Event()
+        copying = asyncio.create_task(copy.run(ending))
+        try:
+            yield positions
+        finally:
+            ending.set()
+            await copying  # a cancelled write would go on in its thread, and could replace the last one
+            await copy.update()
 
     async def _serve_term(self, term: Term) -> None:
         self._term = term
@@ -453,6 +471,7 @@ class Bridge:
         if not is_waiting:  # a standby loads no groups, and gets no requests
             for texts in self._groups.problems():
                 yield Problem("group_unusable", Severity.WARNING, *texts)
+            yield from self.unknown_names(self.settings)
             for texts in self._new_holders:
                 yield Problem("name_conflict", Severity.ERROR, *texts)
             for texts in self._admission.guest_problems():

@@ -71,6 +71,7 @@ class RunningBridge(WatchedBridge):
         if names is not None:
             self._bridge.name_problems = names.problems
             self._bridge.why_unresolved = names.why_unresolved
+            self._bridge.unknown_names = names.unknown_names
 
     async def _watch_file(self, _bridge: Bridge) -> None:
         seen = self._file_signature()

@@ -330,6 +330,7 @@ def test_every_code_is_tested_and_documented():
     rows = {(cause.__name__, severity) for cause, severity in SEVERITIES.items()} | {("unclassified", "error")}
     rows.add(("publisher_absent", "warning"))  # in test_absence.py
     rows.add(("name_unknown", "warning"))  # in test_waiting_entries.py
+    rows.add(("access_denies_all", "warning"))  # likewise
     assert set(re.findall(r'\bProblem\(\s*"(\w+)"', source)) == {code for code, _ in rows}
     section = (ROOT / "docs/reference/problems.md").read_text().split("\n## Bridge\n")[1].split("\n## ")[0]
     assert set(re.findall(r"\| `(\w+)` \| (\w+) \|", section)) == rows

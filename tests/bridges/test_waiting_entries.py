@@ -1,5 +1,7 @@
 """A site name that has no twin yet makes only its own entry wait."""
 
+import importlib
+
 import pytest
 
 from rmb_peer.bridges.configuration.settings import BridgeSettings
@@ -8,10 +10,13 @@ from rmb_peer.bridges.configuration.waiting_entries import without_placeholders
 from rmb_peer.bridges.core.requests import MESSAGES
 from rmb_peer.bridges.health import problems
 from rmb_peer.bridges.runner import RunningBridge
+from rmb_peer.commands import bridge
 from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.protocol.live_sets import LiveSet, TwinSet, listed
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.registry.errors import UnknownName
 from tests.support.ports import CLOSED
+from tests.support.processes import run_here
 from tests.support.programs import new_secret
 
 SUBSCRIPTION = "subscribe.subjects = [{subject = 'a', stream = 'A', twin = 'faro'}]\n"
@@ -106,3 +111,49 @@ async def test_a_pinned_name_keeps_its_twin_if_its_lookup_never_gets_a_turn(writ
     assert await named.resolve()
     assert named.read().subscribe[0].twin == 5
     assert named.problems() == []
+
+
+@pytest.mark.parametrize(
+    ("top", "entries", "is_answered", "codes"),
+    [
+        ("deny = ['faro:*']", "", True, ["access_denies_all"]),
+        ("deny = ['faro:*']", "", False, ["access_denies_all"]),
+        ("allow = ['faro:bridge.*']", "", True, ["name_unknown"]),
+        ("", "publish.subjects = [{subject = 'a', stream = 'A', readers = ['faro']}]", True, ["name_unknown"]),
+        ("allow = ['faro:bridge.*']", "", False, []),
+        pytest.param("", SUBSCRIPTION, True, ["name_unknown"], id="a waiting entry is reported once"),
+    ],
+)
+async def test_a_name_that_denies_readers_is_reported(write, monkeypatch, top, entries, is_answered, codes):
+    async def unknown(names, name):
+        raise UnknownName(name)
+
+    def shown():
+        return [one for one in running._bridge.status()["problems"] if "faro" in one["cause"]]
+
+    if is_answered:
+        monkeypatch.setattr("rmb_peer.registry.site_names.SiteNames.resolve", unknown)
+    file = write(entries or "publish.subjects = [{subject = 'a', stream = 'A', readers = [7]}]", top)
+    await file.named.resolve()
+    running = bridge_of(file)
+    assert [one["code"] for one in shown()] == codes
+    assert any("faro" in cause for cause in problems(running._bridge.status())) == (entries == SUBSCRIPTION)
+    write(entries, f"{top}\nnames = {{faro = 5}}")
+    await file.named.resolve()
+    running.reload()
+    assert shown() == []
+
+
+@pytest.mark.parametrize(("command", "others_run"), [("check", True), ("sync", True), ("confirm", False)])
+async def test_a_command_serves_the_other_entries_and_then_fails(write, tmp_path, monkeypatch, command, others_run):
+    def record(settings, *arguments, **options):
+        served.extend(one.remote for one in settings.buckets.subscribe)
+        return 0
+
+    served = []
+    module = importlib.import_module(f"rmb_peer.commands.bridge.{'sync' if command == 'sync' else 'check'}")
+    monkeypatch.setattr(module, command, record)
+    write(ENTRIES)
+    ended = await run_here(bridge.main, command, "--config", str(tmp_path / "gateway.toml"), "--mnemonic", new_secret())
+    assert (ended.code, "cannot resolve the site name faro" in ended.err) == (2, True)
+    assert served == ["reports"] * others_run

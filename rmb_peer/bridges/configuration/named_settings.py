@@ -19,6 +19,7 @@ from rmb_peer.protocol.site_names import IdOf, is_full_name
 from rmb_peer.registry.configured_names import RETRY_S, ConfiguredNames, name_warnings
 from rmb_peer.registry.site_names import METERED_RECHECK_S, RECHECK_S, SiteNames
 from rmb_peer.runtime.configuration.setting_values import several
+from rmb_peer.runtime.problems import Problem, Severity
 
 _TWIN, _READERS, _ALSO_ASK, _DURABLE = map(key_of, ("twin", "readers", "also-ask", "durable"))
 
@@ -179,6 +180,22 @@ class NamedSettings:
             for name, reason in self._configured.failures.items()
             if name in self._kept and name in self._earlier_ids and name not in self._configured.unanswered
         ]
+
+    def unknown_names(self, settings: BridgeSettings) -> list[Problem]:
+        """Return a warning for each unresolved name that denies a site. Those that entries need have their own."""
+        deny = settings.rules.deny
+        reported = self._kept | self._configured.unanswered
+        remedy = "correct or delete the name in the bridge's file, or let that site join"
+        found = []
+        for name, reason in sorted(self._configured.failures.items()):
+            is_denied = deny is not None and name in deny.site_names
+            if is_denied and not self.holders(name):
+                cause = f"a `deny` rule applies to every site, because its name {name} is not resolved ({reason})"
+                found.append(Problem("access_denies_all", Severity.WARNING, cause, remedy))
+            elif not is_denied and name not in reported:
+                cause = f"the name {name} in the settings matches no site ({reason})"
+                found.append(Problem("name_unknown", Severity.WARNING, cause, remedy))
+        return found
 
     def read(self) -> BridgeSettings:
         """Return the settings with the twin ids that `resolve` has found. Raise `BadSetting` if they are invalid."""

@@ -12,6 +12,11 @@ VERSION = "rmb.version"
 class RuleList(Protocol):
     """The interface of a parsed list of access rules, as implemented by `gateway.access.Access`."""
 
+    @property
+    def site_names(self) -> frozenset[str]:
+        """The site names that the rules use."""
+        ...
+
     def permits(self, twin: int, command: str) -> bool:
         """Return whether the rules let a twin send a command."""
         ...

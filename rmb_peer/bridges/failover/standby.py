@@ -26,9 +26,12 @@ from rmb_peer.bridges.objects import publisher_db
 from rmb_peer.bridges.state.former_stores import follow, leave, left_in, mark_outdated, take_over
 from rmb_peer.bridges.state.positions import (
     LEASE_KEY,
+    NOT_SHARED,
+    OWN_KEYS,
     SAVED_BY,
     STATUS,
     STATUS_EVERY_S,
+    TERM,
     FilePositions,
     Positions,
     load_all,
@@ -49,16 +52,6 @@ from rmb_peer.store.library import AWAY, open_redis
 POLL_S = 0.25
 """Seconds between a standby's attempts to acquire the lease."""
 
-TERM = "term"
-"""Name under which the id of the latest term is saved, both with the shared positions and in the data directory."""
-
-OWN_KEYS = "own authors"
-"""Name under which the data directory lists the author keys that it was used with since its latest term.
-
-A lease in NATS is named after the key, so the newest positions can be under any of them.
-"""
-
-_NOT_SHARED = (STATUS, TERM, OWN_KEYS)
 _COPY_S_MAX = 1.0
 _LOG = get_logger("bridge")
 
@@ -208,7 +201,7 @@ class Standby:
         if self._in_redis is not None and not self.error:
             with suppress(*AWAY):  # the lease's error shows an outage
                 values = await asyncio.wait_for(load_all(self._in_redis), _COPY_S_MAX)
-                await follow(local, {name: text for name, text in values.items() if name not in _NOT_SHARED})
+                await follow(local, {name: text for name, text in values.items() if name not in NOT_SHARED})
 
     async def _attempt(self, lease: FencedLease | NatsLease) -> bool:
         if self._nats is not None:
@@ -244,7 +237,7 @@ class Standby:
                 files.append(configured)
         for file in files:
             for name, text in (await load_all(file)).items():
-                if name not in _NOT_SHARED:
+                if name not in NOT_SHARED:
                     await take_over(shared, name, text)
 
     async def _latest_term(self, local: Positions, read_only: Positions) -> str:

@@ -77,9 +77,14 @@ async def mark_outdated(positions: Positions) -> None:
             await positions.save(name, marked)
 
 
+async def is_own(file: FilePositions, author: bytes) -> bool:
+    """Return whether the bridge `author` may use a file. Bridges with separate Redis servers can share a directory."""
+    return await file.load(SAVED_BY) in (None, author.hex())
+
+
 async def leave(file: FilePositions, author: bytes) -> None:
     """Prepare the file of the bridge `author` for its return, after it has continued in another store."""
-    if await file.load(SAVED_BY) in (None, author.hex()):
+    if await is_own(file, author):
         with suppress(OSError):  # a bridge cannot return to a file that it cannot write
             await mark_outdated(file)
 

@@ -31,7 +31,19 @@ OWNER = "owner"
 """Name under which the bridge saves its own twin record, by which a backup is known to be this site's."""
 
 SAVED_BY = "saved by"
-"""Name under which the bridge saves its author key, so that a standby takes over no other bridge's positions."""
+"""Name under which the bridge saves its author key, so that it takes over no other bridge's positions."""
+
+TERM = "term"
+"""Name under which the id of the latest term is saved, both with the shared positions and in the data directory."""
+
+OWN_KEYS = "own authors"
+"""Name under which the data directory lists the author keys that it was used with since its latest term.
+
+A lease in NATS is named after the key, so the newest positions can be under any of them.
+"""
+
+NOT_SHARED = (STATUS, TERM, OWN_KEYS)
+"""The names whose values are not copied from one store to another."""
 
 STATUS_EVERY_S = 2.0
 

@@ -21,7 +21,10 @@ _LOG = get_logger("bridge")
 
 def left_behind_text(former: str) -> str:
     """Describe what follows if the positions have stayed in the Redis `former`."""
-    return f'the positions were left in {former}, so messages can be repeated, or missed with `start = "new"`'
+    return (
+        f"the positions were left in {former}, so unless `data` has a current copy of them, messages can be repeated, "
+        'or missed with `start = "new"`'
+    )
 
 
 class StoreNote:

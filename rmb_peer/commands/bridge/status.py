@@ -31,7 +31,22 @@ def running_status(settings: "BridgeSettings") -> str | None:
     Raises:
         OtherError: the bridge's stored state cannot be read.
     """
-    return _if_fresh(_last_status(settings))
+    text = _if_fresh(_last_status(settings))
+    return text if text is None or settings.redis is None else _refreshed(text, settings)
+
+
+def _refreshed(saved: str, settings: "BridgeSettings") -> str:
+    """Return the present status of the process that has saved one. Another bridge may use the same directory."""
+    from rmb_peer.bridges.control import send_command
+    from rmb_peer.bridges.state.positions import STATUS_EVERY_S
+    from rmb_peer.protocol.errors import BadRequest, OtherError
+
+    try:
+        present = str(asyncio.run(send_command(settings.data, {"command": "status"}, STATUS_EVERY_S))["status"])
+    except (OtherError, BadRequest):
+        return saved
+    first, second = map(json.loads, (saved, present))
+    return present if all(first.get(name) == second.get(name) for name in ("host", "pid", "author")) else saved
 
 
 def runs_or_has_synced(settings: "BridgeSettings") -> bool:
