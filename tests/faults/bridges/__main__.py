@@ -163,7 +163,7 @@ def _print(plan: Plan, report: Report) -> None:
     rows = [[name, str(count), str(report.long_faults[name])] for name, count in sorted(report.faults.items())]
     print_table(["fault", "count", "long"], rows, numbers={1, 2})
     print()
-    heads = ["flow", "written", "at origin", "at target", "skipped", "samples over 30 s behind"]
+    heads = ["flow", "written", "at origin", "at target", "in trash", "skipped", "samples over 30 s behind"]
     rows = [[name, *map(str, figures.values())] for name, figures in report.flows.items()]
     print_table(heads, rows, numbers=range(1, len(heads)))
     print()

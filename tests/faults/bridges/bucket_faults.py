@@ -140,7 +140,7 @@ SERVERS: dict[str, Fault] = {
     "restore-origin-bucket": lambda turn: _restore(turn, turn.origin),
     "restore-target-bucket": lambda turn: _restore(turn, turn.target),
 }
-"""Only one flow may have these, because all buckets of a side are on one server."""
+"""Only one flow may have the outages, because all buckets of a side are on one server."""
 SETTINGS: dict[str, Fault] = {
     "narrow-bucket-publication": _narrow_publication,
     "narrow-bucket-subscription": _narrow_subscription,

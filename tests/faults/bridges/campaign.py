@@ -251,12 +251,13 @@ class Campaign:
             flow.sample(self.now_s, use_cache=False)
             if not flow.is_current:
                 raise SetupFailed(f"cannot read {flow.name} from its servers after the faults")
-            flow.checker.finish(self.now_s(), statuses[flow])
+            flow.finish(self.now_s(), statuses[flow])
             self.report.violations += flow.checker.violations
             self.report.flows[flow.name] = {
                 "written": flow.written,
                 "at_origin": len(flow.contents[flow.origin]),
                 "at_target": len(flow.contents[self._target]),
+                "in_trash": flow.in_trash,
                 "skipped": len(flow.checker.skipped),
                 "overdue_samples": flow.checker.overdue_samples,
             }

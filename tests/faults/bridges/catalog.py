@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
-from tests.faults.bridges import bucket_faults, faults, jobs, keys, shops, site_faults, values
+from tests.faults.bridges import bucket_faults, faults, jobs, keys, shops, site_faults, trash_flow, values
 from tests.faults.bridges.bucket_flow import BucketFlow
 from tests.faults.bridges.faults import Fault
 from tests.faults.bridges.flows import Flow, StreamFlow
@@ -36,6 +36,7 @@ TRACKS = {
         partial(BucketFlow, into="archive", overwrite=False), bucket_faults.SETTINGS, needs_s3=True, rest_s=120
     ),
     "photos": Track(partial(BucketFlow, into="archive"), {}, "branch", needs_s3=True),
+    "backups": Track(trash_flow.TrashFlow, trash_flow.FAULTS, needs_s3=True, rest_s=40),
     "JOBS": Track(partial(jobs.JobFlow, retentions=("workqueue", "workqueue")), jobs.DURABLE_FAULTS, rest_s=40),
     "TASKS": Track(partial(jobs.JobFlow, retentions=("limits", "workqueue")), jobs.FAULTS, rest_s=40),
     "LOGS": Track(partial(jobs.JobFlow, retentions=("limits", "limits")), jobs.FAULTS, rest_s=40),

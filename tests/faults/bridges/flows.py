@@ -21,6 +21,7 @@ class Flow:
         writing: held while the origin is written to.
         contents: of each side, as last read; they stay while a server is offline.
         is_current: whether the last sample could read both sides.
+        in_trash: how many objects the target's trash holds at the end.
     """
 
     write_every_s: float
@@ -33,6 +34,7 @@ class Flow:
         self.status = Status("not sampled yet")
         self.is_current = False
         self.written = 0
+        self.in_trash = 0
         self._random = Random(f"{seed} traffic {name}")
         self._is_odd = is_odd
 
@@ -60,6 +62,10 @@ class Flow:
                         status = replace(self.status, error=status.error)
             self._check(now_s, status)
             self.status, self.is_current = status, is_current
+
+    def finish(self, now_s: float, status: Status) -> None:
+        """Judge the last sample."""
+        self.checker.finish(now_s, status)
 
     def _check(self, now_s: float, status: Status) -> None:
         self.checker.sample(now_s, status, self.contents[self.origin], self.contents[self.target])

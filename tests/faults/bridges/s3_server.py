@@ -143,11 +143,11 @@ class S3Server:
             token = f"continuation-token={quote(page.findtext('{*}NextContinuationToken'), safe='')}&"
 
     def read(self, bucket: str, prefix: str = "", *, use_cache: bool) -> dict[str, str]:
-        """The digest of each object below a prefix, by the rest of its key, without the bridge's own files."""
+        """The digest of each object below a prefix, by the rest of its key, without the `.rhio/` below that prefix."""
         known = self._digests.get((bucket, prefix), {}) if use_cache else {}
         digests = {}
         for key, etag in self.etags(bucket, prefix).items():
-            if not key.startswith(".rhio/"):
+            if not key.startswith(f"{prefix}.rhio/"):
                 with suppress(NotFound):
                     digests[key, etag] = known.get((key, etag)) or self.get(bucket, key).digest
         self._digests[bucket, prefix] = digests

@@ -11,7 +11,8 @@ from tests.faults.bridges.__main__ import main
 def test_a_short_campaign(tmp_path, capsys):
     """No rule is broken, and a fault keeps the target behind for long enough to test the second rule."""
     faults = {"limit-message-size", "recreate-target-bucket", "add-publication", "compact-keys", "key-rotate"}
-    selection = ["--flows", "ORDERS,reports,JOBS,KV_config", "--faults", ",".join([*faults, "odd-traffic"])]
+    faults.add("empty-origin-backups")
+    selection = ["--flows", "ORDERS,reports,backups,JOBS,KV_config", "--faults", ",".join([*faults, "odd-traffic"])]
     code = main([*selection, "--seed", "235", "--duration", "55", "--json", "--data", str(tmp_path / "run")])
     output = capsys.readouterr()
     assert code == 0, (output, (tmp_path / "run" / "timeline.log").read_text())
@@ -19,6 +20,7 @@ def test_a_short_campaign(tmp_path, capsys):
     assert set(result["faults"]) == faults
     assert all(flow["at_target"] for flow in result["flows"].values())
     assert result["flows"]["ORDERS"]["overdue_samples"] > 0
+    assert result["flows"]["backups"]["in_trash"] > 0
 
 
 @pytest.mark.parametrize(
