@@ -14,10 +14,10 @@ from datetime import UTC, datetime, timedelta
 from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core import trash_keys
 from rmb_peer.bridges.core.changes import KEY_BYTES_MAX
-from rmb_peer.bridges.core.parts import COPY_BYTES_MAX, part_bytes, pieces
 from rmb_peer.bridges.objects.trash_attempts import TrashAttempts
+from rmb_peer.bridges.objects.trash_copies import copy_to_trash
 from rmb_peer.bridges.restarts import short
-from rmb_peer.bridges.s3.store import Headers, ObjectGone, S3Store, StoreError, Version
+from rmb_peer.bridges.s3.store import ObjectGone, S3Store, StoreError, Version
 from rmb_peer.runtime.logs import event, get_logger
 
 EXPIRE_EVERY_S = 3600.0
@@ -83,9 +83,7 @@ class Trash:
         earlier = await self._reduce_earlier(key, version)
         entry = trash_keys.name(key, datetime.now(UTC), datetime.fromtimestamp(version.modified_ns // 10**9, UTC))
         await asyncio.to_thread(self._attempts.record, key, version, [*earlier, entry])
-        if key_file := trash_keys.key_file(entry):
-            await self._store.put(self._bucket, key_file, key.encode())
-        await self._copy(key, entry, version, headers)
+        await copy_to_trash(self._store, (self._bucket, key), entry, version, headers, self._count_copied)
         self._added.update(objects=1, bytes=version.size)
         for one in earlier:
             await self._withdraw(one, version)
@@ -117,30 +115,8 @@ class Trash:
             return True
         return False
 
-    async def _copy(self, key: str, entry: str, version: Version, headers: Headers) -> None:
-        if not version.size:  # some servers cannot copy a folder marker
-            await self._store.put(self._bucket, entry, b"", headers)
-        elif version.size <= COPY_BYTES_MAX:
-            await self._store.copy(self._bucket, entry, (self._bucket, key), version.etag, headers)
-            self.copied_bytes += version.size
-        else:
-            await self._copy_in_parts(key, entry, version, headers)
-
-    async def _copy_in_parts(self, key: str, entry: str, version: Version, headers: Headers) -> None:
-        store = self._store
-        source = self._bucket, key
-        upload = await store.begin_upload(self._bucket, entry, headers)
-        parts = []
-        try:
-            for number, (start, size) in enumerate(pieces(0, version.size, part_bytes(version.size)), 1):
-                span = range(start, start + size)
-                parts.append(await store.copy_part(self._bucket, entry, upload, number, source, version.etag, span))
-                self.copied_bytes += size
-            await store.complete(self._bucket, entry, upload, parts)
-        except StoreError:
-            with suppress(StoreError):  # the next attempt tries again
-                await store.abort(self._bucket, entry, upload)
-            raise
+    def _count_copied(self, size: int) -> None:
+        self.copied_bytes += size
 
     async def run(self) -> None:
         """Delete the expired entries and measure the others, at once and then periodically, until cancelled.

@@ -8,7 +8,7 @@ import pytest
 
 from rmb_peer.bridges.configuration.bucket_settings import DeleteLimit
 from rmb_peer.bridges.core import parts, trash_keys
-from rmb_peer.bridges.objects import trash
+from rmb_peer.bridges.objects import trash_copies
 from rmb_peer.bridges.objects.status import of_follower
 from rmb_peer.bridges.s3.headers import TAGS
 from rmb_peer.commands.bridge.buckets import print_buckets
@@ -58,7 +58,7 @@ async def test_each_deleted_or_overwritten_version_is_kept(pair):
 async def test_an_entry_keeps_headers_tags_and_times(pair, monkeypatch, size, overwrite):
     """Each size has its own way to overwrite. The largest is also copied in parts."""
     a, b = pair
-    monkeypatch.setattr(trash, "COPY_BYTES_MAX", parts.PART_BYTES)
+    monkeypatch.setattr(trash_copies, "COPY_BYTES_MAX", parts.PART_BYTES)
     old = random.Random(1).randbytes(size)
     headers = (("content-type", "text/csv"), ("x-amz-meta-owner", "me"), (TAGS, "kind=old"))
     await a.store.put("out", "big", old, headers[:2])
