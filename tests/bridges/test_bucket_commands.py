@@ -123,7 +123,7 @@ def test_a_flag_of_another_command_is_rejected(words, capsys):
     assert "only applies to" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("name", ["run", "status", "sync", "check", "confirm", "rewind", "skip"])
+@pytest.mark.parametrize("name", ["run", "status", "sync", "check", "confirm", "trash", "restore", "rewind", "skip"])
 def test_the_examples_in_the_help_of_each_command_parse(name, capsys):
     with pytest.raises(SystemExit, match="0"):
         bridge.main([name, "--help"])

@@ -84,6 +84,8 @@ AT_THE_SITE = {
     "bridge sync": ("", "no bucket is subscribed"),
     "bridge check": ("", "no bucket subscription"),
     "bridge confirm": ("", "no bucket subscription"),
+    "bridge trash": ("", "names a bucket"),
+    "bridge restore": ("--prefix 2026/", "names a bucket"),
     "bridge rewind": ("--to all", "stream OUT2"),
     "bridge skip": ("", "OUT2"),
     "service show": ("bridge {user}", "bridge --config .*/rmb-gateway/gateway.toml"),

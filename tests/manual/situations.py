@@ -10,11 +10,13 @@ import secrets
 import shutil
 import tomllib
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import Any
 
 import nats
 from redis.asyncio import Redis
 
+from rmb_peer.bridges.core import trash_keys
 from rmb_peer.embedded.nats import EmbeddedNats
 from rmb_peer.embedded.seaweed import ACCESS_KEY
 from rmb_peer.embedded.valkey import url_in
@@ -663,16 +665,20 @@ async def lisbon_publishes_and_this_site_subscribes(reader, code):
     subject = {"subject": "plant.>", "stream": "PLANT"}
     there = {"nats": {"server": "nats://localhost:4223"}, "publish": {"subjects": [subject | {"readers": [HOME]}]}}
     here = {"nats": {"server": "nats://localhost:4222"}, "subscribe": {"subjects": [subject | {"twin": "lisbon"}]}}
-    if any("bridge sync" in one.code for one in examples_of(reader.source)):
+    if any(re.search("bridge (sync|trash)", one.code) for one in examples_of(reader.source)):
         server = await reader.stack.enter_async_context(s3_server(reader.directory / "s3"))
-        async with s3_store(server, "reports", "copies"):
+        async with s3_store(server, "reports", "copies", "restored") as store:
+            entry = trash_keys.name("2026/march.pdf", datetime.now(UTC), datetime(2026, 2, 1, tzinfo=UTC))
+            await store.put("copies", entry, b"deleted")
             here["s3"] = there["s3"] = {
                 "endpoint": server.url,
                 "access-key": ACCESS_KEY,
                 "secret-key": server.secret_key,
             }
         there["publish"]["buckets"] = [{"bucket": "reports", "readers": [HOME]}]
-        here["subscribe"]["buckets"] = [{"bucket": "reports", "twin": "lisbon", "local-bucket": "copies"}]
+        here["subscribe"]["buckets"] = [
+            {"bucket": "reports", "twin": "lisbon", "local-bucket": "copies", "trash-days": 30}
+        ]
     reader.write_config("gateway.toml", {"bridge": here})
     reader.write_config("lisbon.toml", {"bridge": there}, "lisbon")
     reader.uses_relay = True  # also after `rmb-peer dev`

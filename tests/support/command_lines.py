@@ -64,7 +64,7 @@ def check_command_line(words: list[str]) -> None:
             patch("rmb_peer.sdk.site_redis.read_config_file", return_value={}),
             patch("rmb_peer.gateway.configuration.config.read_config_file", return_value={}),
             patch("rmb_peer.commands.shared.command_line.check_site_database"),  # it would connect to Redis
-            patch.dict(os.environ, {"RMB_CONFIG": "gateway.toml"} if words[1:2] == ["service"] else {}),
+            patch.dict(os.environ, {"RMB_CONFIG": "gateway.toml"} if words[1:2] in (["service"], ["bridge"]) else {}),
         ):
             parser.parse_args(rest)  # the files in the examples do not exist
     except SystemExit as error:

@@ -3,7 +3,7 @@
 import argparse
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.bridge import control
+from rmb_peer.commands.bridge import control, trash_flags
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
     EXIT_OK,
@@ -42,8 +42,9 @@ examples:
 exit codes:
   {EXIT_OK}  success; `status`, `sync` and `check`: everything was verified
   {EXIT_FAILED}  the bridge could not start or was stopped; `status`, `rewind` and `skip`: no bridge runs with this file
+     `trash` and `restore`: the S3 server failed, or `restore` found nothing
   {EXIT_USAGE}  wrong usage, or invalid settings
-  {EXIT_TROUBLE}  `status`, `sync` and `check`: a problem was found; see the table
+  {EXIT_TROUBLE}  `status`, `sync`, `check` and `restore`: a problem was found; see the table
 """
 
 _COMMANDS = {
@@ -64,6 +65,18 @@ _COMMANDS = {
         "delete the S3 objects that are held or kept; with --stream, --subject or only --source, the kept KV keys",
         ("", "--bucket reports"),
     ),
+    "trash": (
+        "list the deleted and overwritten S3 objects that `trash-days` keeps",
+        ("", "--bucket reports --prefix 2026/", "--json | jq '.[].key'"),
+    ),
+    "restore": (
+        "bring S3 objects back from the trash; what this overwrites goes to the trash first",
+        (
+            "--prefix 2026/ --dry-run",
+            "--object 2026/march.pdf",
+            "--bucket reports --at 2026-03-01T08:00:00Z --into restored/monday",
+        ),
+    ),
     "rewind": (
         "make a NATS subscription of the running bridge continue from another position",
         ("--subject 'plant.>' --to all", "--to 2026-03-01T08:00:00Z", "--stream PLANT --to 1200"),
@@ -77,10 +90,14 @@ _COMMANDS = {
 
 _ONLY_FOR = {
     "standby": ("run",),
-    "dry_run": ("sync",),
+    "dry_run": ("sync", "restore"),
     "repair": ("check",),
     "setup": ("check",),
-    "bucket": ("sync", "check", "confirm"),
+    "bucket": ("sync", "check", "confirm", "trash", "restore"),
+    "object": ("trash", "restore"),
+    "prefix": ("trash", "restore"),
+    "at": ("restore",),
+    "into": ("restore",),
     "lost": ("rewind", "skip"),
 }
 
@@ -143,13 +160,14 @@ def build_parser(command: str | None = None) -> argparse.ArgumentParser:
     parser.add_argument("--data", metavar="DIR", help="the data directory, in place of `data` in the file")
     parser.add_argument("--json", action="store_true", help="print the result as JSON, and nothing else")
     parser.add_argument(
-        "--dry-run", action="store_true", help="sync: list what would be fetched, replaced and deleted; change nothing"
+        "--dry-run", action="store_true", help="sync and restore: list what would be done; change nothing"
     )
     parser.add_argument("--repair", action="store_true", help="check: fetch missing and replaced objects again")
     parser.add_argument(
         "--setup", action="store_true", help="check: name the entries outside the trusted setup even without a terminal"
     )
     control.add_flags(parser)
+    trash_flags.add_flags(parser)
     add_secret_flags(parser)
     add_log_flags(parser)
     return parser
@@ -162,6 +180,8 @@ def main(argv: list[str]) -> int:
     for name, commands in _ONLY_FOR.items():
         if getattr(arguments, name) and arguments.what not in commands:
             parser.error(f"--{name.replace('_', '-')} only applies to: {', '.join(commands)}")
+    if arguments.what == "restore" and not (arguments.object or arguments.at or arguments.prefix is not None):
+        parser.error("restore needs --object, --prefix or --at: `rmb-peer bridge trash` lists what there is")
 
     from rmb_peer.bridges.configuration.fields import BadSetting
     from rmb_peer.bridges.configuration.settings import DATA_FILES
@@ -195,6 +215,10 @@ def _execute(arguments: argparse.Namespace, file: "BridgeFile") -> int:
             settings, arguments.json, local_names=file.local_names(), name=file.own_name(), selection=selection
         )
     setup_logging(arguments.debug, arguments.log_format)
+    if arguments.what in ("trash", "restore"):
+        from rmb_peer.commands.bridge import trash
+
+        return trash.run(settings, arguments)
     if arguments.what in ("confirm", *control.FLAGS) and names_a_site(arguments.source):
         arguments.source = str(asyncio.run(named.id_of(arguments.source)))
     if control.is_for_stream(arguments):

@@ -1,0 +1,175 @@
+"""Reads the trash of a target bucket, and copies versions back from it. No object is ever deleted."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+
+from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
+from rmb_peer.bridges.core import copy_marks, trash_keys
+from rmb_peer.bridges.core.changes import KEY_BYTES_MAX
+from rmb_peer.bridges.core.sidecars import PREFIX
+from rmb_peer.bridges.objects import restore_plan
+from rmb_peer.bridges.objects.restore_plan import Stored
+from rmb_peer.bridges.objects.trash_copies import copy_object, copy_to_trash
+from rmb_peer.bridges.s3.store import Headers, ObjectGone, S3Store, StoreError, Version
+
+RESTORE = "restore"
+REPLACE = "replace"
+KEEP = "keep"
+FAILED = "failed"
+
+COPIES = 8
+"""Number of objects that are restored concurrently."""
+
+
+@dataclass(frozen=True)
+class Selection:
+    """The keys with a prefix, or the one key that equals it."""
+
+    prefix: str
+    is_one_key: bool
+
+    def has(self, key: str) -> bool:
+        """Return whether `key` is selected."""
+        return key == self.prefix if self.is_one_key else key.startswith(self.prefix)
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """What a restore does with one version.
+
+    Attributes:
+        bucket, key: where the version is to be.
+        action: `RESTORE` to a free key, `REPLACE` another version, `KEEP` an equal one, or `FAILED` with `error`.
+        replaced_etag: the ETag of the object that is there now.
+    """
+
+    version: Stored
+    bucket: str
+    key: str
+    action: str
+    replaced_etag: str | None = None
+    error: str = ""
+
+
+class TargetBucket:
+    """A local bucket and its trash, limited to the prefixes of its `subscriptions`. Coroutines raise `StoreError`.
+
+    Attributes:
+        trash_days: the shortest `trash-days` among the subscriptions.
+    """
+
+    def __init__(self, store: S3Store, subscriptions: Sequence[BucketSubscription]) -> None:
+        self._store = store
+        self._subscriptions = sorted(subscriptions, key=lambda one: -len(one.prefix))
+        self.name = subscriptions[0].local
+        self.trash_days = min(one.trash_days for one in subscriptions)
+
+    async def trash(self, selection: Selection) -> list[Stored]:
+        """Return the selected versions in the trash, beginning with the one that left its key first."""
+        found = []
+        async for page in self._store.pages(self.name, trash_keys.FOLDER):
+            for name, version in page.items():
+                if entry := trash_keys.parse(name):
+                    key = entry.key or await self._hashed_key(name)
+                    if selection.has(key) and self._owner(key):
+                        found.append(Stored(key, name, version.etag, version.size, entry.written, entry.left))
+        return sorted(found, key=lambda one: one.place)
+
+    async def versions(self, selection: Selection, at: datetime | None) -> list[Stored]:
+        """Return the selected objects as they were `at` a time; without one, the last version of the deleted ones."""
+        # In this order, a version that moves to the trash meanwhile is in at least one of the listings.
+        current = await self._objects(self.name, selection.prefix)
+        trash = await self.trash(selection)
+        current = {key: one for key, one in current.items() if selection.has(key) and self._owner(key)}
+        found = restore_plan.deleted(trash, current) if at is None else restore_plan.state_at(at, trash, current)
+        return sorted(found, key=lambda one: one.key)
+
+    async def plan(self, versions: Sequence[Stored], selection: Selection, bucket: str, prefix: str) -> list[Step]:
+        """Return the steps that put `versions` below `prefix` in `bucket`.
+
+        Only an object at its original key is replaced, because no trash is kept for other places.
+        """
+        there = await self._objects(bucket, prefix + selection.prefix)
+        steps = []
+        for one in versions:
+            step = Step(one, bucket, prefix + one.key, RESTORE)
+            if (other := there.get(step.key)) is None:
+                steps.append(step)
+            elif (other.etag, other.size) == (one.etag, one.size):
+                steps.append(replace(step, action=KEEP))
+            elif (bucket, prefix) == (self.name, ""):
+                steps.append(replace(step, action=REPLACE, replaced_etag=other.etag))
+            else:
+                steps.append(replace(step, action=FAILED, error="another object has this key: choose an empty place"))
+        return steps
+
+    async def carry_out(self, steps: Sequence[Step], advance: Callable[[int], None]) -> list[Step]:
+        """Execute `steps`, and return them with their failures. `advance(1)` is called after each."""
+        results = list(steps)
+        waiting = enumerate(steps)
+
+        async def work() -> None:
+            for number, step in waiting:
+                try:
+                    if step.action in (RESTORE, REPLACE):
+                        await self._restore(step)
+                except StoreError as error:
+                    results[number] = replace(step, action=FAILED, error=str(error))
+                advance(1)
+
+        await asyncio.gather(*(work() for _ in range(COPIES)))
+        return results
+
+    async def _restore(self, step: Step) -> None:
+        owner = self._owner(step.version.key)
+        assert owner is not None
+        store = self._store.writing(replace(owner.write, tags=True))
+        source = self.name, step.version.place
+        target = step.bucket, step.key
+        version, headers = await store.head(*source, tags=True)
+        if version.etag != step.version.etag:
+            raise StoreError("it has changed meanwhile: run the command again")
+        if there := await self._unchanged(step):
+            entry = trash_keys.name(step.key, datetime.now(UTC), _written(there[0]))
+            await copy_to_trash(store, target, entry, *there, lambda _: None)
+
+        async def replaceable() -> str | None:
+            await self._unchanged(step)
+            return step.replaced_etag
+
+        # With its mark, the bridge would take the object for its own, and offer to delete it again.
+        unmarked = tuple(header for header in headers if header[0].lower() != copy_marks.NAME)
+        await copy_object(store.replacing(replaceable), source, target, version, unmarked, lambda _: None)
+
+    async def _unchanged(self, step: Step) -> tuple[Version, Headers] | None:
+        """Return the object that `step` replaces, if any. Raise if its key has changed since the plan."""
+        there = None
+        with suppress(ObjectGone):
+            there = await self._store.head(step.bucket, step.key, tags=True)
+        if (there[0].etag if there else None) != step.replaced_etag:
+            raise StoreError("its key has changed meanwhile: run the command again")
+        return there
+
+    async def _objects(self, bucket: str, prefix: str) -> dict[str, Stored]:
+        return {
+            key: Stored(key, key, version.etag, version.size, _written(version))
+            async for page in self._store.pages(bucket, prefix, leave_out=PREFIX)
+            for key, version in page.items()
+        }
+
+    async def _hashed_key(self, entry: str) -> str:
+        """Return the key of an entry whose name has only a hash. If its key file is gone, that hash stands in."""
+        with suppress(ObjectGone):
+            _, _, key = await self._store.read_whole(self.name, trash_keys.key_file(entry) or entry, KEY_BYTES_MAX)
+            return key.decode(errors="replace")
+        return entry.rpartition("/")[2]
+
+    def _owner(self, key: str) -> BucketSubscription | None:
+        return next((one for one in self._subscriptions if key.startswith(one.prefix)), None)
+
+
+def _written(version: Version) -> datetime:
+    return datetime.fromtimestamp(version.modified_ns // 10**9, UTC)

@@ -1,0 +1,56 @@
+"""The flags of `rmb-peer bridge trash` and `restore`."""
+
+import argparse
+from datetime import datetime
+from typing import NamedTuple
+
+from rmb_peer.bridges.core.object_safety import unsafe_key
+from rmb_peer.runtime.configuration.settings import flag_type
+
+
+class Destination(NamedTuple):
+    """A bucket, and a prefix for the keys that are restored into it."""
+
+    bucket: str
+    prefix: str = ""
+
+
+def add_flags(parser: argparse.ArgumentParser) -> None:
+    """Add the flags that select objects in the trash, and say where to restore them."""
+    group = parser.add_argument_group("trash and restore")
+    add = group.add_mutually_exclusive_group().add_argument
+    add("--object", metavar="KEY", help="only the object with this key in the local bucket")
+    add("--prefix", metavar="PREFIX", help="only the keys with this prefix in the local bucket; '' selects all")
+    add = group.add_argument
+    add(
+        "--at",
+        type=flag_type(_time),
+        metavar="TIME",
+        help="restore: the versions of a time such as 2026-03-01T08:00:00Z, also of overwritten objects "
+        "(default: the last version of each deleted object)",
+    )
+    add(
+        "--into",
+        type=flag_type(_destination),
+        metavar="BUCKET[/PREFIX]",
+        help="restore: write to this place on the same server, and overwrite nothing (default: the original keys)",
+    )
+
+
+def _time(text: str) -> datetime:
+    try:
+        time = datetime.fromisoformat(text.upper())
+    except ValueError:
+        time = None
+    if time is None or time.tzinfo is None:
+        raise ValueError(f"expected a time and zone such as 2026-03-01T08:00:00Z, not {text[:80]!r}")
+    return time
+
+
+def _destination(text: str) -> Destination:
+    bucket, _, folder = text.removesuffix("/").partition("/")
+    if not bucket:
+        raise ValueError(f"expected BUCKET or BUCKET/PREFIX, not {text[:80]!r}")
+    if folder and (why := unsafe_key("", folder)):
+        raise ValueError(f"choose another prefix: {why}")
+    return Destination(bucket, folder and f"{folder}/")

@@ -1,0 +1,165 @@
+"""`bridge trash` and `restore` on a real S3 server, and what a running bridge does with the restored objects."""
+
+import asyncio
+import json
+from datetime import UTC, datetime
+
+import pytest
+
+from rmb_peer.bridges.core import trash_keys
+from rmb_peer.bridges.objects import audit, restoring, trash_copies
+from rmb_peer.commands import bridge
+from rmb_peer.embedded.seaweed import ACCESS_KEY
+from tests.bridges.objects import test_verifying
+from tests.bridges.objects.test_verifying import OBJECTS
+from tests.support.objects import becomes
+from tests.support.s3 import contents
+from tests.support.waiting import until
+
+pytestmark = test_verifying.pytestmark
+server = test_verifying.server
+pair = test_verifying.pair
+
+MARCH = [datetime(2026, 3, day, tzinfo=UTC) for day in (1, 3)]
+BETWEEN = "2026-03-02T00:00:00Z"
+
+
+@pytest.fixture
+def command(server, tmp_path, capsys):
+    """Runs a subcommand, and returns its exit code and output. Neither the relay nor the publisher's name exists."""
+    config = tmp_path / "gateway.toml"
+    config.write_text(
+        f'relay = "ws://127.0.0.1:1"\n[bridge.s3]\nendpoint = "{server[0].url}"\naccess-key = "{ACCESS_KEY}"\n'
+        f'secret-key = "{server[0].secret_key}"\n'
+        '[[bridge.subscribe.buckets]]\ntwin = "lisbon"\nbucket = "out"\nlocal-bucket = "into"\ntrash-days = 30\n'
+    )
+
+    async def run(*words):
+        capsys.readouterr()
+        code = await asyncio.to_thread(bridge.main, [*words, "--config", str(config)])
+        output = capsys.readouterr()
+        return code, json.loads(output.out) if "--json" in words else output.out + output.err
+
+    return run
+
+
+async def put_in_trash(store, key, content):
+    entry = trash_keys.name(key, MARCH[1], MARCH[0])
+    await store.put("into", entry, content, (("content-type", "text/csv"),))
+    if key_file := trash_keys.key_file(entry):
+        await store.put("into", key_file, key.encode())
+
+
+@pytest.mark.parametrize("small_sidecars", [True, False])
+async def test_a_running_bridge_leaves_restored_objects_until_the_source_writes(pair, command, small_sidecars):
+    a, b = pair
+    async with (
+        a.publishing("out"),
+        b.following(a, "out", "into", trash_days=30, small_sidecars=small_sidecars) as follower,
+    ):
+        await until(lambda: follower.is_complete)
+        await a.store.delete("out", "dir/c")
+        await a.store.put("out", "a", b"encrypted")
+        changed = await contents(a.store, "out")
+        await becomes(b.store, "into", changed)
+        await until(lambda: follower.is_complete)
+        _, listed = await command("trash", "--json")
+        assert sorted((one["key"], one["bytes"]) for one in listed) == [("a", 1), ("dir/c", 3)]
+        at = min(one["removed"] for one in listed)
+
+        code, text = await command("restore", "--at", at, "--dry-run")
+        assert (code, "to restore: 2, of which 1" in text) == (0, True)
+        assert await contents(b.store, "into") == changed
+        code, text = await command("restore", "--at", at)
+        assert (code, "If the source has another version" in text) == (0, True)
+        assert [one["bytes"] for one in (await command("trash", "--object", "a", "--json"))[1]] == [1, 9]
+
+        for _ in range(3):
+            verified_s = follower.audit.verified_s
+            await until(lambda: follower.audit.verified_s != verified_s)  # noqa: B023
+        assert await contents(b.store, "into") == OBJECTS
+        assert follower.audit.latest.keys[audit.REPLACED] == ["a"]
+        assert not follower.notes.kept()
+
+        for key in ("a", "dir/c"):
+            await a.store.put("out", key, b"newer")
+        await becomes(b.store, "into", await contents(a.store, "out"))
+        _, listed = await command("trash", "--json")
+        assert sorted(one["bytes"] for one in listed) == [1, 1, 3, 3, 9]
+
+
+@pytest.mark.parametrize("overwrite", [True, False])
+async def test_a_repair_overwrites_a_restored_object_only_with_overwrite(pair, command, overwrite):
+    a, b = pair
+    await put_in_trash(b.store, "a", b"old")
+    async with a.publishing("out"), b.following(a, "out", "into", trash_days=3650, overwrite=overwrite) as follower:
+        await until(lambda: follower.is_complete)
+        assert (await command("restore", "--at", BETWEEN))[0] == 0
+        await follower.comparison.run((audit.MISSING, audit.REPLACED))
+        await until(lambda: follower.counts["left out"] if not overwrite else follower.counts["fetched"] > len(OBJECTS))
+        assert (await contents(b.store, "into"))["a"] == (OBJECTS["a"] if overwrite else b"old")
+        sizes = [one["bytes"] for one in (await command("trash", "--json"))[1]]
+        assert sizes == ([3, 1, 3] if overwrite else [3, 1])
+
+
+async def test_without_a_time_only_deleted_objects_come_back(pair, command, monkeypatch):
+    monkeypatch.setattr(trash_copies, "COPY_BYTES_MAX", 5)
+    store = pair[1].store
+    long_key = "dir/" + "/".join(["x" * 200] * 5)
+    for key in ("dir/a", "dir/ab", "dir/b", long_key, "other"):
+        await put_in_trash(store, key, b"old " + key[:6].encode())
+    await store.put("into", "dir/b", b"new")
+
+    assert (await command("restore", "--object", "dir/a"))[0] == 0
+    assert await contents(store, "into") == {"dir/a": b"old dir/a", "dir/b": b"new"}
+    assert ("content-type", "text/csv") in (await store.head("into", "dir/a"))[1]
+    assert (await command("restore", "--prefix", "dir/"))[0] == 0
+    assert (await contents(store, "into")).keys() == {"dir/a", "dir/ab", "dir/b", long_key}
+    code, text = await command("restore", "--object", "dir/b")
+    assert (code, "add --at" in text) == (1, True)
+
+
+async def test_another_place_gets_the_state_at_a_time_and_loses_nothing(pair, command):
+    store = pair[1].store
+    for key in "ab":
+        await put_in_trash(store, key, b"old")
+    await store.put("into", "later", b"new")
+    await store.put("out", "march/b", b"theirs")
+
+    for action in ("restore", "keep"):
+        code, result = await command("restore", "--at", BETWEEN, "--into", "out/march", "--json")
+        assert (code, [one["action"] for one in result["actions"]]) == (3, [action, "failed"])
+        assert "versions may be missing" in result["notes"][0]
+    assert await contents(store, "out", "march/") == {"march/a": b"old", "march/b": b"theirs"}
+    assert await contents(store, "into") == {"later": b"new"}
+    code, text = await command("restore", "--at", BETWEEN, "--into", "absent")
+    assert (code, "there is no bucket absent" in text) == (1, True)
+
+
+async def test_an_object_that_is_written_during_the_restore_stays(pair, command, monkeypatch):
+    store = pair[1].store
+    await put_in_trash(store, "a", b"old")
+    await store.put("into", "a", b"new")
+
+    async def keep_and_write(own, *arguments):
+        await trash_copies.copy_to_trash(own, *arguments)
+        await own.put("into", "a", b"newest")
+
+    monkeypatch.setattr(restoring, "copy_to_trash", keep_and_write)
+    code, text = await command("restore", "--at", BETWEEN)
+    assert (code, "run the command again" in text) == (3, True)
+    assert await contents(store, "into") == {"a": b"newest"}
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        ([], "needs --object, --prefix or --at"),
+        (["--at", "2026-03-01"], "a time and zone"),
+        (["--prefix", "", "--into", "into/.rhio"], "belong to bridges"),
+    ],
+)
+async def test_wrong_flags_are_rejected(words, error, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        bridge.main(["restore", *words, "--config", "gateway.toml"])
+    assert error in capsys.readouterr().err
