@@ -16,7 +16,7 @@ from typing import Any
 import nats
 from redis.asyncio import Redis
 
-from rmb_peer.bridges.core import trash_keys
+from rmb_peer.bridges.s3 import trash_keys
 from rmb_peer.embedded.nats import EmbeddedNats
 from rmb_peer.embedded.seaweed import ACCESS_KEY
 from rmb_peer.embedded.valkey import url_in

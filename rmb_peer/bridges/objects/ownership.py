@@ -15,7 +15,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
-from rmb_peer.bridges.core import trash_keys
 from rmb_peer.bridges.core.changes import GONE, Change
 from rmb_peer.bridges.core.copy_marks import has_room, mark, marked_root
 from rmb_peer.bridges.core.sidecars import META_BYTES_MAX, META_TYPE, PREFIX, Meta, meta_key
@@ -23,6 +22,7 @@ from rmb_peer.bridges.objects.audit import KEYS_MAX, KeyFilter
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.subscriber_db import HELD, IS_KEPT, WANTED, PendingObject, SubscribedBucket
+from rmb_peer.bridges.s3 import trash_keys
 from rmb_peer.bridges.s3.headers import has_headers
 from rmb_peer.bridges.s3.store import (
     AccessDenied,

@@ -7,12 +7,13 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
 from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
-from rmb_peer.bridges.core import copy_marks, trash_keys
+from rmb_peer.bridges.core import copy_marks
 from rmb_peer.bridges.core.changes import KEY_BYTES_MAX
 from rmb_peer.bridges.core.sidecars import PREFIX
 from rmb_peer.bridges.objects import restore_plan
 from rmb_peer.bridges.objects.restore_plan import Stored
 from rmb_peer.bridges.objects.trash_copies import copy_object, copy_to_trash
+from rmb_peer.bridges.s3 import trash_keys
 from rmb_peer.bridges.s3.store import Headers, ObjectGone, S3Store, StoreError, Version
 
 RESTORE = "restore"

@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import BinaryIO, Protocol
 
-from rmb_peer.bridges.core import trash_keys
 from rmb_peer.bridges.core.object_safety import unsafe_key
 from rmb_peer.bridges.core.parts import GROUP_BYTES
 from rmb_peer.bridges.core.sidecars import (
@@ -24,6 +23,7 @@ from rmb_peer.bridges.core.sidecars import (
     meta_key,
     outboard_key,
 )
+from rmb_peer.bridges.s3 import trash_keys
 from rmb_peer.bridges.s3.store import (
     AccessDenied,
     Headers,

@@ -12,11 +12,11 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
-from rmb_peer.bridges.core import trash_keys
 from rmb_peer.bridges.core.changes import KEY_BYTES_MAX
 from rmb_peer.bridges.objects.trash_attempts import TrashAttempts
 from rmb_peer.bridges.objects.trash_copies import copy_to_trash
 from rmb_peer.bridges.restarts import short
+from rmb_peer.bridges.s3 import trash_keys
 from rmb_peer.bridges.s3.store import ObjectGone, S3Store, StoreError, Version
 from rmb_peer.runtime.logs import event, get_logger
 

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from contextlib import suppress
 
-from rmb_peer.bridges.core import trash_keys
 from rmb_peer.bridges.core.parts import COPY_BYTES_MAX, part_bytes, pieces
+from rmb_peer.bridges.s3 import trash_keys
 from rmb_peer.bridges.s3.store import Headers, S3Store, StoreError, Version
 
 

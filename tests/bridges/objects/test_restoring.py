@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from rmb_peer.bridges.core import trash_keys
 from rmb_peer.bridges.objects import audit, restoring, trash_copies
+from rmb_peer.bridges.s3 import trash_keys
 from rmb_peer.commands import bridge
 from rmb_peer.embedded.seaweed import ACCESS_KEY
 from tests.bridges.objects import test_verifying

@@ -7,9 +7,10 @@ from functools import partial
 import pytest
 
 from rmb_peer.bridges.configuration.bucket_settings import DeleteLimit
-from rmb_peer.bridges.core import parts, trash_keys
+from rmb_peer.bridges.core import parts
 from rmb_peer.bridges.objects import trash_copies
 from rmb_peer.bridges.objects.status import of_follower
+from rmb_peer.bridges.s3 import trash_keys
 from rmb_peer.bridges.s3.headers import TAGS
 from rmb_peer.commands.bridge.buckets import print_buckets
 from tests.bridges.objects import test_verifying, test_what_is_deleted

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from rmb_peer.bridges.core.trash_keys import FOLDER, Entry, key_file, name, parse
+from rmb_peer.bridges.s3.trash_keys import FOLDER, Entry, key_file, name, parse
 
 LEFT = datetime(2026, 3, 2, 10, 5, 7, 42, UTC)
 WRITTEN = datetime(2026, 3, 1, 9, 0, 0, tzinfo=UTC)
