@@ -1,5 +1,7 @@
 """A restored primary gets entries back that it had lost. What was withdrawn stays so, and nothing else is withdrawn."""
 
+import time
+
 import pytest
 
 from relay.commands.replace_key_report import warnings
@@ -36,6 +38,7 @@ def export(twin):
 async def lost(relay, *facts):
     """Return entries that are later than those of the relay, and earlier than its next command."""
     version = (await relay.live.store.position()).latest.next(0)
+    await until(lambda: int(time.time() * 1000) > version.sequence)  # until then, a command would get the same version
     return [sign_fact(relay.live.network.signer(), fact, version) for fact in facts]
 
 
