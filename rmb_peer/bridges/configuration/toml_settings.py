@@ -59,6 +59,8 @@ def read(values: Mapping[str, Any]) -> BridgeSettings:
         BadSetting: a setting is invalid; the message names it.
     """
     top = Fields(values)
+    if "trash-days" in top:
+        raise top.wrong("trash-days", "move it into each entry of [[bridge.subscribe.buckets]] that needs a trash")
     bridge = top.table("bridge")
     nats = bridge.table("nats")
     publish = bridge.table("publish")

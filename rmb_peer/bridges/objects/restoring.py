@@ -1,7 +1,7 @@
 """Reads the trash of a target bucket, and copies versions back from it. No object is ever deleted."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core import copy_marks
 from rmb_peer.bridges.core.changes import KEY_BYTES_MAX
+from rmb_peer.bridges.core.parts import pieces
 from rmb_peer.bridges.core.sidecars import PREFIX
 from rmb_peer.bridges.objects import restore_plan
 from rmb_peer.bridges.objects.restore_plan import Stored
@@ -23,6 +24,8 @@ FAILED = "failed"
 
 COPIES = 8
 """Number of objects that are restored concurrently."""
+
+_COMPARED_BYTES = 4 << 20
 
 
 @dataclass(frozen=True)
@@ -88,41 +91,54 @@ class TargetBucket:
         found = restore_plan.deleted(trash, current) if at is None else restore_plan.state_at(at, trash, current)
         return sorted(found, key=lambda one: one.key)
 
-    async def plan(self, versions: Sequence[Stored], selection: Selection, bucket: str, prefix: str) -> list[Step]:
-        """Return the steps that put `versions` below `prefix` in `bucket`.
+    async def plan(
+        self, versions: Sequence[Stored], selection: Selection, into: tuple[str, str], advance: Callable[[int], None]
+    ) -> list[Step]:
+        """Return the steps that put `versions` `into` a bucket and prefix. `advance(1)` is called for each.
 
         Only an object at its original key is replaced, because no trash is kept for other places.
         """
+        bucket, prefix = into
         there = await self._objects(bucket, prefix + selection.prefix)
-        steps = []
-        for one in versions:
-            step = Step(one, bucket, prefix + one.key, RESTORE)
+
+        async def decide(step: Step) -> Step:
             if (other := there.get(step.key)) is None:
-                steps.append(step)
-            elif (other.etag, other.size) == (one.etag, one.size):
-                steps.append(replace(step, action=KEEP))
-            elif (bucket, prefix) == (self.name, ""):
-                steps.append(replace(step, action=REPLACE, replaced_etag=other.etag))
-            else:
-                steps.append(replace(step, action=FAILED, error="another object has this key: choose an empty place"))
-        return steps
+                return step
+            if await self._are_equal(step.version, bucket, other):
+                return replace(step, action=KEEP)
+            if into == (self.name, ""):
+                return replace(step, action=REPLACE, replaced_etag=other.etag)
+            return replace(step, action=FAILED, error="another object has this key: choose an empty place")
+
+        return await _for_each([Step(one, bucket, prefix + one.key, RESTORE) for one in versions], decide, advance)
 
     async def carry_out(self, steps: Sequence[Step], advance: Callable[[int], None]) -> list[Step]:
         """Execute `steps`, and return them with their failures. `advance(1)` is called after each."""
-        results = list(steps)
-        waiting = enumerate(steps)
 
-        async def work() -> None:
-            for number, step in waiting:
-                try:
-                    if step.action in (RESTORE, REPLACE):
-                        await self._restore(step)
-                except StoreError as error:
-                    results[number] = replace(step, action=FAILED, error=str(error))
-                advance(1)
+        async def execute(step: Step) -> Step:
+            if step.action in (RESTORE, REPLACE):
+                await self._restore(step)
+            return step
 
-        await asyncio.gather(*(work() for _ in range(COPIES)))
-        return results
+        return await _for_each(steps, execute, advance)
+
+    async def _are_equal(self, version: Stored, bucket: str, other: Stored) -> bool:
+        """Compare metadata and content. A copy within the server may have another ETag than its original."""
+        if (self.name, version.place) == (bucket, other.place):
+            return True
+        if version.size != other.size:
+            return False
+        _, headers = await self._store.head(self.name, version.place, tags=True)
+        _, other_headers = await self._store.head(bucket, other.place, tags=True)
+        if set(_unmarked(headers)) != set(_unmarked(other_headers)):
+            return False
+        if version.etag == other.etag:
+            return True
+        for span in pieces(0, version.size, _COMPARED_BYTES):
+            content = await self._store.read(self.name, version.place, version.etag, *span)
+            if content != await self._store.read(bucket, other.place, other.etag, *span):
+                return False
+        return True
 
     async def _restore(self, step: Step) -> None:
         owner = self._owner(step.version.key)
@@ -142,8 +158,7 @@ class TargetBucket:
             return step.replaced_etag
 
         # With its mark, the bridge would take the object for its own, and offer to delete it again.
-        unmarked = tuple(header for header in headers if header[0].lower() != copy_marks.NAME)
-        await copy_object(store.replacing(replaceable), source, target, version, unmarked, lambda _: None)
+        await copy_object(store.replacing(replaceable), source, target, version, _unmarked(headers), lambda _: None)
 
     async def _unchanged(self, step: Step) -> tuple[Version, Headers] | None:
         """Return the object that `step` replaces, if any. Raise if its key has changed since the plan."""
@@ -170,6 +185,29 @@ class TargetBucket:
 
     def _owner(self, key: str) -> BucketSubscription | None:
         return next((one for one in self._subscriptions if key.startswith(one.prefix)), None)
+
+
+async def _for_each(
+    steps: Sequence[Step], change: Callable[[Step], Awaitable[Step]], advance: Callable[[int], None]
+) -> list[Step]:
+    """Apply `change` to `COPIES` steps at a time. An error of the server fails only its own step."""
+    results = list(steps)
+    waiting = enumerate(steps)
+
+    async def work() -> None:
+        for number, step in waiting:
+            try:
+                results[number] = await change(step)
+            except StoreError as error:
+                results[number] = replace(step, action=FAILED, error=str(error))
+            advance(1)
+
+    await asyncio.gather(*(work() for _ in range(COPIES)))
+    return results
+
+
+def _unmarked(headers: Headers) -> Headers:
+    return tuple(header for header in headers if header[0].lower() != copy_marks.NAME)
 
 
 def _written(version: Version) -> datetime:

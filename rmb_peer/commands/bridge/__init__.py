@@ -180,6 +180,8 @@ def main(argv: list[str]) -> int:
     for name, commands in _ONLY_FOR.items():
         if getattr(arguments, name) and arguments.what not in commands:
             parser.error(f"--{name.replace('_', '-')} only applies to: {', '.join(commands)}")
+    if arguments.what in ("trash", "restore") and arguments.source is not None:
+        parser.error(f"--source does not apply to {arguments.what}: select a subscription's keys with --prefix")
     if arguments.what == "restore" and not (arguments.object or arguments.at or arguments.prefix is not None):
         parser.error("restore needs --object, --prefix or --at: `rmb-peer bridge trash` lists what there is")
 

@@ -68,9 +68,11 @@ async def _list(targets: Sequence[TargetBucket], selection: Selection, *, as_jso
     if as_json:
         print(json.dumps([{"bucket": bucket} | _fields(one) for bucket, one in found]))
         return EXIT_OK
-    rows = [(bucket, _second(one.written), _second(one.left), bytes_text(one.size), one.key) for bucket, one in found]
+    rows = [(bucket, _second(one.written), _exact(one.left), bytes_text(one.size), one.key) for bucket, one in found]
     print_rows(("bucket", "written", "removed", "size", "object"), rows, (3,))
     print(f"in the trash: {len(found)} ({bytes_text(sum(one.size for _, one in found))})")
+    if found:
+        print("To restore one version: rmb-peer bridge restore --object OBJECT --at REMOVED")
     for target in targets:
         if not target.trash_days:
             print(f"{target.name} has a subscription without `trash-days`, which puts nothing into the trash")
@@ -81,8 +83,8 @@ async def _restore(target: TargetBucket, selection: Selection, arguments: argpar
     versions = await target.versions(selection, arguments.at)
     if not versions:
         raise OtherError(_why_nothing(target, arguments.at))
-    bucket, prefix = arguments.into or (target.name, "")
-    steps = await target.plan(versions, selection, bucket, prefix)
+    with progress("comparing", len(versions), not arguments.json, counts_items=True) as advance:
+        steps = await target.plan(versions, selection, arguments.into or (target.name, ""), advance)
     if not arguments.dry_run:
         with progress("restoring", len(steps), not arguments.json, counts_items=True) as advance:
             steps = await target.carry_out(steps, advance)
@@ -126,7 +128,7 @@ def _print_steps(steps: Sequence[Step], *, is_dry_run: bool) -> None:
         for one in steps
         if one.action != KEEP
     ]
-    print_rows(("action", "version", "size", "object", "error"), rows, (2,))
+    print_rows(("action", "written", "size", "object", "error"), rows, (2,))
     counts = Counter(one.action for one in steps)
     print(
         f"{'dry run, nothing was changed; to restore' if is_dry_run else 'restored'}: "
@@ -140,5 +142,9 @@ def _fields(one: Stored) -> dict[str, Any]:
     return {"key": one.key, "bytes": one.size, "written": one.written.isoformat(), "removed": removed}
 
 
-def _second(time: datetime | None) -> str:
-    return f"{time:%Y-%m-%dT%H:%M:%SZ}" if time else ""
+def _second(time: datetime) -> str:
+    return f"{time:%Y-%m-%dT%H:%M:%SZ}"
+
+
+def _exact(time: datetime | None) -> str:
+    return f"{time:%Y-%m-%dT%H:%M:%S.%fZ}" if time else ""

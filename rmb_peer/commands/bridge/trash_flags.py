@@ -19,7 +19,7 @@ def add_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags that select objects in the trash, and say where to restore them."""
     group = parser.add_argument_group("trash and restore")
     add = group.add_mutually_exclusive_group().add_argument
-    add("--object", metavar="KEY", help="only the object with this key in the local bucket")
+    add("--object", type=flag_type(_key), metavar="KEY", help="only the object with this key in the local bucket")
     add("--prefix", metavar="PREFIX", help="only the keys with this prefix in the local bucket; '' selects all")
     add = group.add_argument
     add(
@@ -37,6 +37,12 @@ def add_flags(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def _key(text: str) -> str:
+    if not text:
+        raise ValueError("the key is empty. To select all objects, use --prefix ''")
+    return text
+
+
 def _time(text: str) -> datetime:
     try:
         time = datetime.fromisoformat(text.upper())
@@ -48,9 +54,10 @@ def _time(text: str) -> datetime:
 
 
 def _destination(text: str) -> Destination:
+    from rmb_peer.bridges.configuration.bucket_settings import check_bucket
+
     bucket, _, folder = text.removesuffix("/").partition("/")
-    if not bucket:
-        raise ValueError(f"expected BUCKET or BUCKET/PREFIX, not {text[:80]!r}")
+    check_bucket(bucket)
     if folder and (why := unsafe_key("", folder)):
         raise ValueError(f"choose another prefix: {why}")
     return Destination(bucket, folder and f"{folder}/")

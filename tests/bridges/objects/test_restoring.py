@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from datetime import UTC, datetime
 
 import pytest
@@ -136,6 +137,50 @@ async def test_another_place_gets_the_state_at_a_time_and_loses_nothing(pair, co
     assert (code, "there is no bucket absent" in text) == (1, True)
 
 
+async def test_a_second_run_finds_a_copy_that_has_another_etag(pair, command, monkeypatch):
+    monkeypatch.setattr(trash_copies, "COPY_BYTES_MAX", 2)
+    monkeypatch.setattr(restoring, "_COMPARED_BYTES", 2)
+    store = pair[1].store
+    for key in "ab":
+        await put_in_trash(store, key, b"old")
+    await store.put("out", "march/b", b"olD", (("content-type", "text/csv"),))
+
+    for action in ("restore", "keep"):
+        _, result = await command("restore", "--at", BETWEEN, "--into", "out/march", "--json")
+        assert [one["action"] for one in result["actions"]] == [action, "failed"]
+    original, _ = await store.head("into", trash_keys.name("a", MARCH[1], MARCH[0]))
+    assert (await store.head("out", "march/a"))[0].etag != original.etag
+
+
+async def test_a_change_of_metadata_is_undone(pair, command):
+    store = pair[1].store
+    await put_in_trash(store, "a", b"same")
+    await store.put("into", "a", b"same", (("content-type", "text/html"),))
+
+    for action in ("replace", "keep"):
+        _, result = await command("restore", "--at", BETWEEN, "--json")
+        assert [one["action"] for one in result["actions"]] == [action]
+    assert ("content-type", "text/csv") in (await store.head("into", "a"))[1]
+
+
+async def test_the_listed_time_of_a_removal_selects_that_version(pair, command):
+    store = pair[1].store
+    first, second = (MARCH[1].replace(microsecond=part) for part in (1000, 2000))
+    await store.put("into", trash_keys.name("a", first, MARCH[0]), b"first")
+    await store.put("into", trash_keys.name("a", second, first), b"second")
+
+    _, text = await command("trash")
+    assert (await command("restore", "--object", "a", "--at", re.findall(r"2026-\S+Z", text)[-1]))[0] == 0
+    assert await contents(store, "into") == {"a": b"second"}
+
+
+async def test_trash_days_outside_a_subscription_is_rejected(command, tmp_path):
+    config = tmp_path / "gateway.toml"
+    config.write_text("trash-days = 30\n" + config.read_text())
+    code, text = await command("trash")
+    assert (code, "[[bridge.subscribe.buckets]]" in text) == (2, True)
+
+
 async def test_an_object_that_is_written_during_the_restore_stays(pair, command, monkeypatch):
     store = pair[1].store
     await put_in_trash(store, "a", b"old")
@@ -156,6 +201,9 @@ async def test_an_object_that_is_written_during_the_restore_stays(pair, command,
     [
         ([], "needs --object, --prefix or --at"),
         (["--at", "2026-03-01"], "a time and zone"),
+        (["--at", BETWEEN, "--object", ""], "the key is empty"),
+        (["--at", BETWEEN, "--source", "lisbon"], "with --prefix"),
+        (["--at", BETWEEN, "--into", "s3://restored"], "not a bucket name"),
         (["--prefix", "", "--into", "into/.rhio"], "belong to bridges"),
     ],
 )
