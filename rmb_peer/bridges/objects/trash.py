@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import cached_property
 
 from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.changes import KEY_BYTES_MAX
@@ -36,7 +37,7 @@ class Trash:
     """
 
     def __init__(self, store: S3Store, wanted: BucketSubscription, attempts: TrashAttempts) -> None:
-        self._store = store.writing(replace(store.options, tags=True))
+        self._target = store
         self._wanted = wanted
         self._bucket = wanted.local
         self._attempts = attempts
@@ -45,6 +46,11 @@ class Trash:
         self.is_settled = not wanted.trash_days
         self.error = ""
         self.copied_bytes = 0
+
+    @cached_property
+    def _store(self) -> S3Store:
+        """The target, with tags in every copy."""
+        return self._target.writing(replace(self._target.options, tags=True))
 
     @property
     def size(self) -> tuple[int, int] | None:
