@@ -25,7 +25,7 @@ ERRORS = {
 TIMEOUT = "error (102|504)|expired"
 UNROUTED = f"error 0, .*(not shared|no longer shares|unknown twin destination)|{TIMEOUT}"  # a relay knew it first
 ENDED = r"error 0, the partnership with \w+ has ended"
-NOT_ADMITTED = r"error 0, twin \d+ is not admitted to this relay"
+NOT_ADMITTED = r"error 0, (remote relay rejected permanently: )?twin \d+ is not admitted to this relay"
 LOOKUP_DENIED = r"error 500, other: site \d+ is not shared with"  # by the relay, before the gateway has the directory
 CALL_ERRORS = {
     "removed": f"its receiver was removed|{NOT_ADMITTED}|{UNROUTED}",
