@@ -8,7 +8,7 @@ import pytest_asyncio
 from blake3 import blake3
 
 from rmb_peer.bridges.core import parts
-from rmb_peer.bridges.core.sidecars import meta_key, outboard_key
+from rmb_peer.bridges.core.sidecars import PREFIX, meta_key, outboard_key
 from rmb_peer.bridges.objects import publisher as publisher_module
 from rmb_peer.bridges.objects import publisher_db, status, subscriber
 from rmb_peer.bridges.objects import server as server_module
@@ -89,7 +89,7 @@ async def test_there_is_no_percentage_before_the_first_listing_has_ended(store, 
     async def slow_pages(bucket, *arguments, **options):
         async for page in pages(bucket, *arguments, **options):
             yield page
-        if bucket == a.bucket and options.get("leave_out"):
+        if bucket == a.bucket and options.get("leave_out") == PREFIX:
             await released.wait()
 
     def shown():
