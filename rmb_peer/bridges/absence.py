@@ -5,13 +5,26 @@ from collections.abc import Iterable
 from rmb_peer.bridges.restarts import short
 from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.protocol.causes import Cause
-from rmb_peer.protocol.errors import RmbError
+from rmb_peer.protocol.errors import LocalError, NoAnswer, RmbError
 
 
 class Absence(str):
     """The text of an error which only means that the other bridge does not respond."""
 
     __slots__ = ()
+
+
+class ExpiredUnread(NoAnswer):
+    """A request that waited at a relay until it expired. The relay may report that just before the own timeout."""
+
+    def __init__(self, twin: int) -> None:
+        advice = "if that bridge runs, check that its relay runs, and both sites' clocks"
+        LocalError.__init__(self, f"no answer from twin {twin} before the request expired: {advice}")
+
+
+def has_expired_unread(error: RmbError, waited_s: float, timeout_s: float) -> bool:
+    """Return whether a request has expired after waiting for its receiver. An early expiry means a wrong clock."""
+    return error.cause is Cause.EXPIRED and waited_s > timeout_s / 2
 
 
 def error_text(error: Exception) -> str:

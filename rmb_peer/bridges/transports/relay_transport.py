@@ -10,6 +10,7 @@ import shlex
 import time
 from collections.abc import Callable, Container
 
+from rmb_peer.bridges.absence import ExpiredUnread, has_expired_unread
 from rmb_peer.bridges.configuration.settings import BridgeSettings
 from rmb_peer.bridges.core.object_requests import BYTES
 from rmb_peer.bridges.identity import author_search
@@ -23,7 +24,7 @@ from rmb_peer.direct.paths import Paths
 from rmb_peer.direct.quic import Socket
 from rmb_peer.direct.twin_links import TwinLinks
 from rmb_peer.direct.twins import ADDRESSES
-from rmb_peer.endpoint.answers import Answer
+from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Relays
 from rmb_peer.endpoint.own_twin import KNOWN_TIMEOUT_S, found_or_cached, recall_own_twin, request_own_twin
@@ -280,7 +281,14 @@ class RelayBridgeTransport:
 
     async def _request_via_relay(self, twin: int, command: str, payload: bytes, timeout_s: float) -> bytes:
         assert self._endpoint is not None
-        return (await self._endpoint.ask(twin, command, payload, timeout_s=timeout_s, session=SESSION)).payload
+        clock = asyncio.get_running_loop().time
+        began_s = clock()
+        try:
+            return (await self._endpoint.ask(twin, command, payload, timeout_s=timeout_s, session=SESSION)).payload
+        except ErrorAnswer as error:
+            if has_expired_unread(error, clock() - began_s, timeout_s):
+                raise ExpiredUnread(twin) from None
+            raise
 
     # --- incoming requests --------------------------------------------------------------------------------------------
 
