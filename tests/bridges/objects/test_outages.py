@@ -1,42 +1,28 @@
 """Downloads on a link that fails again and again."""
 
 import asyncio
-import random
 
 import pytest
-import pytest_asyncio
 
 from rmb_peer.bridges.core import fetch_window, parts
 from rmb_peer.bridges.core.object_requests import BYTES
 from rmb_peer.bridges.objects import subscriber
-from tests.support.objects import becomes, sides
-from tests.support.s3 import s3_server, s3_store
+from tests.bridges.objects import test_troubles
+from tests.bridges.objects.test_troubles import noise
+from tests.support.objects import becomes
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = test_troubles.pytestmark
+store = test_troubles.store
+three = test_troubles.three
 
 
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def store(tmp_path_factory):
-    async with s3_server(tmp_path_factory.mktemp("s3")) as server, s3_store(server) as store:
-        yield store
-
-
-@pytest_asyncio.fixture(loop_scope="module")
-async def three(store, tmp_path, request, monkeypatch):
-    """Three sides, each with a `bucket`. The window is that of a thin link."""
+@pytest.fixture(autouse=True)
+def thin_link(monkeypatch):
+    """The window is that of a thin link."""
     monkeypatch.setattr(parts, "PART_BYTES", 5 << 20)
     monkeypatch.setattr(fetch_window, "WINDOW_BYTES_MAX", 64 << 10)
     monkeypatch.setattr(subscriber, "RESUME_S_MIN", 0.05)
-    async with sides([store] * 3, tmp_path) as made:
-        for side in made:
-            side.bucket = f"b{abs(hash(request.node.name)) % 10**9}-{side.twin}"
-            await store.make_bucket(side.bucket)
-        yield made
-
-
-def noise(size):
-    return random.Random(size).randbytes(size)
 
 
 def cut_after(source, reader, count):
