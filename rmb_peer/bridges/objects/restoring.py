@@ -202,7 +202,9 @@ async def _for_each(
                 results[number] = replace(step, action=FAILED, error=str(error))
             advance(1)
 
-    await asyncio.gather(*(work() for _ in range(COPIES)))
+    async with asyncio.TaskGroup() as tasks:  # after a cancellation, it waits until each step has cleaned up
+        for _ in range(COPIES):
+            tasks.create_task(work())
     return results
 
 

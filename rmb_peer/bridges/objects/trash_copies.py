@@ -1,5 +1,6 @@
 """Server-side copies of objects of any size, into a bucket's trash and out of it."""
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -40,7 +41,7 @@ async def copy_object(
             )
             copied(size)
         await store.complete(*target, upload, parts)
-    except StoreError:
+    except (StoreError, asyncio.CancelledError):
         with suppress(StoreError):  # the next attempt tries again
             await store.abort(*target, upload)
         raise

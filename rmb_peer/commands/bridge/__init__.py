@@ -180,8 +180,10 @@ def main(argv: list[str]) -> int:
     for name, commands in _ONLY_FOR.items():
         if getattr(arguments, name) and arguments.what not in commands:
             parser.error(f"--{name.replace('_', '-')} only applies to: {', '.join(commands)}")
-    if arguments.what in ("trash", "restore") and arguments.source is not None:
-        parser.error(f"--source does not apply to {arguments.what}: select a subscription's keys with --prefix")
+    for name in ("source", "subject", "stream", "sequence", "to"):
+        if arguments.what in ("trash", "restore") and getattr(arguments, name) is not None:
+            advice = "select keys with --prefix. To restore, choose a time with --at, and a place with --into"
+            parser.error(f"--{name} does not apply to {arguments.what}: {advice}")
     if arguments.what == "restore" and not (arguments.object or arguments.at or arguments.prefix is not None):
         parser.error("restore needs --object, --prefix or --at: `rmb-peer bridge trash` lists what there is")
 

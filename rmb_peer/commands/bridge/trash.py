@@ -7,7 +7,8 @@ import argparse
 import asyncio
 import json
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -16,10 +17,11 @@ from rmb_peer.bridges.objects.operations import select
 from rmb_peer.bridges.objects.restore_plan import Stored
 from rmb_peer.bridges.objects.restoring import FAILED, KEEP, REPLACE, RESTORE, Selection, Step, TargetBucket
 from rmb_peer.bridges.s3.store import S3Store, StoreError
+from rmb_peer.commands.bridge import PROG
 from rmb_peer.commands.bridge.buckets import print_rows
 from rmb_peer.commands.bridge.status import EXIT_TROUBLE
 from rmb_peer.commands.shared.amounts import bytes_text
-from rmb_peer.commands.shared.command_line import EXIT_OK
+from rmb_peer.commands.shared.command_line import EXIT_OK, complain
 from rmb_peer.protocol.errors import BadRequest, OtherError
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.display.progress import progress
@@ -83,10 +85,10 @@ async def _restore(target: TargetBucket, selection: Selection, arguments: argpar
     versions = await target.versions(selection, arguments.at)
     if not versions:
         raise OtherError(_why_nothing(target, arguments.at))
-    with progress("comparing", len(versions), not arguments.json, counts_items=True) as advance:
+    with _phase("comparing", len(versions), shows_bar=not arguments.json) as advance:
         steps = await target.plan(versions, selection, arguments.into or (target.name, ""), advance)
     if not arguments.dry_run:
-        with progress("restoring", len(steps), not arguments.json, counts_items=True) as advance:
+        with _phase("restoring", len(steps), shows_bar=not arguments.json) as advance:
             steps = await target.carry_out(steps, advance)
     notes = _notes(target, steps, arguments)
     if arguments.json:
@@ -99,6 +101,24 @@ async def _restore(target: TargetBucket, selection: Selection, arguments: argpar
         _print_steps(steps, is_dry_run=arguments.dry_run)
         print(*notes, sep="\n", end="\n" if notes else "")
     return EXIT_TROUBLE if any(one.action == FAILED for one in steps) else EXIT_OK
+
+
+@contextmanager
+def _phase(label: str, total: int, *, shows_bar: bool) -> Iterator[Callable[[int], None]]:
+    """Yield a function that counts finished objects. After Ctrl-C, say how many there were."""
+    done = 0
+
+    def count(objects: int) -> None:
+        nonlocal done
+        done += objects
+        advance(objects)
+
+    try:
+        with progress(label, total, shows_bar, counts_items=True) as advance:
+            yield count
+    except asyncio.CancelledError:
+        complain(PROG, f"interrupted after {label} {done} of {total} objects: run the same command again to continue")
+        raise
 
 
 def _why_nothing(target: TargetBucket, at: datetime | None) -> str:

@@ -9,6 +9,7 @@ import pytest
 
 from rmb_peer.bridges.objects import audit, restoring, trash_copies
 from rmb_peer.bridges.s3 import trash_keys
+from rmb_peer.bridges.s3.store import S3Store
 from rmb_peer.commands import bridge
 from rmb_peer.embedded.seaweed import ACCESS_KEY
 from tests.bridges.objects import test_verifying
@@ -197,12 +198,49 @@ async def test_an_object_that_is_written_during_the_restore_stays(pair, command,
 
 
 @pytest.mark.parametrize(
+    ("request_name", "report"),
+    [("head", "comparing 2 of 3"), ("copy_part", "restoring 1 of 3")],
+)
+async def test_ctrl_c_says_how_far_it_got_and_leaves_no_upload(
+    pair, command, monkeypatch, capsys, request_name, report
+):
+    monkeypatch.setattr(trash_copies, "COPY_BYTES_MAX", 2)
+    store = pair[1].store
+    await store.put("out", "march/a", b"old", (("content-type", "text/csv"),))
+    for key in "abc":
+        await put_in_trash(store, key, b"old")
+    words = "restore", "--at", BETWEEN, "--into", "out/march"
+    waiting = []
+
+    async def interrupt(*_, **__):
+        """Once every unfinished object waits, cancel the main task, as `asyncio.run` does at Ctrl-C."""
+        waiting.append(asyncio.current_task())
+        if request_name == "head" or len(waiting) == 2:
+            (main,) = (task for task in asyncio.all_tasks() if task.get_coro().__name__ == "_run")
+            main.cancel()
+        await asyncio.Event().wait()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(S3Store, request_name, interrupt)
+        with pytest.raises(asyncio.CancelledError):
+            await command(*words)
+    assert f"interrupted after {report} objects: run the same command again to continue" in capsys.readouterr().err
+    assert not [upload for key in "bc" for upload in await store.uploads("out", f"march/{key}")]
+    assert (await command(*words))[0] == 0
+    assert await contents(store, "out", "march/") == {f"march/{key}": b"old" for key in "abc"}
+
+
+@pytest.mark.parametrize(
     ("words", "error"),
     [
         ([], "needs --object, --prefix or --at"),
         (["--at", "2026-03-01"], "a time and zone"),
         (["--at", BETWEEN, "--object", ""], "the key is empty"),
         (["--at", BETWEEN, "--source", "lisbon"], "with --prefix"),
+        (["--at", BETWEEN, "--stream", "reports"], "with --prefix"),
+        (["--at", BETWEEN, "--subject", "reports"], "with --prefix"),
+        (["--at", BETWEEN, "--sequence", "1"], "with --prefix"),
+        (["--at", BETWEEN, "--to", "restored"], "a place with --into"),
         (["--at", BETWEEN, "--into", "s3://restored"], "not a bucket name"),
         (["--prefix", "", "--into", "into/.rhio"], "belong to bridges"),
     ],
