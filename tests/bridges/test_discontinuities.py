@@ -127,6 +127,17 @@ async def test_keys_of_a_bucket_that_is_recreated_meanwhile_are_not_listed_as_th
         await source.server.answer(2, question.to_bytes())
 
 
+async def test_what_a_recreated_queue_has_discarded_is_counted_although_it_is_empty(pair):
+    source, target = pair
+    await write(source, [0])
+    await copy_through(source, target, 1)
+    await source.connection.api("STREAM.DELETE.S")
+    await make_stream(source.connection, "S", "s.>", retention="interest")
+    await write(source, range(3))
+    for _ in range(2):
+        assert (await copy_through(source, target, 3)).skipped()["total"] == 3
+
+
 @pytest.mark.parametrize("kept", [0, 1])
 async def test_messages_that_expired_unread_stay_in_the_status(pair, caplog, kept):
     source, target = pair

@@ -59,6 +59,7 @@ class Peeker:
             same name, the new stream's messages do not count.
         keepers: returns the durable consumers that keep all matching messages for this reader, if there are such.
         caught_up_ns: no unread message is older than this.
+        has_begun: the subscriber has read this stream before, even if it was recreated since and `position` is 0.
     """
 
     def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:
@@ -76,6 +77,7 @@ class Peeker:
         self._reads_all_subjects = False
         self.keepers: Callable[[], Sequence[Keeper]] = tuple
         self.caught_up_ns = self._looked_ns = self._dropped_before = 0
+        self.has_begun = False
 
     async def open(self) -> None:
         """Prepare for reading by fetching the NATS stream's creation time and its first and last sequence numbers.
@@ -87,7 +89,7 @@ class Peeker:
         self._connection.budget.peekers.add(self)
         if state["messages"]:
             self._counted_through = state["first_seq"] - 1  # the subscriber counts these as expired
-        elif not self.position:
+        elif not (self.position or self.has_begun):
             self._counted_through = self._last
 
     async def close(self) -> None:
