@@ -17,7 +17,6 @@ from rmb_peer.bridges.objects.operations import select
 from rmb_peer.bridges.objects.restore_plan import Stored
 from rmb_peer.bridges.objects.restoring import FAILED, KEEP, REPLACE, RESTORE, Selection, Step, TargetBucket
 from rmb_peer.bridges.s3.store import S3Store, StoreError
-from rmb_peer.commands.bridge import PROG
 from rmb_peer.commands.bridge.buckets import print_rows
 from rmb_peer.commands.bridge.status import EXIT_TROUBLE
 from rmb_peer.commands.shared.amounts import bytes_text
@@ -117,7 +116,8 @@ def _phase(label: str, total: int, *, shows_bar: bool) -> Iterator[Callable[[int
         with progress(label, total, shows_bar, counts_items=True) as advance:
             yield count
     except asyncio.CancelledError:
-        complain(PROG, f"interrupted after {label} {done} of {total} objects: run the same command again to continue")
+        text = f"interrupted after {label} {done} of {total} objects: run the same command again to continue"
+        complain("rmb-peer bridge", text)
         raise
 
 
