@@ -93,16 +93,16 @@ func (g *FakeGateway) CancelKey(_ context.Context, site, key string, options *Ca
 	}
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
-	result := g.cancelHolder(site, key)
+	result := g.cancelHolder(site, key, options.isInOrder())
 	if options.isInOrder() {
 		g.beginGeneration(site, key)
 	}
 	return result, nil
 }
 
-func (g *FakeGateway) cancelHolder(site, key string) CancelResult {
+func (g *FakeGateway) cancelHolder(site, key string, isInOrder bool) CancelResult {
 	switch holder := g.holderOf(site, key); {
-	case holder == nil:
+	case holder == nil, !holder.isWaiting && !isInOrder:
 		return CancelResult{Site: site, Outcome: "unknown"}
 	case holder.isWaiting:
 		return holder.cancel()

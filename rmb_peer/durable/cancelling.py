@@ -165,12 +165,15 @@ class Canceller:
             job.has_result = True
 
     async def _cancel_ended(self, jobs: Sequence[_Job]) -> None:
-        """Delete a key's dead letters. They, or else its stored outcome, give the result if no message was open."""
+        """Delete a key's dead letters, which give the result if no message was open.
+
+        Only a cancellation in order also reads the stored outcome. To a plain one, `finished` means a deleted letter.
+        """
         async with self._slots:
             for job in jobs:
                 for letter in await self._letters_of(job):
                     await self._cancel_letter(job, letter)
-                wants_result = job.entry.confirm and job.result.outcome == "unknown"
+                wants_result = job.entry.is_exact and job.entry.confirm and job.result.outcome == "unknown"
                 if wants_result and (uid := await uid_that_ran(self._queue.call, job.site, job.key)):
                     job.result = CancelResult(uid, job.site, "finished", HAS_RUN)
 

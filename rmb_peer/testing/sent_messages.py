@@ -104,10 +104,8 @@ class SentMessages:
     def cancel_key(self, site: int | str, key: str | None) -> CancelResult:
         """Cancel the unfinished message with this key, and its repeats."""
         message = self._by_key.get((site, key and self._generation(site, key).key))
-        if message is None or (message.run is not None and message.run.cancelled()):
+        if message is None or _has_ended(message):
             return CancelResult(None, site, "unknown")
-        if _has_ended(message):
-            return CancelResult(message.request.uid, site, "finished", HAS_RUN)
         return self._cancel(message)
 
     def cancel_in_order(self, site: int | str, key: str) -> CancelResult:
@@ -129,7 +127,11 @@ class SentMessages:
 
     def _begin_generation(self, site: int | str, key: str, version: bytes) -> CancelResult:
         """Give a key a new suffix, and return the result of cancelling the message with the previous one."""
-        result = self.cancel_key(site, key)
+        last = self._by_key.get((site, self._generation(site, key).key))
+        if last is not None and _has_run(last):
+            result = CancelResult(last.request.uid, site, "finished", HAS_RUN)
+        else:
+            result = self.cancel_key(site, key)
         suffix = "#" + secrets.token_hex(8)
         start = key.encode()[: KEY_BYTES_MAX - len(suffix)].decode(errors="ignore")
         self._generations[site, key] = _Generation(start + suffix, version)
@@ -154,6 +156,10 @@ def _version_of(message: SentMessage) -> bytes:
 def _is_same_replacement(first: SentMessage, second: SentMessage) -> bool:
     is_same_time = math.ceil(first.due_s) == math.ceil(second.due_s)
     return first.replaces and is_same_time and first.request.payload == second.request.payload
+
+
+def _has_run(message: SentMessage) -> bool:
+    return message.run is not None and message.run.done() and not message.run.cancelled()
 
 
 def _has_ended(message: SentMessage) -> bool:

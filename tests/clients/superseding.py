@@ -33,7 +33,7 @@ async def _supersede_and_cancel(bench, expect_run, in_time):
 
     ran = await send_keyed(bench, "again", "visit")
     await expect_run("again")
-    assert await cancel_one(bench, key="visit") == (ran, "finished")
+    assert await cancel_one(bench, key="visit") == (None, "unknown")
     assert await cancel_one(bench, key="visit", in_order=True) == (ran, "finished")
     await send_keyed(bench, "again", "visit")
     await expect_run("again")

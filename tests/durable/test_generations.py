@@ -142,12 +142,13 @@ async def test_a_cancellation_that_cannot_be_queued_becomes_a_dead_letter(sites)
     assert json.loads(letter[b"raw"])["key"] == "k"
 
 
-async def test_cancelling_a_key_whose_message_has_run_says_so(sites):
+async def test_only_a_cancellation_in_order_says_that_the_message_has_run(sites):
     shop, hub = sites
     uid = await shop.send("job", "k")
     await run_one(shop, hub)
-    assert await shop.cancel(key="k", dst=HUB) == [{"uid": uid, "site": HUB, "outcome": "finished", "detail": HAS_RUN}]
-    assert (await shop.cancel(key="other", dst=HUB))[0]["outcome"] == "unknown"
+    assert await shop.cancel(key="k", dst=HUB) == [{"uid": None, "site": HUB, "outcome": "unknown", "detail": None}]
+    await cancel_in_order(shop)
+    assert await shop.cancel() == [{"uid": uid, "site": HUB, "outcome": "finished", "detail": HAS_RUN}]
 
 
 async def test_cancelling_an_unconfirmed_letter_reaches_its_site(sites):

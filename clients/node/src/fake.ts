@@ -45,7 +45,7 @@ export class FakeClient implements Canceller {
   }
 
   async cancelKey(site: Site, key: string, options: CancelKeyOptions = {}): Promise<CancelResult> {
-    const result = this.#sent.cancel(keyTarget(site, key));
+    const result = this.#sent.cancel(keyTarget(site, key), options.inOrder);
     if (options.inOrder) this.#sent.beginGeneration(site, key);
     return Promise.resolve(result);
   }

@@ -68,10 +68,10 @@ export class SentMessages {
     return this.#waiting.delete(message);
   }
 
-  cancel(target: Target): CancelResult {
+  cancel(target: Target, inOrder = false): CancelResult {
     const uid = "uid" in target ? target.uid : null;
     const message = "uid" in target ? this.#byUid.get(target.uid) : this.#byKey.get(nameOf(target.dst[0], target.key));
-    if (message && !uid && !this.#waiting.has(message)) {
+    if (message && inOrder && !this.#waiting.has(message)) {
       return { uid: message.uid, site: message.site, outcome: "finished", detail: HAS_RUN };
     }
     if (!message || !this.#waiting.has(message)) {

@@ -20,7 +20,7 @@ SITES_MAX = 100
 """Maximum number of sites in the `dst` of one entry."""
 
 HAS_RUN = "the last message with this key has already run"
-"""The `detail` of the outcome `finished`, if a key has no unfinished message and no dead letter."""
+"""The `detail` of the outcome `finished`, if a cancellation in order finds no unfinished message or dead letter."""
 
 CancelOutcome = RemoteOutcome | Literal["finished", "unknown", "sent", "unconfirmed", "invalid", "open"]
 

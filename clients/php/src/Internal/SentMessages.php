@@ -73,7 +73,7 @@ final class SentMessages
     public function cancel(Cancellation $cancellation): CancelResult
     {
         $target = $cancellation->target;
-        $result = $this->remove($target);
+        $result = $this->remove($target, $cancellation->inOrder);
         if ($cancellation->inOrder) {
             $this->beginGeneration("{$target['dst'][0]} {$target['key']}");
         }
@@ -90,12 +90,12 @@ final class SentMessages
         $this->generations[$name] = ($this->generations[$name] ?? 0) + 1;
     }
 
-    private function remove(array $target): CancelResult
+    private function remove(array $target, bool $inOrder): CancelResult
     {
         $uid = $target['uid'] ?? null;
         $site = $uid === null ? (string) $target['dst'][0] : null;
         $message = $uid === null ? ($this->byKey["$site {$target['key']}"] ?? null) : ($this->byUid[$uid] ?? null);
-        if ($message && $uid === null && !isset($this->waiting[$message->uid])) {
+        if ($message && $inOrder && !isset($this->waiting[$message->uid])) {
             return new CancelResult($message->uid, $site, 'finished', self::HAS_RUN);
         }
         if (!$message || !isset($this->waiting[$message->uid])) {

@@ -104,10 +104,8 @@ final class SentMessages {
     String uid = target.optString("uid", null);
     String site = uid == null ? target.getJSONArray("dst").optString(0) : null;
     var message = uid == null ? byKey.get(List.of(site, target.getString("key"))) : byUid.get(uid);
-    if (uid == null && message != null && !waiting.contains(message)) {
-      if (cancellation.options.inOrder) {
-        freeKey(message);
-      }
+    if (cancellation.options.inOrder && message != null && !waiting.contains(message)) {
+      freeKey(message);
       return new CancelResult(message.uid, site, "finished", HAS_RUN);
     }
     if (!waiting.contains(message)) {
