@@ -25,7 +25,7 @@ async def codes(shop):
 
 
 async def cancel_after_reading(shop):
-    await shop.send("old", "visit")
+    await shop.send("old", "visit", supersede=True)
     await shop.redis.delete("ret")
     await shop.cancel(key="visit", dst=[HUB])
 
@@ -36,7 +36,7 @@ async def test_the_list_of_a_cancelled_message_expires(sites, is_delivered, unre
     shop, hub = sites
     shop.unread_age = unread_age
     shop.restart()
-    await shop.send("old", "visit")
+    await shop.send("old", "visit", supersede=True)
     if is_delivered:
         await settle(shop, hub)
     await shop.redis.delete("ret")
@@ -48,7 +48,7 @@ async def test_the_list_of_a_cancelled_message_expires(sites, is_delivered, unre
 @pytest.mark.parametrize("option", ["replace", "supersede"])
 async def test_the_list_of_a_moved_message_expires(sites, option):
     shop, hub = sites
-    await shop.send("old", "visit", not_before=in_seconds(600))
+    await shop.send("old", "visit", supersede=True, not_before=in_seconds(600))
     await settle(shop, hub)
     await shop.send("new", "visit", not_before=in_seconds(900), **{option: True})
     await shop.redis.delete("ret")
@@ -60,9 +60,21 @@ async def test_the_list_of_a_moved_message_expires(sites, option):
     assert await shop.redis.ttl("ret") > 0
 
 
+@pytest.mark.parametrize("is_delivered", [False, True])
+async def test_the_list_of_a_message_without_a_generation_stays(sites, is_delivered):
+    shop, hub = sites
+    await shop.send("old", "visit")
+    if is_delivered:
+        await settle(shop, hub)
+    await shop.redis.delete("ret")
+    await shop.cancel(key="visit", dst=[HUB])
+    assert await codes(shop) == [499]
+    assert await shop.redis.ttl("ret") == -1
+
+
 async def test_the_list_of_a_message_for_several_sites_expires(sites):
     shop, _ = sites
-    await shop.send("old", "visit", dst=[7, 8])
+    await shop.send("old", "visit", supersede=True, dst=[7, 8])
     await shop.redis.delete("ret")
     await shop.cancel(key="visit", dst=[7, 8])
     assert await codes(shop) == [499, 499]
@@ -71,7 +83,7 @@ async def test_the_list_of_a_message_for_several_sites_expires(sites):
 
 async def test_a_list_with_an_earlier_entry_stays(sites):
     shop, _ = sites
-    await shop.send("old", "visit")
+    await shop.send("old", "visit", supersede=True)
     await shop.cancel(key="visit", dst=[HUB])
     assert await codes(shop) == [499, None]
     assert await shop.redis.ttl("ret") == -1
