@@ -1,6 +1,7 @@
 """`rmb-peer queues`: shows every list and stream with its length and the age of its oldest entry."""
 
 import argparse
+import sys
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.amounts import bytes_text
@@ -23,7 +24,7 @@ examples:
   rmb-peer queues --limit 1000 > /dev/null || echo "a queue is long"
 
 service: requests queued for a service, aged from when they were sent. answers: reply lists that programs named in
-`ret`, summed up in one line; --json lists each. The gateway's --unread-age deletes those without a reader.
+`ret`, which a terminal shows as one line. The gateway's --unread-age deletes those without a reader.
 The gateway never trims a list; at 10,000 entries it returns error 429.
 Durable messages (`rmb-peer send`) are listed by the site for which they wait, with the reason. Requests
 that wait for a retry are listed by command, with the time and the last error of the next one. Scheduled
@@ -121,7 +122,8 @@ def _queues(store: "StoreReader", arguments: argparse.Namespace) -> int:
         retries = [queue for queue in queues if isinstance(queue, RetryQueue)]
         scheduled = [queue for queue in queues if isinstance(queue, ScheduledQueue)]
         others = [queue for queue in queues if not isinstance(queue, DurableQueue | RetryQueue | ScheduledQueue)]
-        rows = [(printable(q.name), q.what, str(q.entries), span_text(q.oldest_s)) for q in _summed_up(others)]
+        shown = _summed_up(others) if sys.stdout.isatty() else others
+        rows = [(printable(q.name), q.what, str(q.entries), span_text(q.oldest_s)) for q in shown]
         print_table(("queue", "what", "entries", "oldest"), rows, numbers={2, 3})
         if durable:
             print()

@@ -309,10 +309,15 @@ async def test_purging(redis: Redis, redis_url: str, capsys: pytest.CaptureFixtu
     assert await run(dead.main, "purge", "-r", redis_url) == 2
 
 
-async def test_queues_sums_up_reply_lists(redis: Redis, redis_url: str, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_queues_sums_up_reply_lists_only_on_a_terminal(
+    redis: Redis, redis_url: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     client: Any = redis
     for name in ("ret.1", "ret.2", "ret.2", "ret.3"):
         await client.lpush(name, b"x")
+    assert await run(queues.main, "-r", redis_url) == 0
+    assert {"ret.1", "ret.2", "ret.3"} < {line.partition(" ")[0] for line in capsys.readouterr().out.splitlines()}
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     assert await run(queues.main, "--limit", "2", "-r", redis_url) == 0
     (row,) = [line for line in capsys.readouterr().out.splitlines() if "ret." in line]
     assert " ".join(row.split()).startswith("3 reply lists (longest: ret.2) answers 4")
