@@ -82,7 +82,8 @@ lists and quotas; letters that get none stay.
 retry --all also resends what you have acknowledged, what the receiver has cancelled, and work that may be done. The
 command that `status` offers is narrower. show and list --wide have a message's ending, and the state of its work:
 not run, failed, or may be done. A received message stays if another one has taken its idempotency key.
-A message stays, too, while its cancellation or a superseding message waits for this gateway.
+A message stays, too, while its cancellation or a superseding message waits for this gateway. retry --all also leaves
+the copy of a message that its sender can retry. With --all, neither of these two changes the exit code.
 
 When a site is removed or no longer shared, its unfinished requests become dead letters. retry leaves them, unless you
 add --any-sender. After a restore, retry --all leaves earlier messages, which may have run, unless you add --restored.
@@ -300,27 +301,29 @@ def _show(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 
 def _retry(store: "StoreReader", arguments: argparse.Namespace) -> int:
-    from rmb_peer.commands.bulk.retry import Retry
+    from rmb_peer.commands.bulk.retry import NOT_FAILURES, Retry
     from rmb_peer.inspection.dead_versions import RejectedReplacements
 
     missing: list[str] = []
     stayed = 0
+    has_failed = False
+    is_named = not arguments.all
 
     def on_stay(name: str, reason: str) -> None:
-        nonlocal stayed
+        nonlocal stayed, has_failed
         stayed += 1
+        has_failed |= is_named or reason not in NOT_FAILURES
         if stayed <= COMPLAINTS_MAX:
             complain(PROG, f"{name} was not retried: {printable(reason)}")
 
     retry = Retry(store, arguments.timeout if arguments.all else 0.0, on_stay)
-    is_named = not arguments.all
     replacements = RejectedReplacements(store.letters() if arguments.skip_outdated else (), store.site_names())
     for letter in filterfalse(replacements.outdates, _chosen(store, arguments, missing, "reading")):
         retry.add(letter, any_sender=arguments.any_sender, restored=arguments.restored or is_named, is_named=is_named)
     code = _report(store, arguments, "retried", retry.ids() if arguments.dry_run else retry.run(), len(retry))
     if stayed > COMPLAINTS_MAX:
         complain(PROG, f"{stayed} letters were not retried, and remain dead letters")
-    return EXIT_FAILED if missing or stayed else code
+    return EXIT_FAILED if missing or has_failed else code
 
 
 def _purge(store: "StoreReader", arguments: argparse.Namespace) -> int:

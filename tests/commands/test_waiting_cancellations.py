@@ -37,10 +37,12 @@ def is_held_back(redis, store_of_worker, capsys):
         request = {"dst": [7], "cmd": "remind", "json": 0}
         entry = redis.xadd(keys.DEAD, letter | {"uid": UID, "raw": json.dumps(request | fields)})
         redis.xadd(keys.DEAD, letter | {"raw": json.dumps(request)})
-        code = main(["dead", "retry", "--all", "--redis", store_of_worker])
-        assert [left for left, _ in redis.xrange(keys.DEAD)] == [entry] * code
-        assert (f"{entry.decode()} was not retried: a cancellation" in capsys.readouterr().err) == bool(code)
-        return bool(code)
+        assert main(["dead", "retry", "--all", "--redis", store_of_worker]) == 0
+        has_stayed = f"{entry.decode()} was not retried: a cancellation" in capsys.readouterr().err
+        if has_stayed:
+            assert main(["dead", "retry", entry.decode(), "--redis", store_of_worker]) == 1
+        assert [left for left, _ in redis.xrange(keys.DEAD)] == [entry] * has_stayed
+        return has_stayed
 
     return retry
 

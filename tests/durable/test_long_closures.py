@@ -264,6 +264,6 @@ async def test_retrying_all_letters_at_both_sites_runs_a_late_failure_once(sites
     pass_days(1)
     await hub.local.reports.sweep(time.time() if sweeps_first else 0)
     await hub.transfer(shop)
-    assert await hub.dead("retry", "--all") == []
+    assert await hub.dead("retry", "--all", exit_code=0) == []
     await retry(shop, hub)
     assert (await jobs(hub), await endings(hub)) == (["job"], ["second-copy"])

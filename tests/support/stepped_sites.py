@@ -237,10 +237,11 @@ class Site:
         found = re.findall(rf"([^.`]*)`rmb-peer dead ({action}[^`]*)`", remedy)
         return [(shlex.split(words), "Only if" in sentence) for sentence, words in found]
 
-    async def dead(self, *words):
-        """Run `rmb-peer dead`, and return the ids of the letters that it has retried."""
+    async def dead(self, *words, exit_code=None):
+        """Run `rmb-peer dead`, and return the ids of the letters that it has retried. Check `exit_code`, if given."""
         with redirect_stdout(out := io.StringIO()), redirect_stderr(io.StringIO()):
-            dead.main([*words, "--json", "--redis", self.url])
+            code = dead.main([*words, "--json", "--redis", self.url])
+        assert exit_code in (None, code)
         await self.take_input()
         return json.loads(out.getvalue()).get("retried")
 
