@@ -122,13 +122,8 @@ class Bridges(Company):
             await asyncio.sleep(20)
         yield
 
-    @asynccontextmanager
-    async def shop_loses_power(self):
-        async with self.may_be_off("shop"):
-            await self.shop.server.kill()
-            async with stopped(self.shop_bridge):
-                yield
-                await self.shop.server.restart()
+    def shop_loses_power(self):
+        return self.power_cut(self.bridge_is_dead())
 
     @asynccontextmanager
     async def jobs_drain(self):

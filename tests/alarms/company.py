@@ -113,11 +113,16 @@ class Company:
         return [problem for problem in getattr(self, site).listed() if not is_healthy([problem])]
 
     @asynccontextmanager
-    async def may_be_off(self, site):
-        """Give a site the label that the manual prescribes for one that closes."""
-        [target] = (one for one in self.prometheus.targets if one.labels.get("site") == site)
+    async def power_cut(self, *outages):
+        """Kill the shop's Redis, and enter the `outages` of its programs. It has the label of a site that closes."""
+        [target] = (one for one in self.prometheus.targets if one.labels.get("site") == "shop")
         target.labels["may_be_off"] = "true"
-        yield
+        await self.shop.server.kill()
+        async with AsyncExitStack() as stack:
+            for outage in outages:
+                await stack.enter_async_context(outage)
+            yield
+            await self.shop.server.restart()
         del target.labels["may_be_off"]
 
     @asynccontextmanager

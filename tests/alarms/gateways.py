@@ -175,15 +175,8 @@ class Gateways(Company):
             await asyncio.sleep(20)
         yield
 
-    @asynccontextmanager
-    async def shop_loses_power(self):
-        async with self.may_be_off("shop"):
-            await self.shop.server.kill()
-            await self.shop.kill()
-            async with stopped(*self.workers.values(), self.reader, self.tunnels):
-                yield
-                await self.shop.server.restart()
-                await self.shop.start()
+    def shop_loses_power(self):
+        return self.power_cut(self.gateway_is_dead(), stopped(*self.workers.values(), self.reader, self.tunnels))
 
     @asynccontextmanager
     async def idle_partner_is_down(self):
