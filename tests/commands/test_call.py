@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import io
 import json
 import math
 import os
@@ -9,6 +10,7 @@ import pty
 import select
 import signal
 from collections.abc import Awaitable, Callable
+from contextlib import redirect_stderr
 from pathlib import Path
 from typing import Any
 
@@ -301,6 +303,27 @@ async def test_redis_may_restart_while_the_answer_is_awaited(tmp_path: Path) -> 
         assert (process.returncode, out, err) == (0, b"hi\n", b"")
         await redis.aclose()
         await server.stop()
+
+
+class _Logged(io.TextIOBase):
+    """A stream that takes only text, such as one that writes to a logger."""
+
+    text = ""
+
+    def write(self, text: str) -> int:
+        self.text += text
+        return len(text)
+
+    def getvalue(self) -> str:
+        return self.text
+
+
+@pytest.mark.parametrize("stream", [io.StringIO, _Logged])
+async def test_a_program_may_redirect_standard_error(redis_url: str, redis: Redis, call: Call, stream: Any) -> None:
+    async with scripted_gateway(redis, _error(500, "broken", "7")):
+        with redirect_stderr(stream()) as errors:
+            assert (await call("-r", redis_url, "7", "work")).code == 1
+    assert "error 500: broken" in errors.getvalue()
 
 
 @pytest.mark.slow

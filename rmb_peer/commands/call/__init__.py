@@ -322,7 +322,7 @@ async def _complain(text: str) -> None:
     """Do what `complain` does, without blocking the event loop: standard error may be a full pipe too."""
     from rmb_peer.commands.shared.output_pipe import write_output
 
-    if isinstance(sys.stderr, io.StringIO):  # redirected by a program that calls `main`
+    if not isinstance(sys.stderr, io.TextIOWrapper):  # redirected by a program that calls `main`
         complain(PROG, text)
         return
     await write_output(sys.stderr, _encoded(f"{PROG}: {without_wire_prefix(text)}\n", sys.stderr))
