@@ -126,15 +126,18 @@ class JsonClient:
         except TimeoutError as error:
             raise RegistryUnavailable(f"{self.base} did not answer in time") from error
         except session.failures as error:
-            if (mismatch := mismatch_behind(error)) is not None:
-                raise RegistryUnavailable(str(mismatch)) from mismatch
-            raise RegistryUnavailable(f"{self.base} did not answer: {why_unreachable(error)}") from error
+            cause = mismatch_behind(error) or error
+            raise RegistryUnavailable(self._failure_text(cause)) from cause
         event(_LOG, logging.DEBUG, "registry answered", method=method, path=path, status=response.status)
         heard = HttpResponse.read(response.status, response.headers.items(), answer)
         reply = Reply(response.status, parse_body(answer, self.base), heard)
         if reply.body is None and answer and not heard.by_relay:
             raise RegistryUnavailable(f"a web server answered in place of {self.base}: {heard.text}")
         return reply
+
+    def _failure_text(self, error: BaseException) -> str:
+        """Describe a connection error, with advice for a site."""
+        return str(error) if isinstance(error, PinMismatch) else f"{self.base} did not answer: {why_unreachable(error)}"
 
     async def close(self) -> None:
         """Close the connection pool. Idempotent."""

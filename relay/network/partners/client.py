@@ -11,6 +11,7 @@ from relay.directory.partner_addresses import PartnerAddress, PartnerAddresses
 from relay.federation.address_policy import AddressForbidden
 from relay.federation.resolver import CheckedResolver
 from relay.federation.web_proxy import RelayConnector
+from relay.network.connection_errors import why_relay_is_unreachable
 from relay.network.partners.extract import PAGE_BYTES_MAX, PARTNERS_PATH
 from rmb_peer.protocol.directory.partner_facts import PARTNERS_MAX, PartnerRelay
 from rmb_peer.protocol.signatures import Signer
@@ -21,8 +22,7 @@ from rmb_peer.registry.read_limits import PageBudget, parse_body, read_body
 from rmb_peer.registry.session import new_socket
 from rmb_peer.registry.urls import http_of_relay, parse_registry_url
 from rmb_peer.runtime.display.error_text import without_wire_prefix
-from rmb_peer.runtime.network.failures import RELAY_ADVICE, why_unreachable
-from rmb_peer.runtime.network.relay_trust import mismatch_behind, pinned_context
+from rmb_peer.runtime.network.relay_trust import pinned_context
 
 _address_of = lru_cache(maxsize=4 * PARTNERS_MAX)(PartnerAddress)
 """Keeps each relay's TLS context, because connections are pooled by context."""
@@ -91,10 +91,7 @@ class PartnerClient:
         except TimeoutError:
             raise RegistryUnavailable(f"{relay.name} did not respond in time") from None
         except (aiohttp.ClientError, OSError, UnicodeError) as error:
-            reason = (
-                "its TLS key is not the pinned one" if mismatch_behind(error) else why_unreachable(error, RELAY_ADVICE)
-            )
-            raise RegistryUnavailable(f"{relay.name} cannot be reached: {reason}") from None
+            raise RegistryUnavailable(f"{relay.name} cannot be reached: {why_relay_is_unreachable(error)}") from None
         return Reply(response.status, parse_body(received, relay.name)), len(received)
 
     def _session(self, is_private: bool) -> aiohttp.ClientSession:

@@ -8,6 +8,7 @@ from http import HTTPStatus
 from typing import Any
 
 from relay.federation.identity import RelayIdentity
+from relay.network.connection_errors import why_relay_is_unreachable
 from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.signatures import KeyType
@@ -54,6 +55,9 @@ class PeerClient(JsonClient):
         if reply.status == HTTPStatus.UNAUTHORIZED and "set the clock" in (reply.error or ""):
             return replace(reply, body={"error": f"its clock and this relay's differ, so {reply.error}"})
         return reply
+
+    def _failure_text(self, error: BaseException) -> str:
+        return f"{self.base} did not answer: {why_relay_is_unreachable(error)}"
 
     async def aclose(self) -> None:
         """Close the client, for `contextlib.aclosing`."""

@@ -28,7 +28,7 @@ def unexpected(error: Exception) -> str:
 
 _SITE_ADVICE = "set relay-pin, or ca-file for a private CA. `rmb-peer join INVITATION` sets the pin"
 
-RELAY_ADVICE = "for a private CA, name its certificate file in SSL_CERT_FILE, for this command and the running relay"
+RELAY_ADVICE = "set SSL_CERT_FILE to its CA's certificate file, for the relay and its commands"
 """What a relay's operator can do about an unknown CA."""
 
 
@@ -43,10 +43,9 @@ def why_unreachable(error: BaseException, advice: str = _SITE_ADVICE) -> str:
     if isinstance(cause, ssl.SSLCertVerificationError) and (wrong := _VALIDITY_ERRORS.get(cause.verify_code)):
         now = datetime.fromtimestamp(time.time(), UTC)
         return f"its certificate {wrong}, or this machine has a wrong clock: it says {now:%Y-%m-%d %H:%M} UTC"
-    text = _TLS_CONTEXT.sub("", str(error))
     if isinstance(cause, ssl.SSLCertVerificationError) and cause.verify_code in _UNKNOWN_AUTHORITY:
-        return f"{text}; {advice}"
-    return _system_reason(error) or text or type(error).__name__
+        return f"{cause.reason}: {cause.verify_message}; {advice}"  # short, because a status shortens long errors
+    return _system_reason(error) or _TLS_CONTEXT.sub("", str(error)) or type(error).__name__
 
 
 def _system_reason(error: BaseException) -> str | None:
