@@ -210,8 +210,8 @@ class Limits:
         authors: publishers tracked for duplicates and gaps; the least recently active one is evicted.
         ahead: sequence numbers that may be received beyond a gap, per publisher.
         content_ids: payload hashes kept for deduplication, in the iroh-gossip protocol.
-        payloads: payloads of other publishers that are cached for peers. As many of our own are cached besides.
-        payload_bytes: total size of each of these two groups.
+        payloads: payloads cached for other peers, in each partition of a `PayloadCache`.
+        payload_bytes: total size of those payloads.
         missing: ids announced and not yet received.
         announcers: announcing peers remembered for each missing id.
         unannounced: queued announcements per neighbor.
