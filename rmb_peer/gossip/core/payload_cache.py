@@ -62,8 +62,10 @@ class PayloadCache:
 
     def add(self, stamp: Stamp, message: Gossip, now_s: float) -> None:
         """Cache a message, and evict the oldest ones of its partition if that is now too full."""
-        self.entries[stamp] = CachedPayload(message, now_s + self._ttl_s)
         partition = self._partition(stamp.author)
+        if self.entries.pop(stamp, None):  # it was resent after we had stopped tracking its publisher
+            partition.remove(stamp)
+        self.entries[stamp] = CachedPayload(message, now_s + self._ttl_s)
         partition.add(stamp, len(message.content))
         while oldest := partition.to_evict():
             self._remove(oldest)

@@ -93,3 +93,13 @@ def test_payloads_end_with_their_time() -> None:
     assert memory.held(Stamp(9, 1, 3)) is not None
     assert memory.state_of((9, 1)) == Held(9, 1, 3, 3)
     assert [message.id for message in memory.latest(5)] == [Stamp(9, 1, 3)]
+
+
+def test_a_message_that_is_cached_again_takes_its_space_once():
+    """A neighbor can resend the cached message of a publisher that is no longer tracked."""
+    memory = AuthorMemory(0, Limits(authors=1, payload_bytes=10), 60.0)
+    for author in (1, 2) * 5:
+        message = Gossip(Stamp(author, 1, 1), b"12345", 0)
+        assert not memory.seen(message.id)
+        memory.remember(message, 0.0)
+    assert list(memory.kept) == [Stamp(1, 1, 1), Stamp(2, 1, 1)]
