@@ -142,7 +142,7 @@ class GapNotices:
             await self._push(topic, watch.owed)
             owed = dict(watch.owed)
             for loss in watch.doubts:  # a restart ends the wait
-                self._owe(topic, loss, owed)
+                self._add_notices(topic, loss, owed)
             missed = [
                 (author, *push[:5], "", *push[6:])
                 for subscriber in topic.subscribers.values()
@@ -176,7 +176,7 @@ class GapNotices:
             if is_measured or abs(self._wall_clock() - since_s) >= DOUBT_S:
                 del doubts[loss]
                 if not is_measured or self._lags.lag_s(loss.author):
-                    self._owe(topic, loss)
+                    self._owe_for_start(topic, loss)
 
     def _review(self, topic: JoinedTopic) -> None:
         watch = self._watch(topic)
@@ -185,28 +185,41 @@ class GapNotices:
             for name, subscriber in topic.subscribers.items():
                 if abs(now_s - subscriber.since_s) > KEPT_S:
                     watch.owed[name] = _AWAY
-                    topic.has_unknown_losses = True
+                    topic.uncounted.add_uncountable()
         if watch.hint != (hint := topic.id[:HINT_BYTES].hex()):
             watch.hint = hint
             watch.owed |= dict.fromkeys(topic.subscribers, _MOVED)
-            topic.has_unknown_losses = True
+            topic.uncounted.add_uncountable()
         watch.had_contact = True
         watch.contact_s = now_s - now_s % CONTACT_STEP_S
         for loss in watch.ledger.settle(partial(self._lacks, topic.id)):
             topic.give_up(loss.author)
             self._owe(topic, loss)
 
-    def _owe(self, topic: JoinedTopic, loss: Loss, owed: dict[str, str] | None = None) -> None:
+    def _owe(self, topic: JoinedTopic, loss: Loss) -> None:
+        """Queue the notices of a loss that follows the publisher's last delivered message, if it has one."""
+        if self._add_notices(topic, loss, self._watch(topic).owed):
+            topic.note_loss(loss.author)
+
+    def _owe_for_start(self, topic: JoinedTopic, loss: Loss) -> None:
+        """Queue the notices of a loss at the start of a publisher's messages, which no later number reveals."""
+        if self._add_notices(topic, loss, self._watch(topic).owed):
+            topic.uncounted.add_uncountable()
+
+    def _add_notices(self, topic: JoinedTopic, loss: Loss, owed: dict[str, str]) -> bool:
+        """Add a notice to `owed` for each list that a loss concerns, and return whether there is such a list."""
         if self._ignores(loss.author) or not self._membership.closed.lists(topic.id, loss.author):
-            return
-        owed = self._watch(topic).owed if owed is None else owed
+            return False
+        concerned = [
+            name
+            for name, subscriber in topic.subscribers.items()
+            if subscriber.accepts(loss.author) and loss.after_s <= subscriber.since_s < loss.before_s
+        ]
         text = f"messages of twin {loss.author} may be missing"
-        for name, subscriber in topic.subscribers.items():
-            is_concerned = subscriber.accepts(loss.author) and loss.after_s <= subscriber.since_s < loss.before_s
-            if is_concerned and owed is self._watch(topic).owed:
-                topic.note_loss(loss.author)
-            if is_concerned and owed.setdefault(name, text) not in (text, _AWAY, _MOVED):
+        for name in concerned:
+            if owed.setdefault(name, text) not in (text, _AWAY, _MOVED):
                 owed[name] = "messages of several sites may be missing"
+        return bool(concerned)
 
     async def _push(self, topic: JoinedTopic, owed: dict[str, str]) -> None:
         for name in list(owed):

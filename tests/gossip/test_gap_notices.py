@@ -254,6 +254,38 @@ async def test_a_lost_end_is_uncounted_until_the_next_message_of_its_epoch(site,
     assert (site.topic.counts["missed"], site.topic.is_missed_exact) == (is_same_epoch, is_same_epoch)
 
 
+async def test_a_lost_middle_is_counted_although_a_young_subscription_gets_no_numbers(site):
+    there = Recipients()
+    async with asyncio.TaskGroup() as tasks:
+        buffer = arrivals.Arrivals(there, there.give, tasks)
+        site.deliver(1, 1)
+        buffer.came(site.topic, AUTHOR, arrival(1))
+        site.subscriber.since_s = site.now_s + 1
+        await site.run()
+        site.deliver(1, 5)
+        buffer.came(site.topic, AUTHOR, arrival(5))
+        await there.until(1, 5)
+    assert await site.run() == 1
+    assert site.topic.counts["missed"] == 3
+    assert site.topic.is_missed_exact
+
+
+@pytest.mark.parametrize("is_given_up", [False, True])
+async def test_a_later_message_does_not_count_the_losses_before_an_authors_first(site, is_given_up):
+    there = Recipients()
+    await site.start()
+    async with asyncio.TaskGroup() as tasks:
+        buffer = arrivals.Arrivals(there, there.give, tasks)
+        site.deliver_history()
+        buffer.came(site.topic, AUTHOR, arrival(1))
+        if is_given_up:
+            site.topic.give_up(AUTHOR)
+        assert await site.run() == 1
+        buffer.came(site.topic, AUTHOR, arrival(2))
+        await there.until(1, 2)
+    assert not site.topic.is_missed_exact
+
+
 async def test_the_losses_of_an_unknown_author_stay_uncounted(site):
     await site.run(11)
     site.claim(1, 1)
