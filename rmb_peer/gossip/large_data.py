@@ -24,7 +24,7 @@ from rmb_peer.gossip.core.tickets import SEAL_BYTES
 from rmb_peer.gossip.membership import JoinedTopic
 from rmb_peer.gossip.outage import RENEW_S
 from rmb_peer.gossip.pieces import REQUEST, Pieces
-from rmb_peer.gossip.quota import Quota
+from rmb_peer.gossip.quota import CacheQuota
 from rmb_peer.protocol.compression import compress
 from rmb_peer.protocol.errors import InvalidPayloadData, RmbError
 from rmb_peer.protocol.names import TOPIC_DATA_COMMAND
@@ -40,8 +40,8 @@ KEPT_BYTES_MAX = 64 * 1024 * 1024
 KEPT_S = 600
 """Size in bytes and TTL in seconds of the cache for payloads that are too large for a gossip message.
 
-Public topics and access-restricted topics each get a pool of this size for our own payloads, and another for those of
-other publishers. The TTL equals the retention time of messages.
+Public topics and access-restricted topics each get two pools of this size: see `CacheQuota`. The TTL equals the retention
+time of messages.
 """
 
 ANSWER_S = 20.0
@@ -117,8 +117,7 @@ class LargeData:
         self._kept: dict[bytes, dict[TopicId, _CacheEntry]] = {}
         self._by_author: dict[tuple[TopicId, PeerId], dict[bytes, None]] = {}
         """Hashes of the cached data by topic and publisher, oldest first."""
-        self._quota = Quota(KEPT_BYTES_MAX, is_closed)
-        self._own_quota = Quota(KEPT_BYTES_MAX, is_closed)
+        self._quota = CacheQuota(KEPT_BYTES_MAX, is_closed)
         self._fetching: dict[bytes, dict[TopicId, asyncio.Event]] = {}
         self._waiting: Counter[PeerId] = Counter()
         endpoint.on_request(COMMAND, self._on_request)
@@ -133,9 +132,8 @@ class LargeData:
             self._forget(key, topic)
         self._kept.setdefault(key, {})[topic] = _CacheEntry(data, author, time.monotonic() + KEPT_S)
         self._by_author.setdefault((topic, author), {})[key] = None
-        quota = self._quota_of(author)
-        quota.add(topic, author, len(data))
-        while largest := quota.to_evict():
+        self._quota.add(topic, author, len(data))
+        while largest := self._quota.to_evict():
             self._forget(next(iter(self._by_author[largest])), largest[0])
         return Reference(key, len(data))
 
@@ -310,12 +308,9 @@ class LargeData:
     def _readable(self, table: dict[bytes, dict[TopicId, V]], key: bytes, peer: PeerId) -> V | None:
         return next((value for topic, value in table.get(key, {}).items() if self._may_read(topic, peer)), None)
 
-    def _quota_of(self, author: PeerId) -> Quota[TopicId]:
-        return self._quota if author else self._own_quota
-
     def _forget(self, key: bytes, topic: TopicId) -> None:
         data, author, _ = self._kept[key][topic]
-        self._quota_of(author).remove(topic, author, len(data))
+        self._quota.remove(topic, author, len(data))
         _remove(self._kept, key, topic)
         _remove(self._by_author, (topic, author), key)
         if key not in self._kept:

@@ -102,3 +102,29 @@ class Quota(Generic[Key]):
             del usage.authors[author]
             if not usage.authors:
                 del self._topics[topic]
+
+
+class CacheQuota(Generic[Key]):
+    """The memory accounting of a cache in which received messages cannot evict those that this gateway has published.
+
+    Each of the two kinds has a `Quota` of `bytes_max`. The publisher 0 stands for this gateway.
+    """
+
+    def __init__(self, bytes_max: int, is_closed: Callable[[Key], bool]) -> None:
+        self._published = Quota(bytes_max, is_closed)
+        self._received = Quota(bytes_max, is_closed)
+
+    def add(self, topic: Key, author: PeerId, payload_bytes: int) -> None:
+        """Charge a message that enters the cache."""
+        self._account(author).add(topic, author, payload_bytes)
+
+    def remove(self, topic: Key, author: PeerId, payload_bytes: int) -> None:
+        """Release the space of a message that leaves the cache."""
+        self._account(author).remove(topic, author, payload_bytes)
+
+    def to_evict(self) -> tuple[Key, PeerId] | None:
+        """Return the topic and publisher to evict from, or None if both kinds are within their limits."""
+        return self._published.to_evict() or self._received.to_evict()
+
+    def _account(self, author: PeerId) -> Quota[Key]:
+        return self._published if author == 0 else self._received

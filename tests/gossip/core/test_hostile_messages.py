@@ -46,8 +46,8 @@ def assert_bounded(node):
     if not node.profile.iroh_wire:
         assert len(topic.memory.logs) <= limits.authors
         assert len(topic.repair._gaps) <= limits.authors
-        others = [kept for stamp, kept in topic.memory.kept.items() if stamp.author != node.me]
-        assert sum(len(kept.message.content) for kept in others) <= limits.payload_bytes
+        sizes = [len(cached.message.content) for key, cached in topic.memory.kept.items() if key.author != node.me]
+        assert sum(sizes) <= limits.payload_bytes
         waiting = [event for events in topic._ordering._waiting.values() for event in events.values()]
         assert sum(len(event.payload) for event in waiting) <= limits.held_back_bytes
 
