@@ -26,13 +26,13 @@ class BacklogRetention:
     def observe(self, body: Body, now_s: float) -> None:
         """Renew the messages after the positions that a member's `Digest` or `Fetch` reveals. Ignore other types."""
         if type(body) is Digest:
-            for held in body.entries:
-                if held.author == self._me:
-                    self._renew_after(held.incarnation, held.upto, now_s)
+            for author, incarnation, _, upto in body.entries:
+                if author == self._me:
+                    self._renew_after(incarnation, upto, now_s)
         elif type(body) is Fetch:
-            for wanted in body.ranges:
-                if wanted.author == self._me:
-                    self._renew_after(wanted.incarnation, wanted.first - 1, now_s)
+            for author, incarnation, first, _ in body.ranges:
+                if author == self._me:
+                    self._renew_after(incarnation, first - 1, now_s)
 
     def is_needed(self, now_s: float) -> bool:
         """Return whether the latest renewal still lasts. Leaving the topic would discard the renewed messages."""
