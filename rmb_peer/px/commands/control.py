@@ -7,7 +7,7 @@ import sys
 import time
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
 from operator import itemgetter
 from secrets import token_hex
 from typing import Any
@@ -36,8 +36,8 @@ class NoAnswer(Exception):
     """The member is not running, has stopped, or does not respond."""
 
 
-class _MemberStopped(NoAnswer):
-    """The member has closed the connection."""
+class _ConnectionLost(NoAnswer):
+    """Unlike a timeout, this can be a restart, after which a new connection works."""
 
 
 class ControlConnection:
@@ -49,12 +49,7 @@ class ControlConnection:
         Raises:
             NoAnswer: the member is not running.
         """
-        self._settings = settings
-        self._timeout_s = timeout_s
-        self._connect()
-
-    def _connect(self) -> None:
-        settings = self._settings
+        self._name = settings.name
         self.socket = socket.socket(socket.AF_UNIX)
         try:
             with socket_address(settings.socket) as address:
@@ -65,23 +60,8 @@ class ControlConnection:
                 f"the member {settings.name} is not running here ({settings.socket}: {error.strerror or error}); "
                 f"start it with `px {settings.file}`"
             ) from None
-        self.socket.settimeout(self._timeout_s)
+        self.socket.settimeout(timeout_s)
         self.answers = self.socket.makefile("rb")
-
-    def reconnect(self, deadline_s: float) -> bool:
-        """Wait until the monotonic time `deadline_s` for the member to run again, and return whether it does.
-
-        Raises:
-            ValueError: the member was removed.
-        """
-        while time.monotonic() < deadline_s:
-            self.__exit__()
-            time.sleep(ASK_S)
-            with suppress(NoAnswer):
-                self._connect()
-                _status_unless_removed(self)
-                return True
-        return False
 
     def __enter__(self) -> "ControlConnection":
         return self
@@ -101,9 +81,9 @@ class ControlConnection:
             self.socket.sendall(b"".join(map(json_line, questions)))
             answers: list[dict[str, Any]] = [orjson.loads(self.answers.readline()) for _ in questions]
         except TimeoutError:
-            raise NoAnswer(f"the member {self._settings.name} does not respond") from None
+            raise NoAnswer(f"the member {self._name} does not respond") from None
         except (OSError, orjson.JSONDecodeError):
-            raise _MemberStopped(f"the member {self._settings.name} has stopped") from None
+            raise _ConnectionLost(f"the member {self._name} has stopped") from None
         for answer in answers:
             if "error" in answer:
                 raise ValueError(answer["error"])
@@ -141,8 +121,8 @@ def send(settings: Settings, portions: Iterable[list[bytes]], timeout_s: float |
     client = token_hex(16)
     seq = 1
     count = 0
-    with ControlConnection(settings, timeout_s) as talk:
-        if not _status_unless_removed(talk)["majority"]:
+    with closing(_Appender(settings, timeout_s)) as appender:
+        if not appender.has_majority():
             print("px: waiting for a majority; `px status` lists the missing members", file=sys.stderr)
         for lines in portions:
             fitting = []
@@ -157,36 +137,71 @@ def send(settings: Settings, portions: Iterable[list[bytes]], timeout_s: float |
                         file=sys.stderr,
                     )
             for begin in range(0, len(fitting), OPEN_MAX):
-                print(*_numbers(talk, fitting[begin : begin + OPEN_MAX], timeout_s), sep="\n", flush=True)
+                print(*appender.append(fitting[begin : begin + OPEN_MAX]), sep="\n", flush=True)
     return int(seq <= count)
 
 
-def _numbers(talk: ControlConnection, messages: list[dict[str, Any]], timeout_s: float | None) -> list[int]:
-    """Send `messages` to the px member over `talk`, retrying until all are committed, and return their positions in the
-    log.
+class _Appender:
+    """Appends messages to the log through one member, and opens a new connection after each restart of that member."""
 
-    The cluster deduplicates the retries, also across a restart of the member.
-    """
-    unknown = "lines without a number may or may not be committed"
-    ends_s = time.monotonic() + (timeout_s or math.inf)
-    while time.monotonic() < ends_s:
-        try:
-            answers = talk.ask_all(messages)
-        except NoAnswer as error:
-            if time.monotonic() >= ends_s:
-                break
-            if isinstance(error, _MemberStopped):
-                print(f"px: {error}; waiting for it to start again", file=sys.stderr)
-                if talk.reconnect(ends_s if timeout_s else time.monotonic() + TIMEOUT_S):
-                    continue
-            raise NoAnswer(f"{error}: {unknown}; `px tail` shows them") from None
-        if all("number" in answer for answer in answers):
-            return sorted(answer["number"] or 0 for answer in answers)
-        if any(answer.get("expected", messages[0]["seq"]) < messages[0]["seq"] for answer in answers):
-            raise NoAnswer("the cluster has evicted this client's session; resubmit the lines that got no number")
-        time.sleep(ASK_S)
-    advice = "once there is a majority, check `px tail` before you send them again"
-    raise NoAnswer(f"no commit within {timeout_s} s: {unknown} later; {advice}")
+    def __init__(self, settings: Settings, timeout_s: float | None) -> None:
+        """`timeout_s` limits each `append`. Without it, only the wait for a restart is limited."""
+        self._settings = settings
+        self._timeout_s = timeout_s
+        self._talk = ControlConnection(settings, timeout_s)
+
+    def close(self) -> None:
+        """Close the current connection."""
+        self._talk.__exit__()
+
+    def has_majority(self) -> bool:
+        """Return whether the member reaches a majority. Raise `ValueError` if it was removed."""
+        return bool(_status_unless_removed(self._talk)["majority"])
+
+    def append(self, messages: list[dict[str, Any]]) -> list[int]:
+        """Repeat `messages` until all are committed, and return their numbers. The cluster deduplicates the repeats."""
+        unknown = "lines without a number may or may not be committed"
+        ends_s = time.monotonic() + (self._timeout_s or math.inf)
+        while time.monotonic() < ends_s:
+            try:
+                answers = self._submit(messages, ends_s)
+            except NoAnswer as error:
+                if time.monotonic() >= ends_s and not isinstance(error, _ConnectionLost):
+                    break
+                raise NoAnswer(f"{error}: {unknown}; `px tail` shows them") from None
+            if all("number" in answer for answer in answers):
+                return sorted(answer["number"] or 0 for answer in answers)
+            if any(answer.get("expected", messages[0]["seq"]) < messages[0]["seq"] for answer in answers):
+                raise NoAnswer("the cluster has evicted this client's session; resubmit the lines that got no number")
+            time.sleep(ASK_S)
+        advice = "once there is a majority, check `px tail` before you send them again"
+        raise NoAnswer(f"no commit within {self._timeout_s} s: {unknown} later; {advice}")
+
+    def _submit(self, messages: list[dict[str, Any]], ends_s: float) -> list[dict[str, Any]]:
+        """Return the member's responses. If it stops first, submit the messages to its next run."""
+        while True:
+            try:
+                return self._talk.ask_all(messages)
+            except _ConnectionLost as loss:
+                print(f"px: {loss}; waiting for it to start again", file=sys.stderr)
+                patience_s = ends_s - time.monotonic() if self._timeout_s else TIMEOUT_S
+                successor = self._next_run(patience_s)
+                if successor is None:
+                    raise
+                self.close()
+                self._talk = successor
+
+    def _next_run(self, patience_s: float) -> ControlConnection | None:
+        """Return a connection on which the member responds, or None if it is still down after `patience_s`."""
+        began_s = time.monotonic()
+        while time.monotonic() - began_s < patience_s:
+            time.sleep(ASK_S)
+            with suppress(NoAnswer), ExitStack() as on_failure:
+                candidate = on_failure.enter_context(ControlConnection(self._settings, self._timeout_s))
+                _status_unless_removed(candidate)
+                on_failure.pop_all()
+                return candidate
+        return None
 
 
 def tail(settings: Settings, first: int) -> int:
