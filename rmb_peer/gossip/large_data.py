@@ -40,8 +40,8 @@ KEPT_BYTES_MAX = 64 * 1024 * 1024
 KEPT_S = 600
 """Size in bytes and TTL in seconds of the cache for payloads that are too large for a gossip message.
 
-Public topics and access-restricted topics each get two pools of this size: see `CacheQuota`. The TTL equals the retention
-time of messages.
+Public topics and access-restricted topics each get two pools of this size: see `CacheQuota`. The TTL equals the
+retention time of messages.
 """
 
 ANSWER_S = 20.0
