@@ -16,6 +16,7 @@ from rmb_peer.gossip.core.tickets import HINT_BYTES
 from rmb_peer.gossip.gap_ledger import GapLedger, Loss, Mark
 from rmb_peer.gossip.membership import KEPT_S, JoinedTopic, JoinedTopics
 from rmb_peer.gossip.store import Push, TopicStore
+from rmb_peer.gossip.subscribers import first_due
 from rmb_peer.queues.base import Delivery, DeliveryResult, LocalQueues
 from rmb_peer.queues.codec.topic_messages import SubscriptionInterrupted, complete, topic_message
 from rmb_peer.runtime.logs import event, get_logger
@@ -108,8 +109,12 @@ class GapNotices:
             if replayed and stamp.author not in ledger.marks and not self._lags.knows(stamp.author):
                 # A slow clock can make it pass for history.
                 self._watch(topic).doubts[Loss(stamp.author, sent_s, ledger.away_s)] = now_s
+            mark = ledger.marks.get(stamp.author, Mark())
             loss = ledger.delivered(stamp, sent_s, now_s)
+            if not mark.given_s and (stamp.incarnation, stamp.number) > mark.batch:
+                _count_lost_start(topic, stamp.author, first)
             if loss and first.number > 1:
+                _note_unmeasured_jump(topic, stamp.author, first, mark)
                 self._owe(topic, loss._replace(after_s=max(loss.after_s, first.local_s(first.epoch, now_s))))
 
     def not_found(self, topic: JoinedTopic, author: PeerId, arrival: ReceivedPublication) -> None:
@@ -232,3 +237,18 @@ class GapNotices:
                 event(_LOG, logging.WARNING, "told a subscriber of a gap", topic=topic.name, list=name, reason=text)
             else:
                 owed.setdefault(name, text)
+
+
+def _count_lost_start(topic: JoinedTopic, author: PeerId, first: Publication) -> None:
+    """Count the messages that a list was due before `first`, the first one to arrive from its publisher."""
+    due = [first_due(one, author, first) for one in topic.subscribers.values() if one.accepts(author)]
+    topic.counts["missed"] += first.number - min([first.number, *filter(None, due)])
+
+
+def _note_unmeasured_jump(topic: JoinedTopic, author: PeerId, first: Publication, mark: Mark) -> None:
+    """Note a gap before `first` that a list can measure by its last number, while the topic has none to compare."""
+    position = topic.positions.get(author)
+    if position is not None and position.epoch == first.epoch:
+        return
+    if any(one.accepts(author) and one.since_s < mark.given_s for one in topic.subscribers.values()):
+        topic.uncounted.add_uncountable()

@@ -290,11 +290,11 @@ def _push(subscriber: Subscriber, author: PeerId, publication: Publication, kind
     name, topic = subscriber.key
     epoch, number, sent_at_ms, _, _, _, run, run_first = publication
     last = subscriber.given.get(author)
-    since = last.since if last else _first_due(subscriber, author, publication) if kind == "m" else 0
+    since = last.since if last else first_due(subscriber, author, publication) if kind == "m" else 0
     return Push(name, f"{author} {topic}", epoch, number, kind, value, run, run_first, sent_at_ms, since)
 
 
-def _first_due(subscriber: Subscriber, author: PeerId, publication: Publication) -> int:
+def first_due(subscriber: Subscriber, author: PeerId, publication: Publication) -> int:
     """Return the publisher's lowest number that is known to be younger than the subscription, or 0."""
     if subscriber.held is not None:  # requested history starts anywhere
         return 0

@@ -296,3 +296,27 @@ async def test_the_losses_of_an_unknown_author_stay_uncounted(site):
 async def test_the_losses_of_a_long_absence_stay_uncounted(site):
     assert await site.start(after_s=1000) == 1
     assert not site.topic.is_missed_exact
+
+
+@pytest.mark.parametrize("is_given_up", [False, True])
+@pytest.mark.parametrize(("began_after_s", "missed"), [(1, 49), (-1, 0)], ids=["young author", "old author"])
+async def test_a_lost_start_is_counted_if_the_subscription_is_older(site, is_given_up, began_after_s, missed):
+    if is_given_up:
+        site.claim(1, 2)
+        await site.run()
+    first = site.publication()._replace(epoch=int(site.subscriber.since_s + began_after_s) * 1000)
+    site.gaps.delivered(site.topic, Stamp(AUTHOR, 1, 3), first, replayed=True)
+    site.gaps.delivered(site.topic, Stamp(AUTHOR, 1, 4), first._replace(number=51), replayed=True)
+    assert site.topic.counts["missed"] == missed
+    assert site.topic.is_missed_exact
+
+
+@pytest.mark.parametrize(("batch", "is_exact"), [(2, True), (9, False)])
+async def test_a_gap_across_a_restart_is_uncounted_without_a_stored_position(site, batch, is_exact):
+    first = site.publication()._replace(epoch=int(site.subscriber.since_s + 1) * 1000, number=1)
+    site.gaps.delivered(site.topic, Stamp(AUTHOR, 1, 1), first, replayed=False)
+    await site.run()
+    await site.start()
+    site.gaps.delivered(site.topic, Stamp(AUTHOR, 1, batch), first._replace(number=batch), replayed=True)
+    assert site.topic.counts["missed"] == 0
+    assert site.topic.is_missed_exact == is_exact
