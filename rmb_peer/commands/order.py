@@ -25,7 +25,7 @@ from rmb_peer.commands.shared.command_line import (
     redis_unreachable,
 )
 from rmb_peer.commands.shared.input_pipe import read_available
-from rmb_peer.commands.shared.output_pipe import until_output_is_read
+from rmb_peer.commands.shared.output_pipe import until_output_is_read, write_output
 from rmb_peer.commands.shared.payload_text import json_field, one_line, printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
 from rmb_peer.runtime.configuration.quantities import read_whole_duration
@@ -177,7 +177,7 @@ async def _peek(order: "Order", arguments: argparse.Namespace) -> int:
         entries = await (order.peek(arguments.count) if arguments.count else order.peek())
     for entry in entries:
         if not isinstance(entry, Exception):
-            _show(entry, arguments)
+            await write_output(sys.stdout, _shown(entry, arguments))
         elif arguments.skip_gaps:
             complain(PROG, printable(entry.text))
         else:
@@ -195,7 +195,7 @@ async def _listen(order: "Order", arguments: argparse.Namespace) -> int:
         while True:
             try:
                 async for message in order:
-                    _show(message, arguments)
+                    await write_output(sys.stdout, _shown(message, arguments))
                     if arguments.count is None:  # otherwise the caller may read only after the exit
                         await until_output_is_read()
                     count += 1
@@ -205,11 +205,6 @@ async def _listen(order: "Order", arguments: argparse.Namespace) -> int:
                 if not arguments.skip_gaps:
                     raise
                 complain(PROG, printable(error.text))
-
-
-def _show(message: "OrderedMessage", arguments: argparse.Namespace) -> None:
-    sys.stdout.buffer.write(_shown(message, arguments))
-    sys.stdout.buffer.flush()
 
 
 def _shown(message: "OrderedMessage", arguments: argparse.Namespace) -> bytes:

@@ -2,7 +2,9 @@
 
 import asyncio
 import json
+import os
 import re
+import signal
 import sys
 import time
 from pathlib import Path
@@ -15,7 +17,7 @@ from rmb_peer.commands import topic
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.topic_messages import NewPublication, write_publication
 from rmb_peer.sdk import Client, GatewayError
-from tests.support.processes import background, run_here
+from tests.support.processes import background, run_here, start_peer
 from tests.support.programs import Network, payload
 from tests.support.shared_network import shared_network, tidy_network
 from tests.support.topics import HTTP, LIST, counted, heard, joined, lists_for, publish, subscribe, until_counted
@@ -189,6 +191,23 @@ async def test_the_sdk(net: Network) -> None:
     async with asyncio.timeout(PATIENCE_S):
         while await lists_for(a, "sdk") or [name async for name in a.redis.scan_iter("rmb-call.*")]:
             await asyncio.sleep(0.05)
+
+
+async def test_ctrl_c_ends_a_listener_whose_pipe_is_full(net: Network) -> None:
+    a = net.sites[0]
+    ours, theirs = os.pipe()
+    with os.fdopen(ours, "rb"), os.fdopen(theirs, "wb"):
+        os.set_blocking(theirs, False)
+        os.write(theirs, bytes(2**21))
+        os.set_blocking(theirs, True)
+        process = await start_peer("topic", "listen", "paused", "--redis", a.store.url, stdout=theirs)
+        async with background(process), asyncio.timeout(PATIENCE_S):
+            await until(lambda: lists_for(a, "paused"))
+            await publish(a, "paused", "line")
+            threads = Path(f"/proc/{process.pid}/task")
+            await until(lambda: any("pipe_write" in path.read_text() for path in threads.glob("*/wchan")))
+            process.send_signal(signal.SIGINT)
+            assert await process.wait() == 130
 
 
 async def test_the_command(net: Network) -> None:

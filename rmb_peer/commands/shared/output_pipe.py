@@ -19,12 +19,16 @@ _POLL_S_MAX = 0.05
 
 
 async def write_output(output: TextIO, data: bytes) -> None:
-    """Write `data` to standard output or standard error, as `write_in_thread` does."""
+    """Write `data` to standard output or standard error. A write that could block is left to `write_in_thread`."""
     output.flush()
     try:
         descriptor = output.fileno()
     except OSError:  # replaced by an object in memory
         output.buffer.write(data)
+        return
+    _, writable, _ = select.select([], [descriptor], [], 0)
+    if writable and len(data) <= select.PIPE_BUF:
+        write_whole(descriptor, data)
     else:
         await write_in_thread(descriptor, data)
 

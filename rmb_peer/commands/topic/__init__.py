@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import io
 import os
 import sys
 from collections.abc import AsyncIterator, Sequence
@@ -21,6 +22,7 @@ from rmb_peer.commands.shared.command_line import (
     redis_unreachable,
 )
 from rmb_peer.commands.shared.input_pipe import READ_BYTES, read_available
+from rmb_peer.commands.shared.output_pipe import write_output
 from rmb_peer.commands.shared.payload_text import json_field, one_line, printable
 from rmb_peer.commands.shared.store import add_store_flags, print_json, with_store
 from rmb_peer.commands.topic.iroh_join import PROG, add_join, join
@@ -140,7 +142,7 @@ async def _listen(arguments: argparse.Namespace) -> int:
         topic.on_gap = _warn
         count = 0
         async for message in topic:
-            _show(message, arguments)
+            await _show(message, arguments)
             count += 1
             if count == arguments.count:
                 break
@@ -151,7 +153,7 @@ def _warn(what: object) -> None:
     complain(PROG, printable(str(what)))
 
 
-def _show(message: "TopicMessage", arguments: argparse.Namespace) -> None:
+async def _show(message: "TopicMessage", arguments: argparse.Namespace) -> None:
     if message.restarted:
         _warn(f"the numbering of twin {message.twin} restarts; its last messages before that may be missing")
     elif message.interrupted:
@@ -159,19 +161,27 @@ def _show(message: "TopicMessage", arguments: argparse.Namespace) -> None:
     if arguments.raw:
         if message.missed:
             _warn(f"{len(message.missed)} messages of twin {message.twin} are missing here")
-        sys.stdout.buffer.write(message.payload)
-        sys.stdout.buffer.flush()
+        await write_output(sys.stdout, message.payload)
         return
     if arguments.json:
         fields = f'"src":{message.twin},"num":{message.number},"now":{message.sent_at_s},"missed":{len(message.missed)}'
         fields += f',"run":{message.run},"restarted":{str(message.restarted).lower()}'
         fields += ',"interrupted":true' if message.interrupted else ""
-        print(f'{{{fields},"payload":{json_field(message.payload)}}}', flush=True)
+        await _print(f'{{{fields},"payload":{json_field(message.payload)}}}')
         return
     if message.missed:
-        print(f"{message.twin}\t({len(message.missed)} messages are missing here)", flush=True)
+        await _print(f"{message.twin}\t({len(message.missed)} messages are missing here)")
     time = f"{_time_of_day(message.sent_at_s)}\t" if sys.stdout.isatty() else ""
-    print(f"{time}{message.twin}\t{one_line(message.payload)}", flush=True)
+    await _print(f"{time}{message.twin}\t{one_line(message.payload)}")
+
+
+async def _print(line: str) -> None:
+    """Print a line without blocking the event loop, which handles Ctrl-C and renews the subscription."""
+    output = sys.stdout
+    if isinstance(output, io.TextIOWrapper):
+        await write_output(output, f"{line}\n".encode(output.encoding, output.errors or "strict"))
+    else:  # closed, or redirected by a program that calls `main`
+        print(line)
 
 
 def _time_of_day(unix_s: float) -> str:
