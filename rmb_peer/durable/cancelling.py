@@ -110,7 +110,7 @@ class Canceller:
             async with TaskGroup() as tasks:
                 for key, its_jobs in by_key.items():
                     tasks.create_task(self._run_in_order(its_jobs, aliases, candidates[key]))
-        await self._letters.refresh()  # a message may have failed meanwhile
+        await self._letters.refresh()  # the search above can outlast a message
         async with TaskGroup() as tasks:
             for by_key in by_site.values():
                 for its_jobs in by_key.values():
@@ -165,7 +165,7 @@ class Canceller:
             job.has_result = True
 
     async def _cancel_ended(self, jobs: Sequence[_Job]) -> None:
-        """Delete a key's dead letters, which give the result if no message was open.
+        """Cancel the messages of a key that have already ended. A job without a result takes it from them.
 
         Only a cancellation in order also reads the stored outcome. To a plain one, `finished` means a deleted letter.
         """

@@ -1,8 +1,8 @@
-"""Numbers the keys of an application that supersedes messages, or cancels them in order with its sends.
+"""Generations of a key, which let a message run although an earlier one with that key has run or was cancelled.
 
-Each such request cancels the current *generation* of its key, and begins the next. From then on, messages with that key
-carry a suffix, as in `visit-7#3f9a1c22d07b54e6`. That is an ordinary key for the queues, dead letters and receivers of
-every version. A suffix depends only on the requests so far, so it recurs if Redis loses one that is then repeated.
+`supersede` and a cancellation in order end a key's *generation*. The gateway tells generations apart by extending the
+key: `visit-7` becomes `visit-7#3f9a1c22d07b54e6`. So nothing else needs to know of them, not even an older receiver.
+The extension is computed from the key's requests alone. Repeating a request that Redis has lost yields the same one.
 """
 
 import hashlib

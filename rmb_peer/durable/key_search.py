@@ -57,7 +57,7 @@ def key_name(site: int | str, key: bytes) -> str:
 
 
 async def uid_that_ran(call: Call, site: int | str, key: bytes) -> str | None:
-    """Return the uid of a key's last message, if its receiver has reported that a worker has had it."""
+    """Read a key's stored outcome. Return its uid, or None unless it shows that the message reached a worker."""
     outcome = parse_any_record(await call("GET", keys.SPARE_PREFIX + key_name(site, key)))
     if outcome is None or outcome.reference == UNKNOWN_OUTCOME:
         return None

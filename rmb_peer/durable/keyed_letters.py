@@ -57,7 +57,7 @@ class KeyedLetters:
         return self._by_key.get(key, ())
 
     async def exists(self, letter: KeyedLetter) -> bool:
-        """Return whether a letter has not been retried or deleted."""
+        """Check in Redis that a letter is still there. A retry or a deletion removes it."""
         return bool(await self._store.call(("XRANGE", DEAD, letter.id, letter.id)))
 
     async def delete(self, letter: KeyedLetter, reason: str) -> bool:

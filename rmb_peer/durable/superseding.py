@@ -18,7 +18,7 @@ class Superseding(NamedTuple):
     allowance: Allowance
 
     def cancel(self, change: Change, site_key: SiteKey, confirm: str | None) -> None:
-        """Cancel the messages that were accepted with a key so far, and let a later one run.
+        """End a key's generation: its messages are cancelled, and the key is free for the next one.
 
         Without room for a generation, this is a plain cancellation: rejecting it would let those messages run.
         """

@@ -118,7 +118,7 @@ class BucketSubscription:
             subscription's default (`SubscribedBucket.repairs`).
         write: storage class, encryption and tags of the local objects.
         small_sidecars: if false, a copy of up to 256 KiB gets a mark in its metadata instead of sidecars.
-        trash_days: for how long a deleted or overwritten object stays in the trash; 0 means no trash.
+        trash_days: the retention of the trash in days, or 0 to delete and overwrite without one.
     """
 
     remote: str

@@ -1,6 +1,6 @@
-"""The trash of a bucket subscription: each object that the bridge deletes or overwrites is kept for `trash-days`.
+"""Saves a target's objects before they are deleted or overwritten, and removes them after `trash-days`.
 
-The bridge cannot tell a deletion from a loss at the source. With a trash, it does not have to.
+A source that has lost its data looks like one whose owner has deleted it, so both must be reversible.
 """
 
 import asyncio

@@ -16,7 +16,7 @@ from rmb_peer.bridges.core.changes import KEY_BYTES_MAX
 from rmb_peer.bridges.core.sidecars import PREFIX
 
 FOLDER = f"{PREFIX}{PREFIX}trash/"
-"""No sidecar is below it, because no key below `PREFIX` is copied."""
+"""Only an object under `PREFIX` could have its sidecar here, and the bridge skips such objects."""
 
 _LEFT = "%Y-%m-%dT%H%M%S.%fZ"
 _WRITTEN = "%Y-%m-%dT%H%M%SZ"

@@ -61,7 +61,7 @@ class Cancellation(NamedTuple):
         is_dry_run: only report the uid of the request at `reply_address`.
         key: the idempotency key of the durable messages for `sites`.
         accepted: the uid of a durable message that was accepted at this point. With `key`, it is a replacement.
-        is_exact: the gateway has written `key`, so it does not stand for its current generation.
+        is_exact: `key` already names one generation. Otherwise the current one is looked up.
     """
 
     uid: str | None
@@ -96,7 +96,7 @@ def acceptance_json(uid: str, **replacement: object) -> bytes:
 
 
 def generation_end_json(key: str, destination: str, confirm: str | None) -> bytes:
-    """Serialise the entry that cancels one generation of a key. Version 0.9.0 processes it correctly too."""
+    """Return the cancellation of an ended generation, in a form that still works after a downgrade to 0.9.0."""
     site = int(destination) if destination.isdecimal() else destination
     return orjson.dumps({"key": key, "dst": [site], "confirm": confirm, "exact": True})
 
