@@ -68,6 +68,7 @@ GATEWAY = BackupScope(
     FORMAT,
     newest=COMPACT_FORMAT,
     other_identity=_other_site,
+    own=(b"rmb:", b"rmb-", b"msgbus."),
     made_anew=(
         TOPIC_NUMBERS,
         CONNECTION_ADVERT,

@@ -22,7 +22,17 @@ from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.files.directory_owner import as_owner
 from rmb_peer.runtime.files.git_ignore import GIT_IGNORE
 from rmb_peer.runtime.files.output_files import ownership_advice
-from rmb_peer.store.backup import PAUSE_S_DEFAULT, BackupScope, CopyResult, NotEmpty, back_up, restore
+from rmb_peer.store.backup import (
+    PAUSE_S_DEFAULT,
+    SEPARATE_DATABASE,
+    BackupScope,
+    CopyResult,
+    NotEmpty,
+    PauseTooShort,
+    back_up,
+    restore,
+    restore_on_trial,
+)
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import AWAY, open_synchronous_redis, responds
 from rmb_peer.store.replica_setting import split_replicas
@@ -76,14 +86,20 @@ def back_up_command(
 
     def copy(redis: "Redis", alone: bool) -> tuple[CopyResult, str]:
         with whole_store(redis) if kept.cluster else nullcontext(redis) as store:
-            done = back_up(store, kept, arguments.file, pause_s=None if alone else arguments.pause_s)
+            try:
+                done = back_up(store, kept, arguments.file, pause_s=None if alone else arguments.pause_s)
+            except PauseTooShort as error:
+                if url is not None:  # other clients may write to it, so it is paused even for a stopped program
+                    raise
+                raise PauseTooShort(f"{error}. A stopped {kept.of} needs no pause") from None
             return done, note(store) if note else ""
 
     def summarise(result: tuple[CopyResult, str]) -> str:
         done, line = result
         paused = f", for which Redis paused {done.paused_s:.2f} s" if done.paused_s else ""
         summary = f"{arguments.file}: {done.keys} keys of a {kept.of}, written and verified{paused}"
-        return f"{summary}\n{printable(line)}" if line else summary
+        warning = f"warning: {done.slowing_keys:,} keys of other programs made the pause long: {SEPARATE_DATABASE}"
+        return "\n".join(filter(None, [summary, printable(line), warning if done.slowing_keys else ""]))
 
     if url is None and not (folder / STORE_FOLDER).is_dir():
         sys.stderr.write(f"{prog}: no Redis data in {folder}: specify the {kept.of}'s data directory, or --redis\n")
@@ -146,9 +162,9 @@ def check_command(
 
     def check(redis: "Redis", alone: bool) -> list[str]:
         _validate_in_depth(redis)
-        done = restore(redis, kept, file)
+        done = restore_on_trial(redis, kept, file)
         summary = f"{file} can be restored: {done.keys} keys of a {kept.of} as of {done.header.made_at}"
-        return [printable(line) for line in (summary, *verify(redis))]
+        return [printable(line) for line in (summary, *_unknown_note(done), *verify(redis))]
 
     try:
         with tempfile.TemporaryDirectory(prefix="rmb-") as folder:
@@ -156,6 +172,15 @@ def check_command(
     except OSError as error:
         sys.stderr.write(f"{prog}: cannot use a temporary directory ({error.strerror}): set TMPDIR\n")
         return EXIT_FAILED
+
+
+def _unknown_note(done: CopyResult) -> list[str]:
+    if not done.unknown:
+        return []
+    return [
+        f"warning: further keys whose type the embedded Redis lacks: {done.unknown}. Only the file's checksum covers "
+        f"them. Restore this backup into {done.header.server or 'the version that it came from'} or later"
+    ]
 
 
 def _validate_in_depth(redis: "Redis") -> None:

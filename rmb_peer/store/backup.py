@@ -20,8 +20,9 @@ from rmb_peer import __version__
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.archive import BackupBad, Entry, Header, check_archive, entries_of, new_archive
+from rmb_peer.store.backup_effort import Effort
 from rmb_peer.store.data_format import FORMAT, RELEASE, RESTORING, VERSION, check_fields, format_fields
-from rmb_peer.store.dump_payload import VERSION_OLDEST, empty_string, for_target, form_of
+from rmb_peer.store.dump_payload import VERSION_OLDEST, UnknownType, empty_string, for_target, form_of, is_list
 from rmb_peer.store.errors import StoreCause, store_cause
 from rmb_peer.store.replicas import MARKER
 from rmb_peer.store.whole_cluster import steady_primaries
@@ -36,6 +37,11 @@ PAUSE_S_DEFAULT = 3.0
 
 A relay keeps locks in Redis that expire unless renewed within five seconds; a longer pause would lose them.
 """
+
+LONG_PAUSE_S = 0.5
+"""A pause of at least this length gets a warning, if the keys of other programs have caused it."""
+
+SEPARATE_DATABASE = "keep those keys in a separate database or server"
 
 BATCH_KEYS_MAX = 512
 BATCH_BYTES = 8 * 1024 * 1024
@@ -55,6 +61,10 @@ return found
 
 class BackupFailed(LocalError):
     """A failed backup or restore; nothing was written. The message says what to do."""
+
+
+class PauseTooShort(BackupFailed):
+    """A backup that took longer than its write pause."""
 
 
 class NotEmpty(BackupFailed):
@@ -91,6 +101,7 @@ class BackupScope:
         spared: keys that are neither backed up nor replaced.
         other_identity: says whose an existing backup is; `None` if it is of the identity in this Redis, or of none.
         files: open files that the backup also gets, by name.
+        own: the prefixes of the program's own keys, if the backup includes others. Any list counts as its own too.
     """
 
     of: str
@@ -102,6 +113,7 @@ class BackupScope:
     spared: tuple[str, ...] = field(default=(), kw_only=True)
     other_identity: "Callable[[Redis, Path], str | None]" = field(default=lambda redis, path: None, kw_only=True)
     files: Mapping[str, BinaryIO] = field(default_factory=dict, kw_only=True, compare=False)
+    own: tuple[bytes, ...] = field(default=(), kw_only=True)
 
     @property
     def staging(self) -> bytes:
@@ -110,12 +122,24 @@ class BackupScope:
 
     def keys(self, redis: "Redis") -> Iterator[bytes]:
         """Yield the Redis keys that belong in a backup, without duplicates. The format version key is left out."""
+        return self.among(redis.scan_iter(count=1000))
+
+    def among(self, keys: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield those of `keys` that belong in a backup, without duplicates."""
         seen = {key.encode() for key in (self.format_key, *self.made_anew, *self.spared)}
         temporary = (self.staging, MARKER.encode())
-        for key in redis.scan_iter(count=1000):
-            if key not in seen and key.startswith(self.prefixes or b"") and not key.startswith(temporary):
+        for key in keys:
+            if key not in seen and self.covers(key) and not key.startswith(temporary):
                 seen.add(key)
                 yield key
+
+    def covers(self, key: bytes) -> bool:
+        """Return whether a key has one of the prefixes to include."""
+        return key.startswith(self.prefixes or b"")
+
+    def is_foreign(self, entry: Entry) -> bool:
+        """Return whether a copied key belongs to another program."""
+        return not (entry.key.startswith(self.own or b"") or is_list(entry.value))
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,12 +151,16 @@ class CopyResult:
         keys: the number of keys copied.
         paused_s: how long writes were paused; on a cluster, the longest pause of a shard.
         expired: the number of keys that had expired and were not restored.
+        slowing_keys: the number of keys of other programs, if they have made the pause long.
+        unknown: the number of keys that a trial left out, because the server lacks their type.
     """
 
     header: Header
     keys: int
     paused_s: float = 0.0
     expired: int = 0
+    slowing_keys: int = field(default=0, kw_only=True)
+    unknown: int = field(default=0, kw_only=True)
 
 
 def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | None) -> CopyResult:
@@ -154,6 +182,7 @@ def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | N
     names = _cluster_keys(redis, kept)
     copied: set[bytes] = set()
     paused_s = 0.0
+    slowing_keys = 0
 
     def add(entry: Entry) -> None:
         if names is None:
@@ -168,11 +197,14 @@ def back_up(redis: "Redis", kept: BackupScope, path: Path, *, pause_s: float | N
         if path.exists() and (other := kept.other_identity(redis, path)):
             raise _not_replaced(kept, path, other)
         for server in servers:
-            entries = _read(server, kept.keys(server), shard=names is not None)
-            paused_s = max(paused_s, _copy_paused(server, entries, add, pause_s, kept.of))
+            copy = _ServerCopy(server, kept, pause_s)
+            took_s = copy.run(add, shard=names is not None)
+            paused_s = max(paused_s, took_s)
+            if took_s >= LONG_PAUSE_S and copy.effort.is_mostly_foreign:
+                slowing_keys += copy.effort.foreign_keys
         if not (archive.entries or kept.files):
             raise BackupFailed(f"there is no data of a {kept.of} in this Redis database: check the URL")
-    return CopyResult(header, archive.entries, 0.0 if pause_s is None else paused_s)
+    return CopyResult(header, archive.entries, paused_s, slowing_keys=slowing_keys)
 
 
 def back_up_files(kept: BackupScope, path: Path, other_identity: Callable[[Path], str | None]) -> None:
@@ -193,25 +225,62 @@ def _not_replaced(kept: BackupScope, path: Path, other: str) -> BackupFailed:
     )
 
 
-def _copy_paused(
-    server: "Redis", entries: Iterator[Entry], add: Callable[[Entry], None], pause_s: float | None, program: str
-) -> float:
-    """Pause the writes of `server`, pass `entries` to `add` as they are read, and return the duration in seconds."""
-    began_s = time.monotonic()
-    if pause_s is not None:
-        _pause(server, pause_s)
-    try:
-        for entry in entries:
-            if pause_s is not None and time.monotonic() - began_s > pause_s:
-                raise BackupFailed(
-                    f"Redis holds more data than can be copied in a write pause of {pause_s:g} s: "
-                    f"allow more with --pause-s, or stop the {program} first"
-                )
+class _ServerCopy:
+    """The copy of one server's keys, within a write pause of at most `pause_s` seconds; without a pause for `None`.
+
+    The keys are listed inside the pause too, because a key that is created or renamed meanwhile could be missed.
+    """
+
+    def __init__(self, server: "Redis", kept: BackupScope, pause_s: float | None) -> None:
+        self.effort = Effort()
+        self._server = server
+        self._kept = kept
+        self._pause_s = pause_s
+        self._began_s = time.monotonic()
+
+    def run(self, add: Callable[[Entry], None], *, shard: bool) -> float:
+        """Pass each entry to `add` as it is read, and return for how many seconds writes were paused."""
+        if self._pause_s is None:
+            self._copy(add, shard)
+            return 0.0
+        _pause(self._server, self._pause_s)
+        try:
+            self._copy(add, shard)
+        finally:
+            _unpause(self._server)
+        return time.monotonic() - self._began_s
+
+    def _copy(self, add: Callable[[Entry], None], shard: bool) -> None:
+        for entry in _read(self._server, self._kept.among(self._listed()), shard=shard):
+            self.effort.add_copied(len(entry.value), is_foreign=self._kept.is_foreign(entry))
+            self._check_time()
             add(entry)
-    finally:
-        if pause_s is not None:
-            server.client_unpause()
-    return time.monotonic() - began_s
+        self._check_time()
+
+    def _listed(self) -> Iterator[bytes]:
+        server: Any = self._server
+        cursor = 0
+        while True:
+            cursor, keys = server.scan(cursor, count=1000)
+            for key in keys:
+                if self._kept.covers(key):
+                    yield key
+                else:
+                    self.effort.add_skipped()
+            self._check_time()
+            if not cursor:
+                return
+
+    def _check_time(self) -> None:
+        if self._pause_s is None or time.monotonic() - self._began_s <= self._pause_s:
+            return
+        pause = f"a write pause of {self._pause_s:g} s"
+        if self.effort.is_mostly_foreign:
+            raise PauseTooShort(
+                f"other programs have too many keys in this database for {pause} (at least "
+                f"{self.effort.foreign_keys:,}): {SEPARATE_DATABASE}, or let all programs wait longer with --pause-s"
+            )
+        raise PauseTooShort(f"Redis holds more data than can be copied in {pause}: allow more with --pause-s")
 
 
 def restore(
@@ -274,6 +343,29 @@ def restore(
     return CopyResult(header, len(target.written), expired=expired)
 
 
+def restore_on_trial(redis: "Redis", kept: BackupScope, path: Path) -> CopyResult:
+    """Restore a backup into an empty temporary server. Keys of a type that this server lacks are left out.
+
+    Raises:
+        as for `restore`.
+    """
+    header = _check_backup(kept, path)
+    target = _Target(redis, b"", kept.staging, header)
+    unknown = 0
+
+    def known() -> Iterator[Entry]:
+        nonlocal unknown
+        for entry in _restorable(path, kept, None):
+            if target.knows_type(entry):
+                yield entry
+            else:
+                unknown += 1
+
+    redis.hset(kept.format_key, mapping=format_fields(header.format))
+    expired = target.write(known())
+    return CopyResult(header, len(target.written), expired=expired, unknown=unknown)
+
+
 def _finish(redis: "Redis", kept: BackupScope, finish: Callable[[], None] | None) -> None:
     if finish is not None:
         finish()
@@ -322,7 +414,7 @@ def _check_backup(kept: BackupScope, path: Path) -> Header:
     foreign: list[bytes] = []
 
     def check_key(key: bytes) -> None:
-        if not foreign and (key == kept.format_key.encode() or not key.startswith(kept.prefixes or b"")):
+        if not foreign and (key == kept.format_key.encode() or not kept.covers(key)):
             foreign.append(key[:80])
 
     header, _ = check_archive(path, check_key)
@@ -364,6 +456,14 @@ class _Target:
                 tried.add(form)
                 if error := self._try(self._payload(entry)):
                     raise self._unreadable(entry, error)
+
+    def knows_type(self, entry: Entry) -> bool:
+        """Return whether the server has the value's type, or an equivalent. A malformed value counts as known."""
+        try:
+            for_target(entry.value, self._reads)
+        except ValueError as error:
+            return not isinstance(error, UnknownType)
+        return True
 
     def write(self, entries: Iterable[Entry]) -> int:
         """Write keys and values from a backup to Redis, and return how many were skipped as already expired."""
@@ -411,9 +511,21 @@ def _pause(redis: "Redis", pause_s: float) -> None:
     try:
         redis.client_pause(round(pause_s * 1000), all=False)
     except exceptions.ResponseError as error:
-        raise BackupFailed(
-            f"Redis does not let this user pause writes ({error}): allow CLIENT PAUSE, or use your provider's backups"
-        ) from None
+        raise _pause_rejected("CLIENT PAUSE", error) from None
+
+
+def _unpause(redis: "Redis") -> None:
+    try:
+        redis.client_unpause()
+    except exceptions.ResponseError as error:
+        raise _pause_rejected("CLIENT UNPAUSE", error) from None
+
+
+def _pause_rejected(command: str, error: exceptions.ResponseError) -> BackupFailed:
+    advice = "use your provider's backups, or the server's own snapshots"
+    if isinstance(error, exceptions.NoPermissionError):
+        advice = "give this user `+client|pause +client|unpause`, or use your provider's backups"
+    return BackupFailed(f"Redis rejects {command} ({error}), which a backup needs to pause writes: {advice}")
 
 
 def _read(redis: "Redis", keys: Iterable[bytes], *, shard: bool) -> Iterator[Entry]:

@@ -20,11 +20,23 @@ _ZSET = 3
 _HASH = 4
 _STREAM_1 = 15
 _HASH_LISTPACK, _ZSET_LISTPACK, _QUICKLIST_2, _STREAM_2, _SET_LISTPACK, _STREAM_3 = range(16, 22)
+_STREAM_4 = 26
+_STREAM_5 = 27
+"""The stream types of Redis 8.6, which adds idempotent producers, and of 8.8, which adds entries released by XNACK."""
+
+_VALKEY_VERSION_OLDEST = 80
+"""The first RDB version in which Valkey gives its own meaning to the types above 21."""
+
+_LISTS = (_LIST, 10, 14, _QUICKLIST_2)
 _FROM_LISTPACK = {_HASH_LISTPACK: _HASH, _ZSET_LISTPACK: _ZSET, _SET_LISTPACK: _SET}
 _PLAIN_NODE = 1
 _FOOTER = struct.Struct("<HQ")
 _ID_BYTES = 16
 _TIME_BYTES = 8
+
+
+class UnknownType(ValueError):
+    """A value that the target cannot hold, because its type has no older equivalent."""
 
 
 def _crc_of_byte(value: int) -> int:
@@ -52,6 +64,11 @@ def string_of(payload: bytes) -> bytes:
     return _Reader(payload[1 : -_FOOTER.size]).string()
 
 
+def is_list(payload: bytes) -> bool:
+    """Return whether a DUMP payload holds a list."""
+    return payload[0] in _LISTS
+
+
 def form_of(payload: bytes) -> bytes:
     """Return the type byte and the RDB version bytes of a Redis DUMP value.
 
@@ -66,7 +83,8 @@ def for_target(payload: bytes, reads: Callable[[int], bool]) -> bytes:
     `reads` returns whether that server accepts a given version of the dump format (RDB).
 
     Raises:
-        ValueError: the payload is malformed, or its type has no older equivalent.
+        ValueError: the payload is malformed.
+        UnknownType: its type has no older equivalent.
     """
     if len(payload) <= _FOOTER.size:
         raise ValueError("the value is malformed")
@@ -74,8 +92,11 @@ def for_target(payload: bytes, reads: Callable[[int], bool]) -> bytes:
     if reads(version):
         return payload
     kind = payload[0]
+    if kind in (_STREAM_4, _STREAM_5) and version < _VALKEY_VERSION_OLDEST:
+        body = _stream(_Reader(payload[1 : -_FOOTER.size]), kind, _STREAM_3)
+        return for_target(_with_footer(body, 11), reads)
     if kind > _STREAM_3:
-        raise ValueError(f"its RDB type {kind} is specific to that server, as are hashes with expiring fields")
+        raise UnknownType(f"its RDB type {kind} is specific to that server, as are hashes with expiring fields")
     needed = 11 if kind >= _SET_LISTPACK else 10 if kind >= _HASH_LISTPACK else VERSION_OLDEST
     if reads(needed):  # the CRC is linear, so the change of the last two bytes is enough to update it
         return payload[: -_FOOTER.size] + _FOOTER.pack(needed, crc ^ _crc((version ^ needed).to_bytes(2, "little")))
@@ -142,7 +163,8 @@ class _Reader:
 def _stream(reader: _Reader, kind: int, older: int) -> bytes:
     """Re-encode a Redis stream value from the RDB (dump format) type `kind` to the type `older`, for an older server.
 
-    Statistics that the older type lacks are dropped. Entries, consumer groups and pending entries are kept.
+    Statistics and settings that the older type lacks are dropped.
+    Entries, consumer groups and pending entries are kept.
     """
     parts = [bytes([older])]
     start = 0
@@ -156,6 +178,10 @@ def _stream(reader: _Reader, kind: int, older: int) -> bytes:
     def counters(count: int) -> None:
         for _ in range(count):
             drop(reader.length) if older == _STREAM_1 else reader.length()
+
+    def nothing(what: str) -> None:
+        if reader.length():
+            raise UnknownType(f"it is a stream with {what}")
 
     for _ in range(2 * reader.length()):  # the first id and the listpack of each node
         reader.string(skip=True)
@@ -173,9 +199,16 @@ def _stream(reader: _Reader, kind: int, older: int) -> bytes:
         for _ in range(reader.length()):  # consumers: name, time seen, time active, pending ids
             reader.string(skip=True)
             reader.read(_TIME_BYTES)
-            if kind == _STREAM_3:
+            if older == _STREAM_3:
+                reader.read(_TIME_BYTES)
+            elif kind == _STREAM_3:
                 drop(lambda: reader.read(_TIME_BYTES))
             reader.read(_ID_BYTES * reader.length())
+        if kind == _STREAM_5:
+            drop(lambda: nothing("entries that XNACK has released"))
+    if kind >= _STREAM_4:  # idempotent producers: two settings, the producers, and two statistics
+        for read in (reader.length, reader.length, lambda: nothing("IDMP producers"), reader.length, reader.length):
+            drop(read)
     return b"".join([*parts, reader.data[start:]])
 
 

@@ -15,7 +15,7 @@ import pytest
 from redis import Redis, exceptions
 
 from rmb_peer.store.backup import BackupFailed, BackupScope, back_up, restore
-from rmb_peer.store.dump_payload import for_target
+from rmb_peer.store.dump_payload import UnknownType, _with_footer, for_target
 
 ALL = BackupScope("gateway", "rmb:format")
 SERVERS = [shutil.which("redis-server"), *filter(None, os.environ.get("RMB_REDIS_SERVERS", "").split(":"))]
@@ -106,6 +106,42 @@ def test_a_backup_of_valkey_restores_into_redis(source, other, tmp_path):
     back_up(source, ALL, tmp_path / "x", pause_s=30)
     restore(other, ALL, tmp_path / "x")
     assert content(other) == content(source)
+
+
+def test_a_backup_of_redis_restores_into_valkey(source, other, tmp_path):
+    before = content(source)
+    back_up(source, ALL, tmp_path / "x", pause_s=30)
+    restore(other, ALL, tmp_path / "x")
+    back_up(other, ALL, tmp_path / "y", pause_s=30)
+    source.flushall()
+    restore(source, ALL, tmp_path / "y")
+    assert content(source) == before
+
+
+def stream_of_redis_8(kind, released=b"\0", producers=b"\0"):
+    """The DUMP of a stream with one entry, which is pending in a group."""
+    entry = bytes.fromhex("0000000000000001" * 2)
+    moment = bytes.fromhex("18bbefe3a2010000")
+    node = bytes.fromhex("1d 1d0000000a00 0101 0001 0101 816102 0001 0201 0001 0001 816202 0401 ff")
+    group = b"\1g\1\1\1" + b"\1" + entry + moment + b"\1" + b"\1\1c" + moment * 2 + b"\1" + entry
+    body = (
+        b"\1\x10" + entry + node + bytes([1, 1, 1, 1, 1, 0, 0, 1]) + b"\1" + group + (released if kind == 27 else b"")
+    )
+    return _with_footer(bytes([kind]) + body + b"\x40\x64\x40\x64" + producers + b"\0\0", kind - 13)
+
+
+@pytest.mark.parametrize("newest", [9, 10, 11])
+@pytest.mark.parametrize("kind", [26, 27])
+def test_a_stream_of_redis_8_converts(source, kind, newest):
+    source.restore("new", 0, for_target(stream_of_redis_8(kind), lambda version: version <= newest))
+    group = [b"g", 1, b"1-1"], [(b"1-1", b"c", 1)]
+    assert stream_content(source, "new") == ([(b"1-1", {b"a": b"b"})], b"1-1", [group])
+
+
+@pytest.mark.parametrize("state", [{"released": b"\1" + bytes(16)}, {"producers": b"\1\1p\0"}])
+def test_state_that_only_redis_8_has_is_not_dropped(state):
+    with pytest.raises(UnknownType):
+        for_target(stream_of_redis_8(27, **state), lambda version: version <= 11)
 
 
 def test_a_type_that_redis_lacks_is_rejected_before_any_write(source, other, tmp_path):
