@@ -2,13 +2,13 @@
 
 import http.client
 import json
-import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlsplit
 
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.runtime.network.authorities import client_context
 from rmb_peer.runtime.network.relay_trust import PinMismatch, current_trust
 
 ANSWER_S_MAX = 10.0
@@ -100,7 +100,7 @@ def get(url: str, path: str) -> tuple[int, bytes]:
         raise Unreachable(f"invalid relay address {url!r}: expected http://host:port")
     connection = http.client.HTTPConnection(host, port, timeout=ANSWER_S_MAX)
     if parts.scheme == "https":
-        tls = current_trust().tls_for(host, port or http.client.HTTPS_PORT, secure=True) or ssl.create_default_context()
+        tls = current_trust().tls_for(host, port or http.client.HTTPS_PORT, secure=True) or client_context()
         connection = http.client.HTTPSConnection(host, port, timeout=ANSWER_S_MAX, context=tls)
     try:
         connection.request("GET", parts.path.rstrip("/") + path)

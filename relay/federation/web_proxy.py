@@ -17,6 +17,7 @@ from aiohttp.client_proto import ResponseHandler
 
 from relay.directory.addresses import AddressForbidden, effective_address
 from relay.federation.resolver import CheckedResolver
+from rmb_peer.runtime.network.authorities import http_tls
 from rmb_peer.runtime.network.failures import RELAY_ADVICE, why_unreachable
 from rmb_peer.runtime.network.proxies import ProxyFailed, proxy_for
 from rmb_peer.transport.client_socket import ClientSocket
@@ -133,7 +134,7 @@ class RelayConnector(aiohttp.TCPConnector):
     """An aiohttp connector that obeys an address policy, and uses `TwoRoutes` where a proxy applies."""
 
     def __init__(self, resolver: CheckedResolver, **options: Any) -> None:
-        super().__init__(resolver=resolver, **options)
+        super().__init__(resolver=resolver, **{"ssl": http_tls(), **options})
         self._checked = resolver
 
     async def _create_connection(

@@ -139,8 +139,6 @@ def connect(
         repeats,
         username=unquote(first.username) if first.username else None,
         password=unquote(first.password) if first.password else None,
-        ssl=first.scheme == "rediss",
-        ssl_check_hostname=True,  # redis-py 5 does not by default
     )
 
 

@@ -7,12 +7,13 @@ a script. One server that hangs would delay every command. Here it carries only 
 import asyncio
 import random
 import secrets
-from collections.abc import Sequence
+import ssl
+from collections.abc import Mapping, Sequence
 from typing import Any, Self
 from weakref import WeakKeyDictionary
 
 from redis import exceptions
-from redis.asyncio import Redis
+from redis.asyncio import Connection, Redis
 from redis.asyncio.cluster import ClusterNode, RedisCluster
 from redis.commands.core import AsyncCoreCommands
 
@@ -59,7 +60,7 @@ class Cluster(RedisCluster):
             topology: another client's view of the cluster, to share it; that client must be closed last.
             timeout_s: the timeout for one reply.
             repeats: how often to retry a command after a connection failure. It may already have taken effect.
-            login: redis-py's options for credentials and TLS.
+            login: redis-py's options for credentials. The TLS context is that of the first seed.
         """
         super().__init__(
             startup_nodes=[ClusterNode(str(seed.host), seed.port) for seed in seeds],
@@ -70,6 +71,8 @@ class Cluster(RedisCluster):
             socket_connect_timeout=seeds[0].connect_s_max,
             **login,
         )
+        if seeds[0].tls is not None:
+            self._use_tls(seeds[0].tls)
         self.timeout_s = timeout_s or ANSWER_S_MAX
         self.routed = RoutedClient(topology or Topology(seeds), answer_s_max=self.timeout_s)
         self._owns_topology = topology is None
@@ -78,6 +81,17 @@ class Cluster(RedisCluster):
         self._subscribers: WeakKeyDictionary[Redis, Node] = WeakKeyDictionary()
         self._leaving: TaskSet[asyncio.Task[None]] = TaskSet()
         self.routed.topology.on_unavailable.append(self._close_subscribers)
+
+    def _use_tls(self, context: ssl.SSLContext) -> None:
+        """Give redis-py's own transport our TLS context. Its constructor accepts neither that nor all TLS options."""
+
+        class TlsConnection(Connection):
+            def _connection_arguments(self) -> Mapping[str, Any]:
+                return {**super()._connection_arguments(), "ssl": context}
+
+        self.connection_kwargs["connection_class"] = TlsConnection
+        for node in self.nodes_manager.startup_nodes.values():
+            node.connection_class = TlsConnection
 
     def register_script(self, script: Any) -> Any:
         registered: Any = super().register_script(script)

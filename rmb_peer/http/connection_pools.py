@@ -27,6 +27,7 @@ from rmb_peer.http.messages import CONTINUE, HEAD_BYTES_MAX, HttpRequest, is_int
 from rmb_peer.http.sized_reads import ReadBudget, SizedReads
 from rmb_peer.runtime.concurrency.tasks import TaskSet
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.network.authorities import http_tls
 from rmb_peer.transport.localhost import is_localhost, service_addresses
 from rmb_peer.transport.tcp import limit_unsent
 
@@ -244,7 +245,7 @@ class ConnectionPools:
         """Without `idle_s`, each connection carries one request."""
         reuse: dict[str, Any] = {"force_close": True} if idle_s is None else {"keepalive_timeout": idle_s}
         connector = (
-            aiohttp.TCPConnector(limit=0, ssl=self._tls or True, resolver=_Resolver(), **reuse)
+            aiohttp.TCPConnector(limit=0, ssl=self._tls or http_tls(), resolver=_Resolver(), **reuse)
             if self._unix_socket is None
             else aiohttp.UnixConnector(str(self._unix_socket), limit=0, **reuse)
         )

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 import aiohttp
 from aiohappyeyeballs import AddrInfoType
 
+from rmb_peer.runtime.network.authorities import http_tls
 from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed, proxy_for
 from rmb_peer.runtime.network.relay_trust import current_trust
 
@@ -53,7 +54,7 @@ def open_session(url: str, *, terse: bool = False) -> Session:
     host = parts.hostname or ""
     port = parts.port or (443 if secure else 80)
     proxy = proxy_for(host, port, secure=secure)
-    tls = current_trust().tls_for(host, port, secure=secure, proxy=proxy) or True  # True: aiohttp's default context
+    tls = current_trust().tls_for(host, port, secure=secure, proxy=proxy) or http_tls()
     failures: tuple[type[Exception], ...] = (aiohttp.ClientError, OSError, UnicodeError)
     # UnicodeError: an invalid host name.
     connector = None

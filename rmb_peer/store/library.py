@@ -21,6 +21,7 @@ from rmb_peer.store.address import CONNECT_S_MAX as CONNECT_S_MAX
 from rmb_peer.store.address import SILENT_S, StoreAddress
 from rmb_peer.store.errors import cannot_save, demoted, unwrapped
 from rmb_peer.store.exceptions import away
+from rmb_peer.store.named_authority import trust_named_authority
 from rmb_peer.store.refusal import BlockingRefusal, Refusal
 from rmb_peer.store.replica_setting import split_replicas
 from rmb_peer.store.url import FORMS, Primary, split_primary, tls_options
@@ -243,6 +244,7 @@ def open_redis(url: str, *, single_connection_client: bool = False, repeats: int
     }
     retry_policy.pool = _Pool.from_url(url, retry=retry_policy, **defaults | options)
     _check(retry_policy.pool)
+    trust_named_authority(retry_policy.pool)
     retry_policy.pool.connection_class = _with_handshake_hook(retry_policy.pool.connection_class)
     if primary is not None:
         retry_policy.pool.connection_class = watched(retry_policy.pool.connection_class, primary)
@@ -280,6 +282,7 @@ def open_synchronous_redis(url: str, *, answer_s_max: float) -> "synchronous.Red
         **tls_options(url),
     )
     _check(redis.connection_pool)
+    trust_named_authority(redis.connection_pool)
     redis.connection_pool.connection_class = _with_handshake_hook(redis.connection_pool.connection_class)
     if primary is not None and primary.name:
         from rmb_peer.store.watched import watched

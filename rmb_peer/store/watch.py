@@ -27,6 +27,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import SILENT_S as SILENT_S
 from rmb_peer.store.errors import StoreCause, store_cause
 from rmb_peer.store.info import fields_of, info_of
+from rmb_peer.store.named_authority import trust_named_authority
 from rmb_peer.store.promotion import Pace, Replicas
 from rmb_peer.store.sentinel_choice import CURRENT_S, Choice, Place, Report
 from rmb_peer.store.url import Primary, public_url, tls_options
@@ -409,6 +410,7 @@ def _connection(url: str) -> Iterator[Any]:
         retry=Retry(NoBackoff(), 0),
         **tls_options(url),
     )
+    trust_named_authority(pool)
     connection = pool.make_connection()
     try:
         yield connection

@@ -8,6 +8,7 @@ from redis import Redis, RedisCluster, SSLConnection
 from redis.exceptions import RedisClusterException, ResponseError
 
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.store.named_authority import BlockingConnection
 from rmb_peer.store.replicas import own_marker, replica_problem
 from rmb_peer.store.slots import SLOTS, own_slots
 
@@ -40,10 +41,19 @@ def whole_store(redis: Redis) -> Iterator[Any]:
     if "host" not in options:
         raise ClusterUnusable("a cluster is reached by redis://host:port or rediss://host:port")
     try:
-        with RedisCluster(**{"port": 6379, **options}, ssl=issubclass(pool.connection_class, SSLConnection)) as cluster:
+        with _open_cluster(pool.connection_class, {"port": 6379, **options}) as cluster:
             yield cluster
     except RedisClusterException as error:
         raise ClusterUnusable(f"cannot use the cluster ({error}): try again when all its shards are online") from None
+
+
+def _open_cluster(kind: type, options: dict[str, Any]) -> RedisCluster:
+    if not issubclass(kind, BlockingConnection):
+        return RedisCluster(**options, ssl=issubclass(kind, SSLConnection))
+    host = f"[{options['host']}]" if ":" in options["host"] else options["host"]
+    # redis-py 5 accepts a class only together with a URL, and `rediss://` would replace that class.
+    url = f"redis://{host}:{options['port']}"
+    return RedisCluster(url=url, connection_class=BlockingConnection, **options)
 
 
 @contextmanager

@@ -8,6 +8,7 @@ from websockets.client import ClientProtocol
 from websockets.typing import Subprotocol
 from websockets.uri import parse_uri
 
+from rmb_peer.runtime.network.authorities import client_context
 from rmb_peer.runtime.network.proxies import proxy_for
 from rmb_peer.runtime.network.relay_trust import current_trust
 from rmb_peer.transport.client_socket import ClientSocket
@@ -56,7 +57,7 @@ async def dial(
 
     tls = current_trust().tls_for(uri.host, uri.port, secure=uri.secure)
     if tls is None and uri.secure:
-        tls = ssl.create_default_context()
+        tls = client_context()
     proxy = None if addresses or connect else proxy_for(uri.host, uri.port, secure=uri.secure)
     try:
         async with asyncio.timeout(dial_s_max):

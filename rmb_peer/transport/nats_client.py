@@ -7,6 +7,7 @@ import asyncio
 import codecs
 import json
 import re
+import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeVar
@@ -20,6 +21,7 @@ from nats.aio.transport import TcpTransport
 from nats.protocol.parser import Parser
 
 from rmb_peer.runtime.concurrency.tasks import TaskSet
+from rmb_peer.runtime.network.authorities import client_context
 
 T = TypeVar("T")
 
@@ -66,6 +68,11 @@ class TlsEnforcingClient(LibraryClient):
 
     nats-py 2.16 logs in unencrypted unless the server requires TLS.
     """
+
+    @property
+    def ssl_context(self) -> ssl.SSLContext:
+        """The context of the option `tls`, or else one for the CAs of the environment or the system."""
+        return super().ssl_context if "tls" in self.options else client_context()
 
     async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
         await super()._process_info(info, initial_connection)

@@ -5,6 +5,7 @@ import re
 import socket
 import ssl
 
+from rmb_peer.runtime.network.authorities import client_context
 from rmb_peer.runtime.network.failures import why_unreachable
 from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed
 from rmb_peer.transport.tcp import connect_tcp
@@ -72,7 +73,7 @@ async def _tunnel(proxy: Proxy, host: str, port: int) -> asyncio.Transport:
     secure = proxy.scheme == "https"
     name = proxy.host if secure else None
     transport, response = await asyncio.get_running_loop().create_connection(
-        _ConnectResponse, sock=sock, ssl=secure or None, server_hostname=name
+        _ConnectResponse, sock=sock, ssl=client_context() if secure else None, server_hostname=name
     )
     target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     request = f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n"

@@ -73,6 +73,29 @@ def authority_pem() -> bytes:
 
 
 @cache
+def plain_pair() -> tuple[Pem, Pem]:
+    """An authority, and its certificate for 127.0.0.1 and localhost. Both lack key identifiers and key usage."""
+    authority_key, key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
+
+    def make(name, key, extension):
+        certificate = (
+            x509.CertificateBuilder()
+            .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)]))
+            .issuer_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "provider")]))
+            .public_key(key.public_key())
+            .serial_number(len(name))
+            .not_valid_before(START)
+            .not_valid_after(START + datetime.timedelta(days=DAYS))
+            .add_extension(extension, critical=isinstance(extension, x509.BasicConstraints))
+            .sign(authority_key, hashes.SHA256())
+        )
+        return Pem(certificate.public_bytes(serialization.Encoding.PEM), _key_pem(key), len(name))
+
+    names = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1")), x509.DNSName("localhost")])
+    return make("provider", authority_key, x509.BasicConstraints(ca=True, path_length=None)), make("server", key, names)
+
+
+@cache
 def issue(serial: int, password: bytes | None = None, start: datetime.datetime = START, days: int = DAYS) -> Pem:
     """A certificate for 127.0.0.1, localhost and relay.test; the same one for the same number."""
     authority_key, authority = _authority()

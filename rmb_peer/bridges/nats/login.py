@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 from rmb_peer.bridges.core.subjects import BadSubject, check_subject
 from rmb_peer.runtime.files.directory_owner import reading_settings
 from rmb_peer.runtime.files.text_file import read_text_file
+from rmb_peer.runtime.network.authorities import client_context
 
 NAME = "rmb-bridge"
 
@@ -139,7 +140,7 @@ class NatsLogin:
             return None
         try:
             with reading_settings():
-                context = ssl.create_default_context(cafile=None if self.ca is None else self.ca.expanduser())
+                context = client_context(None if self.ca is None else self.ca.expanduser())
                 if self.certificate is not None:
                     key = None if self.key is None else self.key.expanduser()
                     context.load_cert_chain(self.certificate.expanduser(), key)

@@ -107,6 +107,7 @@ class S3Login:
             for operation in ("PutObject", "CopyObject", "CreateMultipartUpload"):  # servers accept UTF-8 metadata
                 session.unregister(f"before-parameter-build.s3.{operation}", validate_ascii_metadata)
             region = self.region or session.get_config_variable("region")
+            named_ca = str(self.ca) if self.ca else session.get_config_variable("ca_bundle")
             return boto3.Session(botocore_session=session).client(
                 "s3",
                 region_name=region or (None if self.endpoint is None else "us-east-1"),
@@ -114,8 +115,8 @@ class S3Login:
                 aws_access_key_id=self.access_key,
                 aws_secret_access_key=self.secret_key,
                 aws_session_token=self.session_token,
-                config=config,
-                verify=str(self.ca) if self.ca else session.get_config_variable("ca_bundle") or _system_ca(),
+                config=config.merge(Config(proxies_config=_proxy_settings(named_ca))),
+                verify=named_ca or _system_ca(),
             )
 
     def _session(self) -> Any:
@@ -130,6 +131,15 @@ class S3Login:
 def _system_ca() -> str | None:
     """Return the system's CA file, or `None` to leave the choice to botocore, which defaults to its own CA list."""
     return None if os.environ.get("REQUESTS_CA_BUNDLE") else ssl.get_default_verify_paths().cafile
+
+
+def _proxy_settings(named_ca: str | None) -> dict[str, str] | None:
+    """Return the settings with which botocore verifies an HTTPS proxy by a CA that the user has named, if any.
+
+    botocore never sets `VERIFY_X509_STRICT`. But without these settings, urllib3 verifies the proxy, and sets it.
+    """
+    file = named_ca or os.environ.get("REQUESTS_CA_BUNDLE") or os.environ.get("SSL_CERT_FILE")
+    return {"proxy_ca_bundle": file} if file and Path(file).is_file() else None
 
 
 @contextmanager

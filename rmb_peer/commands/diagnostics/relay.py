@@ -13,6 +13,7 @@ from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.relay_facts import ask_relay, facts_of
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.runtime.network.authorities import client_context
 from rmb_peer.runtime.network.failures import why_unreachable
 from rmb_peer.runtime.network.proxies import ProxyFailed, proxy_for
 from rmb_peer.runtime.network.relay_trust import PinMismatch, current_trust, is_untrusted, pinned_context, server_name
@@ -98,7 +99,7 @@ async def _tls(host: str, port: int) -> Finding:
 async def _handshake(host: str, port: int, context: ssl.SSLContext | None) -> asyncio.StreamWriter:
     async with asyncio.timeout(STEP_S_MAX):
         line = await connect_tcp([host], port)
-        return (await asyncio.open_connection(sock=line, ssl=context or True, server_hostname=host))[1]
+        return (await asyncio.open_connection(sock=line, ssl=context or client_context(), server_hostname=host))[1]
 
 
 async def _issuer(host: str, port: int) -> str:

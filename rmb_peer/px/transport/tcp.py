@@ -15,6 +15,7 @@ from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.transport.streams import ALPN, HELLO_S, Stream
 from rmb_peer.runtime.files.directory_owner import reading_settings
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.network.authorities import without_strict_checks
 
 BUFFER_BYTES = 1 << 20
 _DATE_ERRORS = (9, 10)
@@ -95,7 +96,7 @@ class TcpCarrier:
 
 
 def _context(context: ssl.SSLContext) -> ssl.SSLContext:
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 sets it, which rejects a root without `keyUsage`
+    without_strict_checks(context)  # a member always has a named root
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.set_alpn_protocols([ALPN])
     return context

@@ -15,6 +15,7 @@ from websockets.exceptions import WebSocketException
 from websockets.sync.client import ClientConnection, connect
 
 from rmb_peer.registry.tfchain.errors import NodeFailed
+from rmb_peer.runtime.network.authorities import client_context
 from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, proxy_for
 
 MESSAGE_BYTES_MAX = 32 * 1024 * 1024
@@ -61,6 +62,8 @@ class NodeSocket:
                     max_size=MESSAGE_BYTES_MAX,
                     user_agent_header=None,
                     proxy=proxy.url if proxy else None,
+                    ssl=client_context() if secure else None,
+                    proxy_ssl=client_context() if proxy and proxy.scheme == "https" else None,
                 )
             )
         except TimeoutError:

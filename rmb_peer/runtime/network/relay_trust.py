@@ -18,6 +18,7 @@ from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.tls_pins import is_pin, issuer_of_certificate, pin_of_certificate
 from rmb_peer.runtime.configuration.relay_values import relay_name
 from rmb_peer.runtime.files.directory_owner import reading_settings
+from rmb_peer.runtime.network.authorities import client_context, without_strict_checks
 from rmb_peer.runtime.network.proxies import Proxy
 
 if TYPE_CHECKING:
@@ -193,7 +194,7 @@ class RelayTrust:
         is_pinned_by_hand = address in self._listed and self._listed[address] is None
         context.follows_changes = self.recheck is not None and not is_pinned_by_hand
         if proxy is not None and proxy.scheme == "https" and proxy.host != host:
-            context.proxy = proxy.host, self._authorities or ssl.create_default_context()
+            context.proxy = proxy.host, self._authorities or client_context()
         return context
 
 
@@ -299,7 +300,7 @@ def _read_authorities(path: Path) -> ssl.SSLContext:
             data = file.read(CA_BYTES_MAX + 1)
     except OSError as error:
         raise BadRequest(f"cannot read the ca-file {path}: {error.strerror}") from None
-    context = ssl.create_default_context()
+    context = without_strict_checks(ssl.create_default_context())
     try:
         if len(data) <= CA_BYTES_MAX:
             context.load_verify_locations(cadata=data.decode("ascii", "ignore"))  # without a BOM or foreign comments
