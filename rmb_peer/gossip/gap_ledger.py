@@ -70,6 +70,7 @@ class GapLedger:
         batch = (life, number)
         mark = self.marks.get(author, Mark())
         if batch <= mark.batch:
+            self.marks[author] = mark._replace(given_s=mark.given_s or sent_s)  # it may have been given up
             return None
         claim = self._claims.pop(author, None) or _Claim(batch, batch, self._before_s(author, now_s))
         if claim.highest > batch:

@@ -111,7 +111,7 @@ class GapNotices:
                 self._watch(topic).doubts[Loss(stamp.author, sent_s, ledger.away_s)] = now_s
             mark = ledger.marks.get(stamp.author, Mark())
             loss = ledger.delivered(stamp, sent_s, now_s)
-            if not mark.given_s and (stamp.incarnation, stamp.number) > mark.batch:
+            if not mark.given_s:
                 _count_lost_start(topic, stamp.author, first)
             if loss and first.number > 1:
                 _note_unmeasured_jump(topic, stamp.author, first, mark)

@@ -320,3 +320,14 @@ async def test_a_gap_across_a_restart_is_uncounted_without_a_stored_position(sit
     site.gaps.delivered(site.topic, Stamp(AUTHOR, 1, batch), first._replace(number=batch), replayed=True)
     assert site.topic.counts["missed"] == 0
     assert site.topic.is_missed_exact == is_exact
+
+
+@pytest.mark.parametrize("number", [1, 5])
+async def test_a_first_batch_that_arrives_after_it_was_given_up_is_the_start(site, number):
+    site.claim(1, 1)
+    await site.run()
+    first = site.publication()._replace(epoch=int(site.subscriber.since_s + 1) * 1000, number=number)
+    site.gaps.delivered(site.topic, Stamp(AUTHOR, 1, 1), first, replayed=True)
+    site.gaps.delivered(site.topic, Stamp(AUTHOR, 1, 2), first._replace(number=number + 1), replayed=False)
+    assert site.topic.counts["missed"] == number - 1
+    assert site.topic.is_missed_exact
