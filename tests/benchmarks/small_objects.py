@@ -21,7 +21,7 @@ import tarfile
 import tempfile
 import time
 from collections import Counter
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from statistics import median
 from types import SimpleNamespace
@@ -211,13 +211,20 @@ async def measure(minio, copy, bucket, objects, check_flags):
     return requests.total() / objects, took_ms
 
 
-async def main(baseline, rounds, objects, only_bridges):
+@asynccontextmanager
+async def running_minio():
+    """Yield a temporary folder, an HTTP session and a MinIO."""
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)  # ends the servers
     async with AsyncExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="rmb-small-")))
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="rmb-objects-")))
         http = await stack.enter_async_context(aiohttp.ClientSession())
         minio = Minio(folder / "minio", http)
         await minio.open(stack)
+        yield folder, http, minio
+
+
+async def main(baseline, rounds, objects, only_bridges):
+    async with running_minio() as (folder, http, minio), AsyncExitStack() as stack:
         ways = {"bridges": await bridges(stack, folder / "bridges", http, minio, sys.executable, follows_guide=True)}
         if baseline:
             ways["baseline"] = await bridges(stack, folder / "baseline", http, minio, baseline, follows_guide=False)

@@ -11,15 +11,11 @@ import asyncio
 import shutil
 import signal
 import sys
-import tempfile
 import time
 from contextlib import AsyncExitStack, asynccontextmanager
-from pathlib import Path
 
-import aiohttp
-
-from rmb_peer.bridges.core import trash_keys
-from tests.benchmarks.small_objects import STALL_S, Bridge, Minio
+from rmb_peer.bridges.s3 import trash_keys
+from tests.benchmarks.small_objects import STALL_S, Bridge, running_minio
 from tests.support.relay_process import RelayProcess
 
 OFFER = '[[bridge.publish.buckets]]\nbucket = "{0}"\nreaders = [2]\nread-only = true\n'
@@ -88,12 +84,7 @@ async def with_rclone(minio, objects):
 
 
 async def main(objects):
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)  # ends the servers
-    async with AsyncExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="rmb-trash-")))
-        http = await stack.enter_async_context(aiohttp.ClientSession())
-        minio = Minio(folder / "minio", http)
-        await minio.open(stack)
+    async with running_minio() as (folder, http, minio):
         async with AsyncExitStack() as bridges:
             await with_bridges(bridges, folder / "bridges", http, minio, objects)
         if shutil.which("rclone"):

@@ -94,22 +94,16 @@ async def test_a_time_is_claimed_only_if_it_is_set(redis_url, redis, flags, is_d
     assert faults("local_request", seen[0]) == []
 
 
-async def test_a_gateway_that_cannot_replace_is_named(redis_url: str, redis: Redis) -> None:
-    text = 'malformed request: as an object, `one_way` must have "not_before" and no other key'
-    error = {"code": 400, "message": text}
+@pytest.mark.parametrize(
+    ("option", "known", "version"),
+    [("replace", '"not_before"', "0.9.0"), ("supersede", '"not_before", "replace" or both,', "0.10.0")],
+)
+async def test_a_gateway_that_lacks_an_option_is_named(redis_url, redis, option, known, version) -> None:
+    error = {"code": 400, "message": f"malformed request: as an object, `one_way` must have {known} and no other key"}
     async with scripted_gateway(redis, lambda request: [response(request, source="", err=error)]):
-        ended = await _send(redis_url, "--key", "k", "--replace")
+        ended = await _send(redis_url, "--key", "k", f"--{option}")
     assert ended.code == 1
-    assert "was not sent: the local gateway cannot replace messages; upgrade it to 0.9.0" in ended.err
-
-
-async def test_a_gateway_that_cannot_supersede_is_named(redis_url: str, redis: Redis) -> None:
-    text = 'malformed request: as an object, `one_way` must have "not_before", "replace" or both, and no other key'
-    error = {"code": 400, "message": text}
-    async with scripted_gateway(redis, lambda request: [response(request, source="", err=error)]):
-        ended = await _send(redis_url, "--key", "k", "--supersede")
-    assert ended.code == 1
-    assert "was not sent: the local gateway cannot supersede messages; upgrade it to 0.10.0" in ended.err
+    assert f"was not sent: the local gateway cannot {option} messages; upgrade it to {version}" in ended.err
 
 
 async def test_a_delay_counts_from_now(redis_url: str, redis: Redis) -> None:
