@@ -195,9 +195,10 @@ async def test_after_a_cancellation_in_order_an_equal_message_runs(app):
 
 async def test_requests_that_are_not_awaited_take_effect_in_their_order(app):
     before = app.send("before", 1, supersede=True, wait="accepted")
-    _, result, _ = await asyncio.gather(before, app.cancel(in_order=True), app.send("after", 2))
-    assert result.outcome == "removed"
-    assert await app.waiting() == [2]
+    first, result, _ = await asyncio.gather(before, app.cancel(in_order=True), app.send("after", 2))
+    assert result.uid == first.uid
+    assert result.outcome in ("removed", "not-found")  # the second, if the cancellation has overtaken its message
+    assert (app.ran, await app.waiting()) == ([], [2])
 
 
 @only_real
