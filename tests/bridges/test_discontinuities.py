@@ -138,6 +138,31 @@ async def test_what_a_recreated_queue_has_discarded_is_counted_although_it_is_em
         assert (await copy_through(source, target, 3)).skipped()["total"] == 3
 
 
+@pytest.mark.parametrize("is_recreated", [False, True])
+async def test_what_a_queue_has_discarded_is_counted_although_nothing_was_copied_before(pair, is_recreated):
+    source, target = pair
+
+    async def make_queue():
+        await source.connection.api("STREAM.DELETE.S")
+        await make_stream(source.connection, "S", "s.>", retention="interest")
+
+    await make_queue()
+    async with target.following(source, "s.>") as follower:
+        await until(lambda: "S" in follower.copies and follower.copies["S"].progress.position.incarnation_ns)
+    if is_recreated:
+        await make_queue()
+    await write(source, range(3))
+    assert (await copy_through(source, target, 3)).skipped()["total"] == 3
+
+
+async def test_what_a_queue_has_discarded_before_the_subscription_is_not_counted(pair):
+    source, target = pair
+    await source.connection.api("STREAM.DELETE.S")
+    await make_stream(source.connection, "S", "s.>", retention="interest")
+    await write(source, range(3))
+    assert not (await copy_through(source, target, 3)).skipped()["total"]
+
+
 @pytest.mark.parametrize("kept", [0, 1])
 async def test_messages_that_expired_unread_stay_in_the_status(pair, caplog, kept):
     source, target = pair

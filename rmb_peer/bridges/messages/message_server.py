@@ -530,7 +530,7 @@ class MessageServer:
         cursor = reader(self._connection, facts, flow.filters, flow.through)
         if isinstance(cursor, Peeker):
             cursor.caught_up_ns = position.time_ns or facts.incarnation_ns
-            cursor.has_begun = bool(position.time_ns)
+            cursor.has_begun = bool(question.incarnation_ns)
         return _Reading(source, cursor, facts)
 
     async def _transforms(self, stream: str) -> bool:

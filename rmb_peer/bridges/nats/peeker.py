@@ -59,7 +59,7 @@ class Peeker:
             same name, the new stream's messages do not count.
         keepers: returns the durable consumers that keep all matching messages for this reader, if there are such.
         caught_up_ns: no unread message is older than this.
-        has_begun: the subscriber has read this stream before, even if it was recreated since and `position` is 0.
+        has_begun: the subscriber has had a response before. `position` is still 0 if the stream was empty or recreated.
     """
 
     def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:
