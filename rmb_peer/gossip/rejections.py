@@ -31,7 +31,7 @@ class Refusals:
     async def bury(self, requests: Iterable[bytes], reason: str) -> None:
         """Store requests as dead letters."""
         letters = [DeadLetter("received", raw, reason, "", self._list_name) for raw in requests]
-        await self._queues.conclude((), letters, ())
+        await self._queues.bury(letters)
 
     async def tell(self, reply_to: str | None, topic: str, reference: str | None, error: RmbError) -> None:
         """Push an error message about a topic to the list `reply_to`, unless that is None."""

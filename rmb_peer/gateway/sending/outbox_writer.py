@@ -8,10 +8,12 @@ for one destination, which can happen only once.
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Iterable
 
 from rmb_peer.queues.base import DeadLetter, Delivery, LocalQueues
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.store.batches import BATCH_BYTES_MAX
 
 ACKNOWLEDGE_AFTER_S = 0.05
 """Seconds for which deletions of finished outbox entries are collected into one batch.
@@ -34,6 +36,8 @@ class OutboxWriter:
         self._errors: list[Delivery] = []
         self._letters: list[DeadLetter] = []
         self._entries: list[str] = []
+        self._letter_bytes = 0
+        self._closed_batches: deque[tuple[list[Delivery], list[DeadLetter], list[str]]] = deque()
         self._flush_needed = asyncio.Event()
         self._flush_timer: asyncio.TimerHandle | None = None
         self._writing = asyncio.Lock()
@@ -47,6 +51,9 @@ class OutboxWriter:
         """Log a dead letter and queue it for writing."""
         event(_LOG, logging.WARNING, "dead letter", kind=letter.kind, reason=letter.reason)
         self._letters.append(letter)
+        self._letter_bytes += len(letter.raw)
+        if letter.kind == "received":  # it has no outbox entry to stay with
+            self._close_large_batch()
         self._flush_needed.set()
 
     def acknowledge(self, entries: Iterable[str]) -> None:
@@ -55,6 +62,7 @@ class OutboxWriter:
         They are not deleted before the errors and dead letters that are already queued have been written.
         """
         self._entries += entries
+        self._close_large_batch()
         if self._flush_timer is None:
             self._flush_timer = asyncio.get_running_loop().call_later(ACKNOWLEDGE_AFTER_S, self._flush_needed.set)
 
@@ -72,10 +80,20 @@ class OutboxWriter:
             if self._flush_timer is not None:
                 self._flush_timer.cancel()
                 self._flush_timer = None
-            errors, self._errors = self._errors, []
-            letters, self._letters = self._letters, []
-            entries, self._entries = self._entries, []
-            await self._queues.conclude(errors, letters, entries)
+            self._close_batch()
+            while self._closed_batches:
+                await self._queues.conclude(*self._closed_batches.popleft())
+
+    def _close_large_batch(self) -> None:
+        if self._letter_bytes >= BATCH_BYTES_MAX:
+            self._close_batch()
+
+    def _close_batch(self) -> None:
+        self._closed_batches.append((self._errors, self._letters, self._entries))
+        self._errors = []
+        self._letters = []
+        self._entries = []
+        self._letter_bytes = 0
 
 
 class OutboxEntryTracker:
