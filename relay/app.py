@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from aiohttp import web
 from redis.asyncio import Redis
+from redis.exceptions import RedisError
 
 from relay.connections.session_log import SessionLog
 from relay.delivery.delivery import Delivery
@@ -67,7 +68,6 @@ from relay.mailboxes.forged import is_forged
 from relay.mailboxes.janitor import Janitor
 from relay.mailboxes.redis_mailboxes import RedisMailboxes
 from relay.mailboxes.upkeep import Upkeep
-from relay.monitoring.eviction import EvictionWatch
 from relay.monitoring.metrics import Metrics
 from relay.monitoring.probe import Probe, ProbeIdentity, ProbeLookup
 from relay.monitoring.problems import Notice, Total, relay_notices
@@ -93,7 +93,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.lookup import RefreshingLookup
-from rmb_peer.runtime.concurrency.tasks import TaskGroup, in_own_task
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, first_error, in_own_task
 from rmb_peer.runtime.configuration.reloads import Reloads
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.processes.open_files import raise_open_files
@@ -186,8 +186,11 @@ class RelayApp:
                 await self._start(self._stack)
             except BaseException as error:
                 await self.__aexit__()
-                if not (isinstance(error, Exception) and await self._redis.pause_for_failover(error)):
-                    raise
+                if isinstance(error, Exception) and await self._redis.pause_for_failover(error):
+                    continue
+                if isinstance(cause := first_error(error), RedisError):
+                    raise self._redis.failure(cause) from None
+                raise
             else:
                 return self
 
@@ -307,11 +310,11 @@ class RelayApp:
         return Delivering(routes, sessions, epochs, senders, payers, delivery, mailboxes, janitor)
 
     def _start_store_checks(self, up: Startup) -> None:
+        stated = self._config.stated_memory
         if isinstance(up.client, Redis):
-            up.run(EvictionWatch(up.client, self.metrics.evicting).run())
-            up.run(self._store_checks.watch_primary(StoreAddress.of(up.client)))
+            up.run(self._store_checks.watch_primary(StoreAddress.of(up.client), self.metrics.evicting, stated))
         elif (topology := self._redis.topology) is not None:
-            up.run(self._store_checks.watch_cluster(topology, self.metrics.evicting))
+            up.run(self._store_checks.watch_cluster(topology, self.metrics.evicting, stated))
 
     async def _start_federation(self, up: Startup, sign_in: SignIn, parts: Delivering) -> PostGate:
         """Start the forwarding to other relays, and return the gate for envelopes from them."""
@@ -483,7 +486,7 @@ class RelayApp:
         try:
             await mailboxes.ping()
         except MailboxFailed as error:
-            raise StartFailed(f"cannot use the Redis given by {self._redis.flag}: {error.__cause__ or error}") from None
+            raise self._redis.failure(error.__cause__ or error) from None
         stack.push_async_callback(mailboxes.close)
         tasks.create_task(mailboxes.run())
         return mailboxes

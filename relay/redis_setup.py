@@ -17,13 +17,15 @@ from relay.federation.outbound.outbox import Outboxes
 from relay.federation.outbound.outbox_records import OutboxShare
 from relay.settings.config import RelayConfig
 from relay.start_failed import StartFailed
-from relay.store.client import STORE_ERRORS, Store, connect, connect_for_news, server_of, topology_of
+from relay.store.client import STORE_ERRORS, Store, connect, connect_for_news, routed_of, server_of, topology_of
 from relay.store.keys import EARLIER, FORMAT
 from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.data_format import NEW_KEY_FORMAT, DataUnfit, check_format
 from rmb_peer.store.errors import demoted, reason_of
-from rmb_peer.store.full import read_memory
+from rmb_peer.store.fact_reader import FactReader
+from rmb_peer.store.facts import NOTHING_STATED
+from rmb_peer.store.full import call_of, read_memory
 from rmb_peer.store.replica_setting import split_replicas
 from rmb_peer.store.server import StoreServer, check_shard_replicas
 from rmb_peer.store.topology import SILENT_S, Topology
@@ -63,6 +65,10 @@ class RedisSetup:
         """The command-line flag that selects the Redis server, for error messages."""
         return "--redis-cluster" if self._config.redis_cluster else "--redis"
 
+    def failure(self, error: BaseException) -> StartFailed:
+        """Return the error with which a failed Redis call ends the start."""
+        return StartFailed(f"cannot use the Redis given by {self.flag}: {reason_of(error)}")
+
     async def start_embedded(self, stack: AsyncExitStack, tasks: asyncio.TaskGroup) -> str:
         """Start the embedded Valkey server and return its URL."""
         try:
@@ -83,7 +89,7 @@ class RedisSetup:
         except ValueError as error:
             raise StartFailed(f"{self.flag} is not a valid Redis URL: {error}") from None
         except STORE_ERRORS as error:
-            raise StartFailed(f"cannot use the Redis given by {self.flag}: {reason_of(error)}") from None
+            raise self.failure(error) from None
         if server.too_old is not None:
             raise StartFailed(f"cannot use the Redis given by {self.flag}: {server.too_old}")
         self.cluster = bool(self._config.redis_cluster) or server.is_cluster
@@ -95,7 +101,7 @@ class RedisSetup:
             except DataUnfit as error:
                 raise StartFailed(str(error)) from None
             except STORE_ERRORS as error:
-                raise StartFailed(f"cannot use the Redis given by {self.flag}: {reason_of(error)}") from None
+                raise self.failure(error) from None
 
     async def _server(self, url: str) -> StoreServer:
         """Return the server's properties. With Sentinels or replicas, wait while the primary is offline."""
@@ -139,10 +145,18 @@ class RedisSetup:
         return client
 
     async def maxmemory(self, store: Any) -> int:
-        """Return the memory limit of a single Redis server; 0 for none, for a cluster, or if it cannot be read."""
+        """Return the memory limit of a single Redis server; 0 for none, or if it is unknown.
+
+        For a cluster, return the stated limit, unless its servers report their own. These need not fill evenly.
+        """
+        stated = self._config.stated_memory
         with suppress(*STORE_ERRORS):
-            if not self.cluster and (memory := await read_memory(store.execute_command)):
-                return memory[0]
+            if not self.cluster:
+                return (await read_memory(store.execute_command, stated=stated) or (0, 0))[0]
+            if stated.limit_bytes and (routed := routed_of(store)) is not None:
+                first, *_ = await routed.topology.primaries()
+                facts = await FactReader(NOTHING_STATED).read(call_of(routed.client(first)))
+                return stated.limit_bytes if facts.limit_bytes is None else 0
         return 0
 
     async def open_presence(
@@ -161,7 +175,7 @@ class RedisSetup:
         try:
             await presence.start()
         except STORE_ERRORS as error:
-            raise StartFailed(f"cannot use the Redis given by {self.flag}: {error}") from None
+            raise self.failure(error) from None
         stack.push_async_callback(presence.close)
         tasks.create_task(presence.run())
         return presence

@@ -1,4 +1,4 @@
-"""Warns when Redis's `maxmemory-policy` may evict mailboxes, as the default of hosted services often does."""
+"""A check of Redis's `maxmemory-policy`, for programs that import it. The relay itself uses `store_checks`."""
 
 import asyncio
 import logging

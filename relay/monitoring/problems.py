@@ -36,8 +36,12 @@ STORE_PROBLEMS = {
     "replicas_unsafe": ("A failover of Redis can lose acknowledged messages", "The relay's log names the setting"),
     "sentinel_unusable": ("A Sentinel cannot take part in a failover", f"{_SEE_LOG} and the reason"),
     "store_not_persistent": (
-        "A server of the Redis cluster has no append-only file, so a crash can lose its data",
-        f"{_SEE_LOG}. Set `appendonly yes` there",
+        "A Redis server has no append-only file, so a crash can lose its data",
+        f"{_SEE_LOG}. Set `appendonly yes` there, or choose persistence or replicas at your provider",
+    ),
+    "store_memory_unknown": (
+        "Redis hides its memory limit or eviction policy, so it may evict messages, or one backlog may fill it",
+        "Choose noeviction at your provider, and copy its settings to redis-maxmemory and redis-maxmemory-policy",
     ),
 }
 """The cause and remedy of each code of `store_checks.py`, other than `store_may_evict`, which has a metric."""

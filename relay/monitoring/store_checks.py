@@ -1,7 +1,7 @@
-"""Checks all servers of a cluster, or the Sentinels and replicas of a single primary, and logs what lasts."""
+"""Checks all servers of a cluster, or a single primary with its Sentinels and replicas, and logs what lasts."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -13,12 +13,15 @@ from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.cluster_health import ClusterHealth
+from rmb_peer.store.facts import NOTHING_STATED, StatedMemory
 from rmb_peer.store.full import call_of
 from rmb_peer.store.redundancy import RedisRedundancy
+from rmb_peer.store.server_health import ServerHealth
 from rmb_peer.store.topology import Topology
 
 CHECK_EVERY_S = 10.0
 
+_Check = ClusterHealth | RedisRedundancy | ServerHealth
 _LOG = get_logger("store")
 
 
@@ -34,29 +37,37 @@ class StoreChecks:
         worst = {one.code: one.severity for one in by_severity}
         return [notice(code, *STORE_PROBLEMS[code], severity=worst[code]) for code in STORE_PROBLEMS if code in worst]
 
-    async def watch_cluster(self, topology: Topology, tell_evicting: Callable[[bool], None]) -> None:
+    async def watch_cluster(
+        self, topology: Topology, tell_evicting: Callable[[bool], None], stated: StatedMemory = NOTHING_STATED
+    ) -> None:
         """Check a cluster until cancelled, and report each time whether a primary may evict mailboxes."""
-        health = ClusterHealth(topology)
-        while True:
-            await self._check(health)
-            tell_evicting(any(one.code == "store_may_evict" for one in self._problems))
-            await next_tick(CHECK_EVERY_S)
+        await self._watch([ClusterHealth(topology, stated)], tell_evicting)
 
-    async def watch_primary(self, address: StoreAddress) -> None:
-        """Check the Sentinels and replicas that `address` names, until cancelled."""
+    async def watch_primary(
+        self,
+        address: StoreAddress,
+        tell_evicting: Callable[[bool], object] = bool,
+        stated: StatedMemory = NOTHING_STATED,
+    ) -> None:
+        """Like `watch_cluster`, for a single server and the Sentinels and replicas that `address` names."""
         client = StoreClient(replace(address, replicas=0))
-        redundancy = RedisRedundancy(address, call_of(client))
+        call = call_of(client)
         try:
-            while True:
-                await self._check(redundancy)
-                await next_tick(CHECK_EVERY_S)
+            await self._watch([RedisRedundancy(address, call), ServerHealth(call, stated)], tell_evicting)
         finally:
             await client.close()
 
-    async def _check(self, faults: ClusterHealth | RedisRedundancy) -> None:
-        with suppress(*STORE_ERRORS):  # readiness reports an outage
-            await faults.refresh()
-        known, self._problems = self._problems, faults.problems()
+    async def _watch(self, checks: Sequence[_Check], tell_evicting: Callable[[bool], object]) -> None:
+        while True:
+            for check in checks:
+                with suppress(*STORE_ERRORS):  # readiness reports an outage
+                    await check.refresh()
+            self._note([problem for check in checks for problem in check.problems()])
+            tell_evicting(any(one.code == "store_may_evict" for one in self._problems))
+            await next_tick(CHECK_EVERY_S)
+
+    def _note(self, problems: list[Problem]) -> None:
+        known, self._problems = self._problems, problems
         for one in self._problems:
             if one not in known:
                 level = logging.WARNING if one.severity is Severity.WARNING else logging.ERROR

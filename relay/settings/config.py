@@ -20,6 +20,7 @@ from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.names import normalize_relay
 from rmb_peer.registry.tfchain.urls import CATCHUP_BLOCKS_MAX
 from rmb_peer.runtime.logs import LogFormat
+from rmb_peer.store.facts import NOTHING_STATED, StatedMemory
 
 WORKERS = 500
 USERS_PER_WORKER = 1000
@@ -89,6 +90,7 @@ class RelayConfig:
         debug: log level: 0 info, 1 debug, 2 trace.
         redis_fsync: when the embedded Redis syncs its writes to disk.
         network: the named network to create or to join.
+        stated_memory: the settings that replace what an own Redis hides.
         file: the configuration file that these settings are from.
     """
 
@@ -122,6 +124,7 @@ class RelayConfig:
     redis_fsync: Literal["always", "everysec"] = "everysec"
     registry_pin: str | None = None
     network: NetworkSettings = field(default_factory=NetworkSettings, kw_only=True)
+    stated_memory: StatedMemory = field(default=NOTHING_STATED, kw_only=True)
     file: Path | None = field(default=None, compare=False, kw_only=True)
 
 

@@ -44,6 +44,7 @@ from rmb_peer.runtime.configuration.settings import (
     read_positive,
 )
 from rmb_peer.runtime.files.directory_owner import check_chosen_data
+from rmb_peer.store.facts import LIMIT_HELP, POLICIES, POLICY_HELP, StatedMemory
 from rmb_peer.store.replica_setting import NOT_EMBEDDED, REPLICAS_HELP, read_replicas, with_replicas
 from rmb_peer.store.url import normal_url
 
@@ -162,6 +163,7 @@ def config_of(parser: SettingsParser, flags: argparse.Namespace) -> RelayConfig:
         file=flags.config,
         redis_bytes_max=flags.redis_bytes_max,
         redis_fsync=flags.redis_fsync,
+        stated_memory=StatedMemory(flags.redis_maxmemory, flags.redis_maxmemory_policy),
         sessions_max=workers * users,
         listen_host=host,
         listen_port=port,
@@ -248,6 +250,8 @@ def build_parser(more_help: str = "") -> SettingsParser:
         metavar="N",
         help="memory limit of the embedded Redis (default: up to three quarters of the memory; 0: no limit)",
     )
+    store.add_argument("--redis-maxmemory", type=flag_type(read_size), metavar="N", help=LIMIT_HELP)
+    store.add_argument("--redis-maxmemory-policy", type=keyword, choices=POLICIES, metavar="POLICY", help=POLICY_HELP)
     store.add_argument(
         "--redis-fsync",
         type=keyword,

@@ -6,6 +6,7 @@ from typing import Any, cast
 
 from relay.store.client import STORE_ERRORS
 from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.store.errors import reason_of
 
 
 async def answer_of(call: object) -> Any:
@@ -22,7 +23,7 @@ async def answer_of(call: object) -> Any:
     try:
         return await cast(Awaitable[Any], call)
     except (*STORE_ERRORS, TimeoutError) as error:
-        raise RegistryUnavailable(f"the registry's Redis is unavailable: {error}") from error
+        raise RegistryUnavailable(f"the registry's Redis is unavailable: {reason_of(error)}") from error
     finally:
         if task and task.cancelling() > before:
             raise asyncio.CancelledError

@@ -42,7 +42,7 @@ from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.persistent_cache import encode_twin
-from rmb_peer.runtime.concurrency.tasks import Stopped, end_tasks, in_own_task, until_stopped
+from rmb_peer.runtime.concurrency.tasks import Stopped, end_tasks, first_error, in_own_task, until_stopped
 from rmb_peer.runtime.configuration.reloads import reload_problems
 from rmb_peer.runtime.configuration.setting_values import listen_address
 from rmb_peer.runtime.logs import event, get_logger
@@ -182,10 +182,8 @@ class Bridge:
             await in_own_task(self._run())
         except ExceptionGroup as group:
             # Commands show a `LocalError` as one line, but task groups have wrapped it.
-            local_error: BaseException | None = group.subgroup(LocalError)
-            while isinstance(local_error, ExceptionGroup):
-                local_error = local_error.exceptions[0]
-            raise (local_error or group) from None
+            local_errors = group.subgroup(LocalError)
+            raise (group if local_errors is None else first_error(local_errors)) from None
 
     async def _run(self) -> None:
         async with AsyncExitStack() as stack:

@@ -6,6 +6,7 @@ import random
 from collections.abc import Awaitable, Callable
 
 from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.runtime.concurrency.tasks import first_error
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -24,8 +25,7 @@ def short(reason: str) -> str:
 
 def unexpected(error: BaseException) -> str:
     """Return a one-line description of an unexpected error, or of the first error in an exception group."""
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
+    error = first_error(error)
     return short(f"{type(error).__name__}: {error}")
 
 

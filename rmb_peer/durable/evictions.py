@@ -7,6 +7,8 @@ from rmb_peer.durable import keys
 from rmb_peer.durable.queue import lua_source
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.keys import PROBE
+from rmb_peer.store.facts import ServerFacts
+from rmb_peer.store.info import info_of
 from rmb_peer.store.script import Script
 
 REREAD_S = 1.0
@@ -28,7 +30,8 @@ class Evictions:
     async def refresh(self, *, now: bool = False) -> None:
         """Read the state from Redis, unless that was just done and `now` is false."""
         if now or time.monotonic() - self._read_s >= REREAD_S:
-            *times_s, count = await self._store.run(self._script, (math.ceil(time.time()),))
+            state = await self._server_state()
+            *times_s, count = await self._store.run(self._script, (math.ceil(time.time()), *state))
             self._read_s = time.monotonic()
             self._of_any_s, self._of_expiring_s = (int(one) if one else -math.inf for one in times_s)
             self.mark = b" ".join(filter(None, (*times_s, count))) if any(times_s) else b""
@@ -41,3 +44,15 @@ class Evictions:
         if self.mark == former_mark:
             return False
         return self._of_any_s >= since_s or (has_expiry and self._of_expiring_s >= since_s)
+
+    async def _server_state(self) -> tuple[int | str, str, int]:
+        """Return the last arguments of `evictions.lua`. Some providers allow no INFO in a script."""
+        count = (await self._facts("stats")).number("evicted_keys")
+        if not count:
+            return "" if count is None else 0, "", 0
+        policy = (await self._facts("memory")).policy or ""
+        run = (await self._facts("server")).info.get("run_id", "0")
+        return count, run, int(policy.startswith("volatile"))
+
+    async def _facts(self, section: str) -> ServerFacts:
+        return ServerFacts(info_of(await self._store.call_if_allowed(("INFO", section)) or b""))

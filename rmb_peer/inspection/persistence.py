@@ -6,6 +6,7 @@ from redis.exceptions import ResponseError
 
 from rmb_peer.durable import keys as durable_keys
 from rmb_peer.queues import keys
+from rmb_peer.store.facts import Safety, ServerFacts
 from rmb_peer.store.replica_setting import REPLICAS_FIELD
 
 IN_USE_S = 7 * 24 * 3600
@@ -18,14 +19,14 @@ def read_persistence(redis: Any) -> dict[str, bool | None]:
     Required replicas count as persistence, because some managed services offer nothing else.
     """
     try:
-        enabled = redis.info("persistence").get("aof_enabled")
+        persistence = ServerFacts(redis.info("persistence")).persistence
     except ResponseError:
-        enabled = None
+        persistence = Safety.UNKNOWN
     replicated = bool(redis.hexists(keys.STATUS, REPLICAS_FIELD))
     return {
-        "append_only": None if enabled is None else bool(enabled),
+        "append_only": None if persistence is Safety.UNKNOWN else persistence is Safety.SAFE,
         "replicated": replicated,
-        "durable_at_risk": enabled == 0 and not replicated and _uses_durable(redis),
+        "durable_at_risk": persistence is Safety.UNSAFE and not replicated and _uses_durable(redis),
     }
 
 

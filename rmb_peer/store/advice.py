@@ -4,9 +4,14 @@ from collections.abc import Mapping
 from typing import Any
 
 from rmb_peer.store.disk_alarm import DISK_ADVICE, DISK_FULL
+from rmb_peer.store.facts import ServerFacts
 
 NOT_PERSISTENT = "has no append-only file, so durable messages are not durable: a crash of Redis can lose them"
-PERSISTENCE_ADVICE = "run `CONFIG SET appendonly yes` on that server, and set the same in its configuration file"
+PERSISTENCE_UNKNOWN = "Redis does not report whether it persists data"
+PERSISTENCE_ADVICE = (
+    "at a provider, choose a plan with an append-only file or replicas. "
+    "On your own server, run `CONFIG SET appendonly yes`, and set the same in its configuration file"
+)
 
 
 def advice_if_full(reason: str) -> str | None:
@@ -22,7 +27,4 @@ def advice_if_full(reason: str) -> str | None:
 
 def eviction_problem(memory: Mapping[str, Any]) -> str | None:
     """Return a warning if the fields of `INFO memory` show that the server may evict keys, otherwise `None`."""
-    policy = memory.get("maxmemory_policy", "noeviction")
-    if str(memory.get("maxmemory", 0)) == "0" or policy == "noeviction":
-        return None
-    return f"may evict messages when memory is full: maxmemory-policy is {policy}, set it to noeviction"
+    return ServerFacts(memory).as_reported.eviction_warning()

@@ -15,6 +15,7 @@ from rmb_peer.store import demotion, exceptions
 from rmb_peer.store.address import CONNECT_S_MAX, Command, StoreAddress
 from rmb_peer.store.connection import ANSWER_S_MAX, Packed, StoreConnection, pack
 from rmb_peer.store.dialling import dial, is_host_name
+from rmb_peer.store.errors import name_script_calls
 from rmb_peer.store.script import Script, with_source
 
 
@@ -93,9 +94,16 @@ class StoreClient:
         if connection is None or not connection.ready:
             connection = await self._ready()
         try:
-            return await connection.send(packed)
-        except exceptions.NoScriptError:
-            await self.call(load)
+            try:
+                return await connection.send(packed)
+            except exceptions.NoScriptError:
+                return await self._load_and_run(packed, load)
+        except exceptions.ResponseError as error:
+            name_script_calls(error, load[-1])
+            raise
+
+    async def _load_and_run(self, packed: Packed, load: Command) -> Any:
+        await self.call(load)
         try:
             return await (await self._ready()).send(packed)
         except exceptions.NoScriptError:  # flushed again

@@ -18,7 +18,7 @@ from hiredis import Reader, pack_command
 
 from rmb_peer.store import exceptions
 from rmb_peer.store.address import Command
-from rmb_peer.store.errors import demoted, error_of, is_refusal
+from rmb_peer.store.errors import demoted, error_of, is_refusal, name_command, name_script_calls
 
 ANSWER_S_MAX = 30.0
 """Default reply timeout. A server that rewrites its append-only file on a slow disk can stall for seconds."""
@@ -53,6 +53,12 @@ Writing this much takes under a millisecond.
 _INCOMPLETE = object()
 
 Packed = list[bytes]
+
+_Pending = tuple[asyncio.Future[Any] | None, float, list[Any] | None, Sequence[Packed]]
+"""A command that awaits its reply: the future, the send time, a pipeline's replies so far, and all its commands.
+
+Only the last command of a pipeline has the future.
+"""
 
 
 def pack(command: Command, large: bool = False) -> Packed:
@@ -108,8 +114,7 @@ class StoreConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._ended = self._loop.create_future()
         self._capacity_waiter: asyncio.Future[None] | None = None
-        # Per pending command: future, send time, and a pipeline's replies so far. Only its last command has the future.
-        self._pending: deque[tuple[asyncio.Future[Any] | None, float, list[Any] | None]] = deque()
+        self._pending: deque[_Pending] = deque()
         self._unsent: deque[bytes | memoryview] = deque()
         self._unsent_bytes = 0
         self._reply_bytes = 0  # size of the incomplete reply
@@ -128,7 +133,7 @@ class StoreConnection(asyncio.Protocol):
             exceptions.ConnectionError: the connection is closed.
         """
         future = self._loop.create_future()
-        self._enqueue(packed, ((future, self._loop.time(), None),))
+        self._enqueue(packed, ((future, self._loop.time(), None, (packed,)),))
         return future
 
     def send_many(self, commands: Sequence[Packed]) -> asyncio.Future[list[Any]]:
@@ -140,7 +145,7 @@ class StoreConnection(asyncio.Protocol):
         future = self._loop.create_future()
         replies: list[Any] = []
         now_s = self._loop.time()
-        waiting = [*[(None, now_s, replies)] * (len(commands) - 1), (future, now_s, replies)]
+        waiting = [*[(None, now_s, replies, commands)] * (len(commands) - 1), (future, now_s, replies, commands)]
         pieces: Packed = []
         for packed in commands:
             pieces += packed
@@ -213,7 +218,7 @@ class StoreConnection(asyncio.Protocol):
                     text = str(reply) if isinstance(reply, Exception) else "unsolicited reply"
                     self._fail(text)
                     return
-                future, _, replies = pending.popleft()
+                future, _, replies, _ = pending.popleft()
                 if replies is not None:
                     replies.append(reply)
                     reply = replies
@@ -242,6 +247,9 @@ class StoreConnection(asyncio.Protocol):
 
     def _error_of(self, text: str) -> "exceptions.RedisError":
         error = error_of(text)
+        if self._pending:
+            _, _, replies, commands = self._pending[0]
+            _name_rejected(error, commands[len(replies or ())][0])
         if isinstance(error, demoted()):
             self._demoted = error
         elif is_refusal(text):  # it concerns the connection, not the command whose reply it seems to be
@@ -249,9 +257,7 @@ class StoreConnection(asyncio.Protocol):
             return exceptions.ConnectionError(self._refusal)
         return error
 
-    def _enqueue(
-        self, pieces: Packed, waiting: Sequence[tuple[asyncio.Future[Any] | None, float, list[Any] | None]]
-    ) -> None:
+    def _enqueue(self, pieces: Packed, waiting: Sequence[_Pending]) -> None:
         if self.lost:
             raise exceptions.ConnectionError(self._refusal or "the connection is closed")
         transport = self._transport
@@ -343,7 +349,7 @@ class StoreConnection(asyncio.Protocol):
             self._timeout_timer.cancel()
         if self._transport is not None:
             self._transport.abort()
-        for future, _, _ in self._pending:
+        for future, *_ in self._pending:
             if future is not None and not future.done():
                 future.set_exception(new_error(error))  # one each: raising extends its traceback
         self._pending.clear()
@@ -358,6 +364,14 @@ class StoreConnection(asyncio.Protocol):
 
 
 _packed: Callable[[Command], bytes] = cast(Any, pack_command)  # its annotation allows only 1-tuples
+
+
+def _name_rejected(error: Exception, packed: bytes) -> None:
+    """Add an encoded command's name to its error. The name follows the number of words and its own length."""
+    name = b"".join(packed[:64].split()[2:3]).decode(errors="replace")
+    name_command(error, name)
+    if name == "EVAL":
+        name_script_calls(error, packed.decode(errors="replace"))
 
 
 def _reading(error: Exception) -> str:

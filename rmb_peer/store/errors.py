@@ -38,6 +38,8 @@ _IN_SCRIPT = re.compile(
 )
 """Pattern for the prefix that Redis 6.2 and earlier add to errors raised in a Lua script. Later versions add none."""
 
+_SCRIPT_CALL = re.compile(r"""redis\.p?call\(["'](\w+)["']""")
+
 _CLUSTER_CLASSES = {
     "ASK": "AskError",
     "CLUSTERDOWN": "ClusterDownError",
@@ -69,6 +71,7 @@ class StoreCause(Enum):
     OUT_OF_RANGE = "out of range"
     CLUSTER_MODE = "cluster mode"
     COPY_MOVED = "ELSEWHERE"
+    MALFORMED = "wrong number of arguments"
     OTHER = ""
 
 
@@ -124,6 +127,18 @@ def unwrapped(error: "exceptions.RedisError") -> "exceptions.RedisError":
     return _with_class(error) if found is None else error_of(str(error)[found.end() :])
 
 
+def name_command(error: BaseException, command: str) -> None:
+    """Record which command got this error reply, unless that is known. `reason_of` shows it."""
+    if not hasattr(error, "__notes__"):
+        error.add_note(f"in reply to {command}")
+
+
+def name_script_calls(error: BaseException, source: object) -> None:
+    """If a server forbids a command in scripts, record those that the script calls. Its reply names none."""
+    if "from script" in str(error) and (called := _SCRIPT_CALL.findall(str(source))):
+        error.add_note(f"whose script calls {', '.join(dict.fromkeys(called))}")
+
+
 def reason_of(error: BaseException) -> str:
     """Describe a Redis error for users, with advice for a rejected connection or login, and for a Sentinel."""
     text = str(error)
@@ -140,4 +155,6 @@ def reason_of(error: BaseException) -> str:
         return f"it rejects the user name or password in the URL, where % must be written as %25 ({text.rstrip('.')})"
     if isinstance(error, exceptions.ResponseError) and (lacked := _NO_DATA_COMMANDS.search(text)):
         return f"it lacks the command {lacked[1].upper()}. If it is a Sentinel, use {SENTINEL_FORM}"
+    if type(error) is exceptions.ResponseError and store_cause(error) is StoreCause.OTHER:
+        return ", ".join((text.rstrip("."), *notes)) if (notes := getattr(error, "__notes__", ())) else text
     return text or "no answer"

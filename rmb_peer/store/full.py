@@ -15,7 +15,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store import exceptions
 from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
-from rmb_peer.store.disk_alarm import memory_limit
+from rmb_peer.store.facts import NOTHING_STATED, ServerFacts, StatedMemory
 from rmb_peer.store.info import info_of
 
 DESPITE_FULL = "redis.call(redis.call('EXISTS', KEYS[1]) == 1 and 'RENAMENX' or 'DEL', KEYS[1], KEYS[1]) "
@@ -101,24 +101,24 @@ def call_of(client: StoreClient) -> Call:
     return lambda *words: client.call(words)
 
 
-async def read_memory(call: Call, *, or_machine: bool = False) -> tuple[int, int] | None:
-    """Return `maxmemory` (0 for none) and the bytes in use without connection buffers; `None` if INFO is denied.
+async def read_memory(
+    call: Call, *, or_machine: bool = False, stated: StatedMemory = NOTHING_STATED
+) -> tuple[int, int] | None:
+    """Return the memory limit (0 for none, or unknown) and the bytes in use without connection buffers.
 
-    With `or_machine`, the memory of Redis's machine replaces a missing `maxmemory`.
+    With `or_machine`, the memory of Redis's machine replaces a missing limit. If INFO is denied, return `None`, or
+    the stated limit and no bytes.
     """
     try:
         info = await call("INFO", "memory")
     except exceptions.ResponseError:
-        return None
-    fields = info_of(info) if isinstance(info, bytes) else info
-    limit, used, *buffers = (
-        int(fields.get(name, 0))
-        for name in ("maxmemory", "used_memory", "mem_clients_normal", "mem_not_counted_for_evict")
+        return (stated.limit_bytes, 0) if stated.limit_bytes else None
+    facts = ServerFacts(info_of(info) if isinstance(info, bytes) else info, stated)
+    used, *buffers = (
+        facts.number(name) or 0 for name in ("used_memory", "mem_clients_normal", "mem_not_counted_for_evict")
     )
-    limit = memory_limit(limit)
-    if or_machine and not limit:
-        limit = int(fields.get("total_system_memory", 0))
-    return limit, used - sum(buffers)
+    machine_bytes = facts.number("total_system_memory") if or_machine else 0
+    return facts.limit_bytes or machine_bytes or 0, used - sum(buffers)
 
 
 class Reserve:

@@ -19,7 +19,7 @@ from rmb_peer.runtime.concurrency.tasks import TaskSet
 from rmb_peer.store import demotion
 from rmb_peer.store.address import CONNECT_S_MAX as CONNECT_S_MAX
 from rmb_peer.store.address import SILENT_S, StoreAddress
-from rmb_peer.store.errors import cannot_save, demoted, unwrapped
+from rmb_peer.store.errors import cannot_save, demoted, name_command, name_script_calls, unwrapped
 from rmb_peer.store.exceptions import away
 from rmb_peer.store.named_authority import trust_named_authority
 from rmb_peer.store.refusal import BlockingRefusal, Refusal
@@ -199,6 +199,9 @@ class _Script(AsyncScript):
         except exceptions.NoScriptError:
             redis: Any = client or self.registered_client
             return await redis.eval(self.script, len(keys), *keys, *args)
+        except exceptions.ResponseError as error:
+            name_script_calls(error, self.script)
+            raise
 
 
 class _Client(Redis):
@@ -208,6 +211,15 @@ class _Client(Redis):
 
     def register_script(self, script: Any) -> Any:
         return _Script(self, script)
+
+    async def execute_command(self, *words: Any, **options: Any) -> Any:
+        try:
+            return await super().execute_command(*words, **options)  # type: ignore[no-untyped-call]
+        except exceptions.ResponseError as error:
+            name_command(error, words[0])
+            if words[0] == "EVAL":
+                name_script_calls(error, words[1])
+            raise
 
     async def aclose(self, close_connection_pool: bool | None = None) -> None:
         await self.connection_pool.retire(super().aclose(close_connection_pool=True))

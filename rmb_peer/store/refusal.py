@@ -12,7 +12,7 @@ from redis import exceptions
 from redis.asyncio.connection import AbstractConnection
 from redis.connection import AbstractConnection as BlockingConnection
 
-from rmb_peer.store.errors import StoreCause, is_refusal, store_cause
+from rmb_peer.store.errors import StoreCause, is_refusal, name_command, store_cause
 
 ANSWER_S_MAX = 1.0
 """Timeout of the second connection. A server that rejects it responds at once."""
@@ -29,6 +29,9 @@ class Refusal(AbstractConnection):
             if store_cause(error) is StoreCause.CUT:
                 with _only_refusals():
                     await self._ask_again()
+            raise
+        except exceptions.ResponseError as error:
+            name_command(error, "the handshake (HELLO, CLIENT SETNAME or SELECT)")
             raise
 
     async def _ask_again(self) -> None:

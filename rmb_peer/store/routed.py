@@ -16,6 +16,7 @@ from rmb_peer.runtime.concurrency.tasks import TaskSet
 from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, Packed, pack
+from rmb_peer.store.errors import name_script_calls
 from rmb_peer.store.script import with_source
 from rmb_peer.store.slots import UNKNOWN_HOST, Node, slot_of
 from rmb_peer.store.topology import Topology
@@ -96,6 +97,10 @@ class RoutedClient:
                     continue
             except (exceptions.ConnectionError, exceptions.TimeoutError, exceptions.ReadOnlyError):
                 topology.doubt()
+                raise
+            except exceptions.ResponseError as error:
+                if load is not None:
+                    name_script_calls(error, load[-1])
                 raise
             backoff = backoff or Backoff(PAUSE_S_FIRST, PAUSE_S_MAX, random.random)
             await asyncio.sleep(backoff.next_s())

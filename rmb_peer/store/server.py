@@ -20,6 +20,7 @@ from rmb_peer.store.advice import eviction_problem as eviction_problem
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, pack
 from rmb_peer.store.errors import StoreCause, cannot_save, store_cause
+from rmb_peer.store.facts import Safety, ServerFacts
 from rmb_peer.store.info import fields_of
 from rmb_peer.store.info import info_of as info_of
 from rmb_peer.store.replicas import TooFewReplicas, setup_warnings, shard_warning
@@ -186,5 +187,5 @@ def _server_of(hello: Any, info: Any) -> StoreServer:
         eviction=eviction_problem(fields),
         replicas=int(replicas) if (replicas := fields.get("connected_slaves", "")).isdecimal() else 0,
         is_replica=greeting.get(b"role") == b"replica",
-        lacks_persistence=fields.get("aof_enabled") == "0",
+        lacks_persistence=ServerFacts(fields).persistence is Safety.UNSAFE,
     )

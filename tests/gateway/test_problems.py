@@ -125,6 +125,7 @@ ELSEWHERE = {
     "own_record_incomplete": "gateway/test_record_check.py::test_a_missing_relay_is_reported_until_it_is_listed",
     "own_record_wrong": "gateway/test_record_check.py::test_a_rewritten_record_is_reported_and_not_written_back",
     "bridge_not_running": "bridges/test_trusted_setup.py::test_the_commands_follow_a_subscription_through_changes",
+    "store_memory_unknown": "integration/test_rented_redis.py::test_the_main_job_works_at_each_provider",
     "standby_blocked": "gateway/test_problems.py::test_a_waiting_standby_shows_that_it_has_lost_redis",
     **dict.fromkeys(
         ("tunnels_not_loaded", "tunnels_not_working"),
@@ -221,7 +222,7 @@ async def test_a_failed_scan_is_a_problem(site, tmp_path):
 async def test_every_code_is_tested_and_documented():
     packages = ("gateway", "inspection", "endpoint", "registry", "embedded", "durable")
     paths = [path for name in packages for path in ROOT.glob(f"rmb_peer/{name}/**/*.py")]
-    paths.append(ROOT / "rmb_peer/store/redundancy.py")
+    paths += ROOT / "rmb_peer/store/redundancy.py", ROOT / "rmb_peer/store/facts.py"
     arguments = re.findall(r'\bProblem\(\s*("[^,]+),', "".join(path.read_text() for path in paths))
     assert set(re.findall(r'"(\w+)"', " ".join(arguments))) == set(SEVERITIES)
     stories = "".join(path.read_text() for path in ROOT.glob("tests/gateway/stories/test_*.py"))

@@ -87,6 +87,10 @@ ELSEWHERE = {
         ("replicas_unsafe", "store_not_persistent"),
         ("relay/store/test_cluster_checks.py", "test_the_settings_of_every_server_are_checked"),
     ),
+    "store_memory_unknown": (
+        "relay/store/test_single_server_checks.py",
+        "test_hidden_memory_is_reported_until_it_is_stated",
+    ),
     "replicas_missing": ("relay/store/test_cluster_checks.py", "test_a_lost_replica_or_former_primary_is_missed"),
     "slot_move_stuck": ("relay/store/test_cluster_checks.py", "test_a_slot_that_stays_moving"),
     "sentinel_unusable": ("relay/store/test_cluster_checks.py", "test_a_relay_checks_its_sentinels"),

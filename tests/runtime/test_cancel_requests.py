@@ -63,7 +63,7 @@ async def test_a_standby_bridge_keeps_polling(tmp_path):
 async def test_a_relay_completes_its_shutdown_steps_after_a_task_has_failed(tmp_path, monkeypatch):
     has_failed, completed = asyncio.Event(), []
 
-    async def watch(_):
+    async def watch(*_):
         await has_failed.wait()
         await fail()
 
@@ -76,7 +76,7 @@ async def test_a_relay_completes_its_shutdown_steps_after_a_task_has_failed(tmp_
             has_failed.set()
             await asyncio.Future()
 
-    monkeypatch.setattr("relay.app.EvictionWatch.run", watch)
+    monkeypatch.setattr("relay.app.StoreChecks.watch_primary", watch)
     with pytest.raises(ExceptionGroup) as failure:
         await asyncio.create_task(serve())
     assert failure.group_contains(ValueError, match="a task failed")

@@ -20,6 +20,7 @@ from relay.federation.outbound.well_known import WellKnown
 from relay.federation.peers import RelayKeys
 from relay.monitoring.metrics import Metrics
 from relay.store.client import STORE_ERRORS, Store
+from rmb_peer.store.errors import reason_of
 
 
 async def open_identity(key_file: Path | None, store: Store) -> RelayIdentity:
@@ -33,7 +34,7 @@ async def open_identity(key_file: Path | None, store: Store) -> RelayIdentity:
     try:
         return await identity_in_store(store)
     except STORE_ERRORS as error:
-        raise IdentityFailed(f"cannot store the relay's key in Redis: {error}") from None
+        raise IdentityFailed(f"cannot store the relay's key in Redis: {reason_of(error)}") from None
 
 
 @asynccontextmanager

@@ -25,15 +25,16 @@ from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailabl
 from rmb_peer.runtime.status_causes import (
     rejects_writes,
 )
-from rmb_peer.store.advice import advice_if_full
+from rmb_peer.store.advice import PERSISTENCE_ADVICE, PERSISTENCE_UNKNOWN, advice_if_full
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import reason_of
+from rmb_peer.store.facts import NOTHING_STATED, Safety, ServerFacts, StatedMemory
 from rmb_peer.store.fenced_lease import members_text
 from rmb_peer.store.handover import member_problems
 from rmb_peer.store.library import open_synchronous_redis
 from rmb_peer.store.replica_setting import split_replicas
 from rmb_peer.store.replicas import replica_problem, setup_warnings
-from rmb_peer.store.server import PERSISTENCE_ADVICE, StoreServer, eviction_problem
+from rmb_peer.store.server import StoreServer
 from rmb_peer.store.url import public_url, split_primary
 from rmb_peer.store.watch import SentinelWatch, place_name, sentinels_of, watch_of
 
@@ -41,6 +42,7 @@ START = "start the gateway, with the flags that you gave to this command"
 _NO_FAILOVER = "start no planned failover before all do; after removing a replica, run SENTINEL RESET on each Sentinel"
 _EXAMINED = (
     "store_unsuitable",
+    "store_memory_unknown",
     "disk_not_persistent",
     "gateway_not_running",
     "gateway_locked_out",
@@ -116,7 +118,7 @@ def examine_store(config: GatewayConfig) -> Iterator[Finding]:
                 )
             return
         try:
-            yield from examine_server(redis, public_url(url))
+            yield from examine_server(redis, public_url(url), config.stated_memory)
             yield from _replicas(redis, url)
             yield from _sentinels(url)
             yield from _gateway(StoreReader(redis), config.tables.names)
@@ -132,35 +134,50 @@ def _lacks_filter(redis: Redis) -> bool:
         return not can_deny_truncation()
 
 
-def examine_server(redis: Redis, shown: str) -> Iterator[Finding]:
+def examine_server(redis: Redis, shown: str, stated: StatedMemory = NOTHING_STATED) -> Iterator[Finding]:
     """Check the version, memory policy and persistence of the server whose URL is `shown`."""
-    info = _info(redis)
-    version = str(info.get("valkey_version") or info.get("redis_version") or "")
-    if (too_old := StoreServer(str(info.get("redis_version") or "")).too_old) is not None:
+    facts = ServerFacts(_info(redis), stated)
+    version = str(facts.info.get("valkey_version") or facts.info.get("redis_version") or "")
+    if (too_old := StoreServer(str(facts.info.get("redis_version") or "")).too_old) is not None:
         yield wrong("store", too_old, "install a newer one; `--redis embedded` brings its own")
     else:
         yield good("store", f"{shown}, version {version or 'unknown'}")
-    if (problem := StoreReader(redis).problem()) is not None:
-        if rejects_writes(problem):
-            advice = advice_if_full(problem) or "free memory or disk, or grant this user write access"
-            yield wrong("store", f"it {problem}", advice)
-        else:
-            yield doubtful("memory", f"it {problem}", "redis-cli CONFIG SET maxmemory-policy noeviction")
-    elif eviction_problem(info) is None:
-        yield good("memory", "no keys are evicted when it is full")
-    if "aof_enabled" not in info:
-        yield doubtful("disk", "Redis does not report whether it persists data", "ask its operator")
-    elif not info["aof_enabled"]:
+    if (problem := StoreReader(redis).problem()) is not None and rejects_writes(problem):
+        yield wrong("store", f"it {problem}", _advice_for_writes(problem, facts))
+    else:
+        yield _memory(facts)
+    yield _disk(facts)
+
+
+def _advice_for_writes(problem: str, facts: ServerFacts) -> str:
+    if facts.info.get("role") == "slave":
+        return "it is a replica: give --redis the address of its primary"
+    return advice_if_full(problem) or "free memory or disk, or grant this user write access"
+
+
+def _memory(facts: ServerFacts) -> Finding:
+    if warning := facts.eviction_warning():
+        advice = "set maxmemory-policy to noeviction, at your provider or in the server's configuration"
+        return doubtful("memory", f"it {warning}", advice)
+    if unknown := facts.unknown_memory("it"):
+        return doubtful("memory", unknown.cause, unknown.remedy)
+    source = "" if facts.as_reported.eviction is Safety.SAFE else ", if your settings are right: Redis does not say"
+    return good("memory", f"no keys are evicted when it is full{source}")
+
+
+def _disk(facts: ServerFacts) -> Finding:
+    if facts.persistence is Safety.UNKNOWN:
+        return doubtful("disk", PERSISTENCE_UNKNOWN, "ask its operator")
+    if facts.persistence is Safety.UNSAFE:
         advice = PERSISTENCE_ADVICE
         text = "a Redis crash loses all writes since its last snapshot"
-        if info.get("connected_slaves"):
+        if facts.number("connected_slaves"):
             text += ", also on the replicas if it restarts before a failover"
             advice += ", on every server"
-        yield doubtful("disk", text, advice)
-    elif info.get("aof_last_write_status", "ok") != "ok":
-        yield wrong("disk", "the last write to disk failed", "free space on its disk, and check its log")
-    else:
-        yield good("disk", "every message is written to its append-only file")
+        return doubtful("disk", text, advice)
+    if facts.info.get("aof_last_write_status", "ok") != "ok":
+        return wrong("disk", "the last write to disk failed", "free space on its disk, and check its log")
+    return good("disk", "every message is written to its append-only file")
 
 
 def _sentinels(url: str) -> Iterator[Finding]:

@@ -47,7 +47,7 @@ async def _check_external(site: SiteDirectory, take_over: bool) -> dict[str, str
                     "machine replaces that site, give its mnemonic with --mnemonic-file. If that site is no longer "
                     "used, add --take-over"
                 )
-            findings = await asyncio.to_thread(lambda: list(examine_server(redis, shown)))
+            findings = await asyncio.to_thread(lambda: list(examine_server(redis, shown, config.stated_memory)))
     except (RedisError, ValueError) as error:
         reason = reason_of(error) if isinstance(error, RedisError) else error
         if store_cause(error) is StoreCause.NO_DATABASE:

@@ -40,6 +40,7 @@ from rmb_peer.runtime.logs import LogFormat
 from rmb_peer.runtime.network.relay_trust import RelayTrust
 from rmb_peer.runtime.processes.memory import memory_bytes
 from rmb_peer.runtime.tunnel_reports import Outline
+from rmb_peer.store.facts import POLICIES, StatedMemory
 from rmb_peer.store.replica_setting import split_replicas, with_replicas
 from rmb_peer.store.url import DATA_DEFAULT, FORMS, embedded_port, is_embedded, normal_url
 from rmb_peer.store.url import EMBEDDED_PORT as EMBEDDED_PORT
@@ -171,6 +172,8 @@ class GatewayConfig:
     own_sites: str | None = field(default=None, kw_only=True)
     direct_address: str | None = field(default=None, kw_only=True)
     take_over: bool = field(default=False, kw_only=True)
+    redis_maxmemory: int | None = field(default=None, kw_only=True)
+    redis_maxmemory_policy: str | None = field(default=None, kw_only=True)
     tables: Outline = field(default_factory=Outline, kw_only=True)
 
     @property
@@ -203,6 +206,11 @@ class GatewayConfig:
         listens only on its Unix socket.
         """
         return embedded_port(self.redis)
+
+    @property
+    def stated_memory(self) -> StatedMemory:
+        """The settings that replace what an own Redis hides."""
+        return StatedMemory(self.redis_maxmemory, self.redis_maxmemory_policy)
 
     @property
     def dead_letters(self) -> DeadLetterLimits:
@@ -336,6 +344,9 @@ class GatewayConfig:
             )
         if self.redis_fsync not in ("always", "everysec"):
             raise WrongSetting("redis_fsync", f"redis-fsync must be always or everysec, not {self.redis_fsync!r}")
+        if (policy := self.redis_maxmemory_policy) is not None and policy not in POLICIES:
+            text = f"redis-maxmemory-policy must be one of {', '.join(POLICIES)}, not {policy!r}"
+            raise WrongSetting("redis_maxmemory_policy", text)
         if self.compression not in ("auto", "off"):
             raise WrongSetting("compression", f"compression must be auto or off, not {self.compression!r}")
         _check_own_sites(self.own_sites)

@@ -26,6 +26,7 @@ from rmb_peer.runtime.configuration.setting_values import (
 )
 from rmb_peer.runtime.configuration.settings import flag_type, path_type
 from rmb_peer.runtime.network.address import PUBLIC_ADDRESS_FORM, address_text, public_address
+from rmb_peer.store.facts import LIMIT_HELP, POLICY_HELP
 from rmb_peer.store.replica_setting import REPLICAS_HELP, REPLICAS_MAX, REPLICAS_VARIABLE, read_replicas
 
 
@@ -237,6 +238,8 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
             _SIZE,
             "memory limit of the embedded Redis (default up to three quarters of the memory; 0: no limit)",
         ),
+        Setting("redis_maxmemory", _SIZE, LIMIT_HELP),
+        Setting("redis_maxmemory_policy", _WORD, POLICY_HELP, metavar="POLICY"),
         Setting(
             "redis_fsync",
             _WORD,

@@ -114,6 +114,8 @@ class InstanceGuard:
         try:
             answer: Any = await self._redis.client_list()
         except exceptions.ResponseError as error:  # NOPERM, or an unknown command at some hosts
+            if self.is_listed and not isinstance(error, exceptions.NoPermissionError):
+                raise  # it has worked before, so this is an outage
             self._can_list_clients = False
             event(_LOG, logging.INFO, "CLIENT LIST is denied: a second gateway is detected by a key", reason=str(error))
             return []

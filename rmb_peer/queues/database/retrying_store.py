@@ -1,4 +1,8 @@
-"""Retries of Redis commands with backoff, until they succeed or fail with a permanent error."""
+"""Retries of Redis commands with backoff, until they succeed or fail with a permanent error.
+
+Providers have error replies of their own, so an unknown reply is judged by a test write. While Redis rejects that too,
+it is an outage. If Redis keeps rejecting only the one call, waiting cannot help.
+"""
 
 import asyncio
 import logging
@@ -6,12 +10,14 @@ import math
 import random
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
 from redis import exceptions
 
 from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.queues.keys import PROBE
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command
 from rmb_peer.store.client import StoreClient
@@ -23,6 +29,9 @@ from rmb_peer.store.value_limit import ALWAYS_BYTES, accepts_value
 RETRY_S_FIRST = 0.05
 RETRY_S_MAX = 2.0
 """Backoff range while Redis is unavailable; a local server restarts within a second or two."""
+
+REJECTIONS_MAX = 8
+"""How often a call may get an unknown error reply, while Redis accepts writes, before that counts as permanent."""
 
 _UNAVAILABLE = (exceptions.ConnectionError, exceptions.TimeoutError, TimeoutError)
 _TRANSIENT_CAUSES = (
@@ -78,6 +87,15 @@ class RetryingStore:
         """Send one command and return its reply, retrying transient errors."""
         return await self.until_done(partial(call_despite_full, call_of(self._store), *command))
 
+    async def call_if_allowed(self, command: Command) -> Any:
+        """Like `call`, but return `None` if Redis rejects the command. Only an outage is retried."""
+
+        async def attempt() -> Any:
+            with suppress(exceptions.ResponseError):
+                return await self._store.call(command)
+
+        return await self.until_done(attempt)
+
     async def call_many(self, commands: Sequence[Command]) -> list[Any]:
         """Send commands as a pipeline and return their replies, retrying transient errors."""
         return await self.until_done(partial(pipeline_despite_full, self._store, commands))
@@ -109,9 +127,14 @@ class RetryingStore:
             exceptions.RedisError: a permanent error.
         """
         backoff: Backoff | None = None
+        rejections = 0
         try:
             while True:
                 if error is not None:
+                    if not _is_transient(error):
+                        rejections += await self._rejections_for(error)
+                    if rejections >= REJECTIONS_MAX:
+                        raise error
                     self._failed(error)
                     if backoff is None:
                         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
@@ -127,9 +150,18 @@ class RetryingStore:
         self._succeeded()
         return result
 
+    async def _rejections_for(self, error: Exception) -> int:
+        """Return how much an error of unknown duration counts towards `REJECTIONS_MAX`."""
+        if not isinstance(error, exceptions.ResponseError) or store_cause(error) is StoreCause.MALFORMED:
+            return REJECTIONS_MAX
+        try:
+            with suppress(exceptions.NoPermissionError, exceptions.OutOfMemoryError):  # a working server says so
+                await self._store.call(("SETRANGE", PROBE, 0, ""))
+        except (exceptions.RedisError, TimeoutError):
+            return 0
+        return 1
+
     def _failed(self, error: Exception) -> None:
-        if not isinstance(error, _UNAVAILABLE + _TRANSIENT_CLASSES) and store_cause(error) not in _TRANSIENT_CAUSES:
-            raise error
         reason = reason_of(error)
         if not isinstance(error, exceptions.OutOfMemoryError):
             self.unavailable_at_s = time.monotonic()
@@ -143,3 +175,7 @@ class RetryingStore:
         if self.trouble is not None and not self._waiting:
             event(_LOG, logging.WARNING, "Redis is back")
             self.trouble = None
+
+
+def _is_transient(error: Exception) -> bool:
+    return isinstance(error, _UNAVAILABLE + _TRANSIENT_CLASSES) or store_cause(error) in _TRANSIENT_CAUSES

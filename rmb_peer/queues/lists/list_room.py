@@ -55,7 +55,7 @@ class ListRoom:
 
     async def _measure(self) -> tuple[int, int]:
         """Return the limit and the bytes in use. Waiting publications do not count, since they move to the lists."""
-        limit_bytes, used_bytes = await read_memory(self._call, or_machine=True) or (0, 0)
+        limit_bytes, used_bytes = await read_memory(self._call, or_machine=True, stated=self._capacity.stated) or (0, 0)
         if used_bytes > limit_bytes / 2:
             with suppress(exceptions.ResponseError):
                 used_bytes -= await self._call("MEMORY", "USAGE", keys.PUBLICATIONS) or 0

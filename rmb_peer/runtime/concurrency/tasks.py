@@ -101,6 +101,13 @@ async def in_own_task(work: Coroutine[Any, Any, T]) -> T:
     return await asyncio.create_task(work)
 
 
+def first_error(error: BaseException) -> BaseException:
+    """Return the first error in a group, however deeply task groups have nested it. Any other error is its own."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error
+
+
 class TaskGroup(asyncio.TaskGroup):
     """An `asyncio.TaskGroup` after whose failure the parent task can continue.
 

@@ -120,7 +120,8 @@ async def test_what_a_login_may_not_read_is_unknown(nodes, monkeypatch):
     await nodes[0].client.config_set("appendonly", "no")
     async with health_of(nodes[0].url) as full, health_of(nodes[0].url.replace("//", "//few:pw@")) as few:
         assert len(await full()) == 1
-        assert await few() == await few() == []
+        assert await few() == await few()
+        assert [cause.partition(":")[0] for cause in await few()] == ["store_memory_unknown"] * len(nodes)
     assert [entry["count"] for entry in await nodes[0].client.acl_log()] == [1]
     await nodes[0].client.config_set("appendonly", "yes")
 
@@ -168,6 +169,7 @@ async def test_a_seed_without_slots_is_skipped(tmp_path):
 
 async def test_a_relay_checks_its_sentinels(tmp_path):
     async with replicated(tmp_path / "group", 2, 2) as group:
+        await group.primary.client.config_set("appendonly", "yes")
         for sentinel in group.sentinels:
             await sentinel.client.execute_command("SENTINEL", "DEBUG", "info-period", 200, "tilt-trigger", 600_000)
             await sentinel.client.execute_command("SENTINEL", "SET", NAME, "quorum", 3)  # it must not fail over

@@ -1,0 +1,115 @@
+"""What is known about a Redis server's memory and persistence. A field that it hides is unknown, not safe. No I/O."""
+
+from collections.abc import Mapping
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+from rmb_peer.runtime.problems import Problem, Severity
+from rmb_peer.store.disk_alarm import memory_limit
+
+NO_EVICTION = "noeviction"
+POLICIES = (
+    NO_EVICTION,
+    *(f"{keys}-{order}" for keys in ("allkeys", "volatile") for order in ("lfu", "lrm", "lru", "random")),
+    "volatile-ttl",
+)
+
+LIMIT_HELP = "memory limit of your own Redis, if it hides that; 0: it has none"
+POLICY_HELP = "eviction policy of your own Redis, if it hides that, such as noeviction"
+
+
+class Safety(Enum):
+    """Whether a property of a server can lose messages."""
+
+    SAFE = auto()
+    UNSAFE = auto()
+    UNKNOWN = auto()
+
+
+class StatedMemory(NamedTuple):
+    """The settings `redis-maxmemory` and `redis-maxmemory-policy`; `None` if one is not set."""
+
+    limit_bytes: int | None = None
+    policy: str | None = None
+
+
+NOTHING_STATED = StatedMemory()
+
+
+class ServerFacts(NamedTuple):
+    """The fields of a reply to INFO, and what the operator has stated. A field wins over a statement.
+
+    Attributes:
+        info: the fields, as texts or numbers. It is empty if the server denies INFO.
+        evicted_before: how many of the server's evictions are known to be old.
+    """
+
+    info: Mapping[str, Any]
+    stated: StatedMemory = NOTHING_STATED
+    evicted_before: int = 0
+
+    @property
+    def limit_bytes(self) -> int | None:
+        """The memory limit: 0 if there is none, and `None` if it is unknown."""
+        reported = self.number("maxmemory")
+        return self.stated.limit_bytes if reported is None else memory_limit(reported)
+
+    @property
+    def policy(self) -> str | None:
+        """The eviction policy, if it is known."""
+        return str(self.info["maxmemory_policy"]) if "maxmemory_policy" in self.info else self.stated.policy
+
+    @property
+    def eviction(self) -> Safety:
+        """Whether the server deletes keys when it is full."""
+        if self._evicts_with_hidden_policy:
+            return Safety.UNSAFE
+        if self.limit_bytes == 0 or self.policy == NO_EVICTION:
+            return Safety.SAFE
+        return Safety.UNKNOWN if self.limit_bytes is None or self.policy is None else Safety.UNSAFE
+
+    @property
+    def persistence(self) -> Safety:
+        """Whether the server writes each change to an append-only file."""
+        return {None: Safety.UNKNOWN, 0: Safety.UNSAFE}.get(self.number("aof_enabled"), Safety.SAFE)
+
+    @property
+    def as_reported(self) -> "ServerFacts":
+        """The facts that the reply shows by itself, to a reader that knows neither the settings nor earlier replies."""
+        return ServerFacts(self.info, evicted_before=self.number("evicted_keys") or 0)
+
+    def number(self, field: str) -> int | None:
+        """Return a field that holds a whole number; `None` if the server hides it, or has something else there."""
+        text = str(self.info.get(field))
+        return int(text) if text.isdecimal() else None
+
+    def eviction_warning(self) -> str | None:
+        """Return "observation: advice" if the server is known to evict keys."""
+        if self._evicts_with_hidden_policy:
+            return "has evicted keys, so it may evict messages: choose noeviction at your provider, then restart"
+        if self.eviction is not Safety.UNSAFE:
+            return None
+        where = "" if "maxmemory_policy" in self.info else " at your provider, and then in redis-maxmemory-policy"
+        return f"may evict messages when memory is full: maxmemory-policy is {self.policy}, set it to noeviction{where}"
+
+    def unknown_memory(self, server: str) -> Problem | None:
+        """Return a warning if a fact about the memory matters and is unknown. `server` begins its cause."""
+        hidden = []
+        if self.limit_bytes is None:
+            hidden.append(("its memory limit", "one backlog may fill it", "redis-maxmemory"))
+        if self.policy is None and self.limit_bytes != 0:
+            hidden.append(("its eviction policy", "it may evict messages", "redis-maxmemory-policy"))
+        if not hidden:
+            return None
+        facts, risks, settings = (" and ".join(texts) for texts in zip(*hidden, strict=True))
+        cause = f"{server} hides {facts}, so {risks}"
+        remedy = f"copy the provider's settings to {settings}"
+        if self.policy != NO_EVICTION:
+            remedy = f"choose noeviction at your provider, and {remedy}"
+        if self.policy not in (None, NO_EVICTION):
+            cause += f", and its policy {self.policy} then evicts messages"
+        return Problem("store_memory_unknown", Severity.WARNING, cause, remedy)
+
+    @property
+    def _evicts_with_hidden_policy(self) -> bool:
+        return "maxmemory_policy" not in self.info and (self.number("evicted_keys") or 0) > self.evicted_before
