@@ -127,8 +127,7 @@ def refuse(change: Change, record: Record, raw: bytes, sites: Sites, problem: Rm
     letter = DeadLetter("request", raw, str(problem))
     if is_last_word:
         letter = DeadLetter("record", raw, f"{problem}; {_NO_RETRY}")
-    change.bury(letter, Ending.UNDELIVERED, is_mistake=_awaits_acceptance(record), is_new=not record.retried)
-    _mark_letter(change, record)
+    _bury(change, record, letter, is_mistake=_awaits_acceptance(record))
     change.note("refused", ref=optional(record, "reference"), code=problem.code, why=str(problem))
 
 
@@ -149,8 +148,9 @@ def _place_entry(record: Record, route: str) -> bytes:
     return acceptance_json(message.uid, key=message.key.decode(), dst=[site], cmd=command)
 
 
-def _mark_letter(change: Change, record: Record) -> None:
-    """Keep earlier cancellations and replacements of its key from deleting a rejected message's dead letter."""
+def _bury(change: Change, record: Record, letter: DeadLetter, *, is_mistake: bool) -> None:
+    """Add a rejected message's dead letter, which earlier cancellations and replacements of its key do not delete."""
+    change.bury(letter, Ending.UNDELIVERED, is_mistake=is_mistake, reply_to=record.reply_to, is_new=not record.retried)
     if record.message.key:
         change.do("mark_place", change.uid, acceptance_json(change.uid), 0)
 
@@ -177,7 +177,5 @@ def _reject(change: Change, record: Record, code: int, text: str, *, may_bury: b
     change.tell(record.reply_to, reply_entry(record, error=(code, text), is_rejected=True))
     if record.message.one_way and may_bury:
         is_mistake = code != QUEUE_FULL and _awaits_acceptance(record)
-        letter = DeadLetter("request", request_entry(record), text)
-        change.bury(letter, Ending.UNDELIVERED, is_mistake=is_mistake, is_new=not record.retried)
-        _mark_letter(change, record)
+        _bury(change, record, DeadLetter("request", request_entry(record), text), is_mistake=is_mistake)
     change.note("not-sent", twin=record.destination, code=code, why=text)

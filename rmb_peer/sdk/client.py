@@ -373,6 +373,7 @@ class _LoopClient(BaseLoopClient):
         self._reader: asyncio.Task[None] | None = None
         self._calls_pending = asyncio.Event()
         self._late_until_s = -math.inf
+        self._has_unconfirmed = False
         self._receipts: dict[str, asyncio.Queue[Entry | StoreUnavailable]] = {}
 
     async def close(self) -> None:
@@ -425,6 +426,7 @@ class _LoopClient(BaseLoopClient):
                     async with asyncio.timeout(min(max(timeout_s, PUSH_S_MIN), self._take_back_s)):
                         removal = ("LREM", keys.LOCAL_REQUESTS, -1, entry)
                         message.withdrawn = await self._redis.call(removal, len(entry) >= LARGE_BYTES) == 1
+                self._has_unconfirmed |= not message.withdrawn
         if isinstance(outcome, Receipt):
             return outcome
         raise outcome or message.overdue(timeout_s)
@@ -544,10 +546,13 @@ class _LoopClient(BaseLoopClient):
         """Delete the Redis list on which this client receives responses.
 
         A late response would recreate the list and leak it. So if responses may still arrive, the list is overwritten
-        with a string that expires. The gateway then treats those responses as undeliverable.
+        with a string that expires. The gateway then treats those responses as undeliverable, and raises an alarm if it
+        rejects a durable message that has no receipt yet.
         """
         self._expect_late(self._pending.values())
         left_s = self._late_until_s - time.monotonic()
+        if self._has_unconfirmed:
+            left_s = max(left_s, keys.LIBRARY_LIST_S)
         with exceptions.suppress_away():
             async with asyncio.timeout(self._take_back_s):
                 removal: Command = ("DEL", self._list)

@@ -187,6 +187,15 @@ async def test_a_message_that_was_taken_without_a_receipt_is_reported_as_uncerta
     assert raised.value.uid is None
 
 
+async def test_a_sender_that_leaves_without_a_receipt_tells_the_gateway(redis_url: str, redis: Redis) -> None:
+    async with Client(redis_url) as client:
+        sending = asyncio.create_task(client.send(7, "x"))
+        _, request = await redis.brpop([keys.LOCAL_REQUESTS])
+        sending.cancel()
+        await asyncio.wait([sending])
+    assert await redis.get(json.loads(request)["ret"]) == keys.CALLER_GONE.encode()
+
+
 async def test_a_timeout_after_acceptance_says_that_delivery_continues(
     redis_url: str, redis: Redis, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -69,6 +69,9 @@ async def test_a_mistyped_site_is_a_problem_only_if_its_sender_does_not_hear_of_
     await office.send("lisbn", "x", keep=DAY_S, one_way=True)
     await lists(office, "durable_failed")
     assert "messages: 1. The latest: 'x' for lisbn" in office.listed()[0].cause
+    await office.redis.set("left", keys.CALLER_GONE)
+    await office.send("prto", "x", keep=DAY_S, one_way=True, receipt="accepted", ret="left")
+    await eventually(lambda: "messages: 2. The latest: 'x' for prto" in office.listed()[0].cause)
 
 
 @story
