@@ -373,8 +373,18 @@ async def test_a_skip_is_offered_only_if_waiting_cannot_help(sites, limit, is_of
     await make_stream(sites.here.connection, "T", "s.>", discard="new", **limit)
     async with sites.following({}):
         blocked = (await until(lambda: sites.each("blocked")[0]))[0]
-    text = blocked_text({"subject": "s.>", "source": "twin 7"}, blocked, Selection("rmb-peer", config="/a b"))
+    text = blocked_text({"subject": "s.>", "source": "twin 7"}, blocked, {}, Selection("rmb-peer", config="/a b"))
     if is_offered:
         flags = "--subject=s.>", f"--stream={blocked['stream']}", "--sequence=1", "--source=7", "--config", "/a b"
         assert tuple(offered(text, "rmb-peer bridge skip")[3:]) == flags
     assert ("bridge skip" in text, "end by itself" in text) == (is_offered, not is_offered)
+
+
+@pytest.mark.parametrize(
+    ("source", "shown", "flag"), [("twin 7", "shop (twin 7)", "7"), ("ab" * 32, "abab", "ab" * 32)]
+)
+def test_an_offered_skip_names_its_publisher(source, shown, flag):
+    blocked = {"stream": "S", "sequence": 2, "reason": "too large"}
+    text = blocked_text({"subject": "s.>", "source": source}, blocked, {7: "shop"}, None)
+    assert text.startswith(f"s.> from {shown}")
+    assert f"--source={flag}" in offered(text, "rmb-peer bridge skip")

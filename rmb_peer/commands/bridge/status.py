@@ -197,7 +197,7 @@ def _print(status: dict[str, Any], names: Mapping[int, str], selection: Selectio
     print_rows(head, rows)
     for one in status["subscribed"]:
         for blocked in one.get("blocked", ()):
-            print(printable(blocked_text(one, blocked, selection)))
+            print(printable(blocked_text(one, blocked, names, selection)))
         _print_skipped(one, names)
         for text in one.get("repeats", ()):
             print(printable(f"repeats in {one['subject']} from {source_text(one['source'], names)}: {text}"))
@@ -207,15 +207,18 @@ def _print(status: dict[str, Any], names: Mapping[int, str], selection: Selectio
     print_buckets(status["buckets"], names)
 
 
-def blocked_text(subscription: Mapping[str, Any], blocked: Mapping[str, Any], selection: Selection | None) -> str:
+def blocked_text(
+    subscription: Mapping[str, Any], blocked: Mapping[str, Any], names: Mapping[int, str], selection: Selection | None
+) -> str:
     """Describe a message that the target rejects. Discarding it is offered only if waiting cannot help."""
     subject = subscription["subject"]
-    text = f"{subject} is blocked at {blocked['stream']}:{blocked['sequence']}: {blocked['reason']}"
+    source = subscription["source"]
+    place = f"{blocked['stream']}:{blocked['sequence']}"
+    text = f"{subject} from {source_text(source, names)} is blocked at {place}: {blocked['reason']}"
     if blocked.get("temporary"):
         return f"{text}; this can end by itself, as the bridge retries; if it lasts, ask this site's NATS operator"
     flags = [f"--subject={subject}", f"--stream={blocked['stream']}", f"--sequence={blocked['sequence']}"]
-    if twin := source_twin(subscription["source"]):
-        flags.append(f"--source={twin}")
+    flags.append(f"--source={source_twin(source) or source}")
     remedy = f"fix the cause, or discard the message with `rmb-peer bridge skip {shlex.join(flags)}`"
     return f"{text}; {selection.in_text(remedy) if selection else remedy}"
 
