@@ -47,6 +47,15 @@ def test_what_waits() -> None:
     assert table.rows[0][0].text == f"q{ROWS_MAX + 4}" and table.rows[0][3].tone == "wait"
 
 
+def test_open_connections_are_shown() -> None:
+    def rows(count: int) -> list[list[str]]:
+        connections = {"open": count, "through_lists": 1, "dropped": 0}
+        tables = view_of(live(connections=connections), 7, (True, {"relay_ms": 1.0}), [], None).tables
+        return [[cell.text for cell in row] for table in tables if table.title == "Connections" for row in table.rows]
+
+    assert (rows(3), rows(0)) == ([["3", "1", "0"]], [])
+
+
 def test_numbers() -> None:
     """Every way to fail counts."""
     counts = {"taken": 5, "queued": 2, "expired": 1, "refused": 1, "answered": 3}

@@ -89,6 +89,7 @@ def view_of(
             *durable_tables(queues or ()),
             *(dead_group_tables(activity, queues or (), live["at_s"]) if activity else ()),
             *more,
+            *_connections(live),
             *_network(live),
             _relays(live),
             _waiting(queues),
@@ -103,6 +104,14 @@ def _recent_failure(live: Mapping[str, Any], names: Mapping[int, str]) -> Iterat
     error = live["last_error"]
     if error is not None and live["at_s"] - error["at_s"] < RECENT_S:
         yield f"{span_text(live['at_s'] - error['at_s'])} ago a message failed: {with_names(error['text'], names)}"
+
+
+def _connections(live: Mapping[str, Any]) -> list[Table]:
+    connections = live.get("connections")
+    if not connections or not (connections["open"] or connections["dropped"]):
+        return []
+    row = tuple(Cell(str(connections[name])) for name in ("open", "through_lists", "dropped"))
+    return [Table("Connections", ("open", "through Redis lists", "frames dropped"), (row,), "")]
 
 
 def _network(live: Mapping[str, Any]) -> list[Table]:
