@@ -35,7 +35,11 @@ that version 0.4.0 made, whose record was lost, or that someone else signed.
 
 def main(argv: Sequence[str]) -> int:
     """Run `rmb-relay history` with the arguments after its name, and return the exit code."""
-    return run_in_network("history", build_parser(), argv, _run, if_stopped=True, writes=False)
+    parser = build_parser()
+    flags = parser.parse_args(argv)
+    if flags.seen is not None and not flags.acknowledge:
+        parser.error("--seen needs --acknowledge")
+    return run_in_network("history", parser, argv, _run, if_stopped=True, writes=False)
 
 
 def build_parser() -> argparse.ArgumentParser:

@@ -29,6 +29,7 @@ async def test_the_alarm_stays_until_it_is_acknowledged_or_the_key_is_replaced(h
     (config := a.folder / "relay.toml").write_text(f'redis = "{a.url}"')
     check = ["status", "--check", "--config", str(config), "--url", f"http://{a.relay.name}"]
     assert await to_thread(cli.main, check) == 1 and "replace-key" in capsys.readouterr().out
+    assert (await a.relay.command("history", "--seen", "1"))[0] == 2
     assert (await a.relay.command("history", "--acknowledge"))[0] == 0
     assert await to_thread(cli.main, check) == 0
     await forge(a, Membership(8, "admins"), epoch=epoch, store=a.relay.live.store)
