@@ -196,3 +196,12 @@ def test_a_dead_worker_wakes_somebody_once(check, metric, label, alert):
         inputs[series(metric, **labels)] = values
         alerts += [series(alertname=alert, level="wake", **labels)] * fires
     check("1m", inputs, {f"{minute}m": alerts for minute in range(2, 9)})
+
+
+@pytest.mark.parametrize("code", ["nats_disconnected", "relay_disconnected"])
+def test_a_bridge_without_its_server_wakes_somebody_once(check, code):
+    cause = {"instance": "office", "code": code, "severity": "critical"}
+    effect = {"instance": "office", "code": "subscription_failing", "severity": "error"}
+    inputs = {series("rmb_problems", **cause): "1x5 0x5", series("rmb_problems", **effect): "0 1x10"}
+    first, second = (series(alertname="RmbProblem", level="wake", **labels) for labels in (cause, effect))
+    check("1m", inputs, {"3m": [first], "5m": [first], "9m": [second]})

@@ -39,7 +39,7 @@ groups:
           unless ((rmb_problems{code="not_ready"} or rmb_problems{code="network_unknown"})
           and on (job, replica_group) rmb:working_replicas)
       # A dead worker causes up to three problems of one command. Only a firing alert hides the others, so a problem
-      # that comes and goes hides nothing. A bridge's dead NATS server hides its failing entries once it is due to fire.
+      # that comes and goes hides nothing. A bridge's lost NATS server or relay hides its failing entries once it is due.
       - alert: RmbProblem
         expr: >-
           rmb:waking_problems
@@ -48,7 +48,8 @@ groups:
           unless (rmb_problems{code="calls_failing"}
           and on (job, instance, subject) ALERTS{alertstate="firing", code="service_too_slow", subject!=""})
           unless ((rmb_problems{code="subscription_failing"} or rmb_problems{code="publication_failing"})
-          and on (job, instance) (time() - ALERTS_FOR_STATE{code="nats_disconnected", instance!=""} >= 120))
+          and on (job, instance) (time() - (ALERTS_FOR_STATE{code="nats_disconnected", instance!=""}
+          or ALERTS_FOR_STATE{code="relay_disconnected", instance!=""}) >= 120))
         for: 2m
         labels: {level: wake}
         annotations:
