@@ -9,6 +9,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import NamedTuple
 
+from redis.asyncio import Redis
+
 from tests.support.named_network import NamedRelay
 from tests.support.ports import server_port
 from tests.support.processes import run_peer
@@ -67,6 +69,7 @@ class Node(NamedTuple):
     store_pid: int
     wire: Wire | None = None
     operator: Operator | None = None
+    redis: Redis | None = None
 
 
 async def start_relay(stack: AsyncExitStack, folder: Path, *flags: str) -> Node:
@@ -78,7 +81,7 @@ async def start_relay(stack: AsyncExitStack, folder: Path, *flags: str) -> Node:
     place = ("--domain", address, "--redis", server.url, "--drain-s", "0")
     program = await stack.enter_async_context(running(RelayProgram(folder / "data", *place, *flags, port=wire.target)))
     operator = Operator(SimpleNamespace(address=address, url=f"ws://{address}"), redis, server.url)
-    return Node(program, (await redis.info("server"))["process_id"], wire, operator)
+    return Node(program, (await redis.info("server"))["process_id"], wire, operator, redis)
 
 
 async def start_direct_relay(stack: AsyncExitStack, folder: Path, *flags: str) -> Node:
@@ -89,7 +92,7 @@ async def start_direct_relay(stack: AsyncExitStack, folder: Path, *flags: str) -
     place = ("--domain", address, "--redis", server.url, "--drain-s", "0", "--tls", "off")
     program = await stack.enter_async_context(running(RelayProgram(folder / "data", *place, *flags, port=port)))
     operator = Operator(SimpleNamespace(address=address, url=f"ws://{address}"), redis, server.url)
-    return Node(program, (await redis.info("server"))["process_id"], None, operator)
+    return Node(program, (await redis.info("server"))["process_id"], None, operator, redis)
 
 
 async def operate(relay: Node, *words: str):
@@ -107,7 +110,7 @@ async def join_gateway(stack: AsyncExitStack, folder: Path, relay: Node, *flags:
     ended = await run_peer("join", json.loads(out)["invitation"], "--folder", str(folder / "site"), "-r", server.url)
     assert ended.code == 0, ended.err
     program = Program("rmb_peer", "--config", str(folder / "site" / "gateway.toml"), "--log-format", "json", *flags)
-    return Node(program, (await redis.info("server"))["process_id"])
+    return Node(program, (await redis.info("server"))["process_id"], redis=redis)
 
 
 async def reached(condition) -> None:
