@@ -15,6 +15,8 @@ services:
       - --domain=${RMB_HOST:?put this machine's public name or address into .env}:8443
       - --listen=0.0.0.0:8443
       - --admin-listen=127.0.0.1:9090
+    environment:
+      RMB_RELAY_REDIS: ${RELAY_REDIS:-}  # your own Redis; if empty, an embedded one
     ports: ["8443:8443"]
     volumes: ["data:/data"]  # the network's key, its directory and the mailboxes
     healthcheck:

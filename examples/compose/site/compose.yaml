@@ -34,6 +34,7 @@ services:
     command: [rmb-peer, --http=127.0.0.1:9090]
     environment:
       RMB_INVITATION: ${RMB_INVITATION:?put the invitation from the relay's operator into .env}
+      RMB_REDIS: ${SITE_REDIS:-}  # your own Redis; if empty, an embedded one
     healthcheck:
       test: [CMD, probe, "9090", /readyz]
       start_period: 10m
@@ -44,6 +45,8 @@ services:
   echo:
     <<: *site
     command: [rmb-peer, serve, echo, --, cat]
+    environment:
+      RMB_REDIS: ${SITE_REDIS:-}
     depends_on:
       gateway: {condition: service_healthy}
 
