@@ -7,7 +7,7 @@ groups:
       - record: rmb:waking_codes
         expr: >-
           count by (code, severity) ({__name__=~"rmb_problems|relay_site_problems", severity!="warning",
-          code!~"access_held_closed|command_unknown",
+          code!~"access_held_closed|caller_letters_dropped|command_unknown",
           code!~"connections_dropping|connections_without_socket|dead_letters_near_limit",
           code!~"deny_group_unknown|directory_key_replaced|directory_overdue|disk_not_persistent|name_ignored",
           code!~"network_changes_dropped|network_primary_silent|network_relay_silent|partner_data_unused",

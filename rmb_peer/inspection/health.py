@@ -325,11 +325,14 @@ def _connection_problems(connections: Mapping[str, Any]) -> Iterator[Problem]:
 def _dead_letter_problems(summary: Mapping[str, Any]) -> Iterator[Problem]:
     if dropped := summary.get("unacknowledged"):
         causes = "; ".join(f"{count} {CAUSES[cause]}" for cause, count in dropped.items())
-        advice = (
-            "retry or purge the others in `rmb-peer dead list`, or raise the limit; "
-            f"then run `rmb-peer dead acknowledge --only dropped --seen {dropped_mark(summary)}`"
-        )
-        yield Problem("dead_letters_dropped", Severity.ERROR, f"Dead letters were dropped: {causes}", advice)
+        then = f"then run `rmb-peer dead acknowledge --only dropped --seen {dropped_mark(summary)}`"
+        if summary.get("only_rejected_calls"):
+            text = f"Dead letters of rejected calls were dropped: {causes}"
+            advice = f"their callers got an error. Correct the cause that `rmb-peer dead list` shows; {then}"
+            yield Problem("caller_letters_dropped", Severity.ERROR, text, advice)
+        else:
+            advice = f"retry or purge the others in `rmb-peer dead list`, or raise the limit; {then}"
+            yield Problem("dead_letters_dropped", Severity.ERROR, f"Dead letters were dropped: {causes}", advice)
     for limit in summary.get("near_limits", ()):
         percent = summary["used_percent"][limit]
         acknowledge = f"`rmb-peer dead acknowledge --only {limit}-limit`"

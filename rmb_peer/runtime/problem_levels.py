@@ -8,7 +8,7 @@ WAKING_WARNINGS = frozenset(
 
 ERRORS_THAT_CAN_WAIT = frozenset(
     (
-        *("access_held_closed", "command_unknown"),
+        *("access_held_closed", "caller_letters_dropped", "command_unknown"),
         *("connections_dropping", "connections_without_socket", "dead_letters_near_limit"),
         *("deny_group_unknown", "directory_key_replaced", "directory_overdue", "disk_not_persistent", "name_ignored"),
         *("network_changes_dropped", "network_primary_silent", "network_relay_silent", "partner_data_unused"),

@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues.dead.dead_letters import DeadLetterLimits, DeadLetterTrimmer
+from rmb_peer.queues.dead.dead_totals import REJECTED_CALLS
 from rmb_peer.queues.keys import DEAD_ENTRIES_MAX
 
 SHARE = 0.25
@@ -41,7 +42,7 @@ class DeadLetterQuota:
         self._usage: dict[int, tuple[int, int]] = {}
         """Today's usage by share, as (entries, bytes)."""
 
-    def take(self, twin: int, size_bytes: int) -> bool:
+    def take(self, twin: int, size_bytes: int, *, is_rejected_call: bool = False) -> bool:
         """Charge one dead letter to a twin's quota; return false if the quota is exhausted."""
         day = int(self._clock() // DAY_S)
         if day != self._day:
@@ -52,6 +53,8 @@ class DeadLetterQuota:
         if entries >= self._entries_max or (entries and 0 < bytes_max < used_bytes + size_bytes):
             if self._trimmer is not None:
                 self._trimmer.not_stored("twin-quota")
+                if is_rejected_call:
+                    self._trimmer.not_stored(REJECTED_CALLS)
             return False
         self._usage[self._share(twin)] = entries + 1, used_bytes + size_bytes
         return True

@@ -494,10 +494,12 @@ class Inbound:
         else:
             reason = f"the list {delivery.list_name!r} could not accept the {arrival.kind}: {result.value}"
             self._journal.note(envelope.uid, "not-queued", source=source, list=delivery.list_name, why=reason)
-            if not delivery.sender or self._dead_letter_quota.take(delivery.sender, len(delivery.value)):
+            is_call = arrival.kind == "request"
+            quota = self._dead_letter_quota
+            if not delivery.sender or quota.take(delivery.sender, len(delivery.value), is_rejected_call=is_call):
                 letter = DeadLetter("received", delivery.value, reason, envelope.uid, delivery.list_name)
                 self._writer.add_dead_letter(letter)
-            if arrival.kind == "request":
+            if is_call:
                 self._endpoint.refuse(_why_not_queued(envelope.request.command, result), envelope)
 
     def _keep_unverified(self, arrival: Arrival, reason: str) -> None:

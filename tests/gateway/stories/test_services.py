@@ -249,6 +249,25 @@ async def take_job(site, lease=LEASE):
 
 
 @story
+async def test_the_dropped_letters_of_rejected_calls_wake_nobody_and_hide_no_loss(network):
+    hq, shop = await sites(network, "hq", "shop", dead_bytes=20_000)
+    await hq.redis.set("msgbus.price", "no list")
+
+    async def reject_calls():
+        for _ in range(3):
+            await shop.send("hq", "price", json="x" * 3000)
+            assert (await pop(shop, "replies"))["err"]
+        return await comes(hq, "caller_letters_dropped")
+
+    await paste(hq, await reject_calls(), "rmb-peer dead acknowledge")
+    await healthy(hq)
+    await reject_calls()
+    await hq.redis.lpush(keys.LOCAL_REQUESTS, *["x" * 3000] * 9)
+    await comes(hq, "dead_letters_dropped")
+    assert "caller_letters_dropped" not in hq.codes()
+
+
+@story
 async def test_dead_letters_and_unfinished_messages_fill_their_room(network):
     hq, shop = await sites(network, "hq", "shop", dead_bytes=20_000, durable_bytes_max=2**20)
     await hq.redis.lpush(keys.LOCAL_REQUESTS, *["x" * 3000] * 6)
