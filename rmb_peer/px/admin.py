@@ -17,7 +17,7 @@ from rmb_peer.px.core.validation import is_member_name
 from rmb_peer.px.preflight import credential_warnings
 from rmb_peer.px.problems import cluster_problems, sentence
 from rmb_peer.px.settings import Settings, read_settings
-from rmb_peer.px.transport.peers import Links
+from rmb_peer.px.transport.peers import MemberLinks
 from rmb_peer.runtime.files.directory_owner import reading_settings
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.problems import Problem, ProblemSource, Severity
@@ -41,7 +41,7 @@ class AdminHandler:
         self,
         settings: Settings,
         replica: Replica,
-        links: Links,
+        links: MemberLinks,
         tell: Callable[[ev.Event], None],
         pipe_problems: Callable[[], list[str]] = list,
         *,

@@ -13,8 +13,8 @@ from rmb_peer.px.core.follower import CHOSEN_BYTES_MAX
 from rmb_peer.px.core.messages import Chosen
 from rmb_peer.px.core.state import Snapshot
 from rmb_peer.px.storage.reader import Archive, Damaged
-from rmb_peer.px.transport.connection import Connection
-from rmb_peer.px.transport.peers import Links
+from rmb_peer.px.transport.connection import MemberConnection
+from rmb_peer.px.transport.peers import MemberLinks
 
 IDLE_S = 10.0
 """Seconds without requests from lagging members after which the catch-up server closes its open log files."""
@@ -121,7 +121,7 @@ class CatchUpServer:
     It serves the members round-robin and reads the journal in a thread, so that consensus is not starved.
     """
 
-    def __init__(self, archive: Archive, links: Links, written_bytes: Callable[[], int]) -> None:
+    def __init__(self, archive: Archive, links: MemberLinks, written_bytes: Callable[[], int]) -> None:
         """Set up the server that sends old log entries from `archive` to lagging members.
 
         `written_bytes` returns a counter of the bytes that consensus has appended to the journal.
@@ -131,7 +131,7 @@ class CatchUpServer:
         self._pace = Pace()
         self._archive = archive
         self._links = links
-        self._sent_ahead: dict[str, tuple[int, Connection | None]] = {}
+        self._sent_ahead: dict[str, tuple[int, MemberConnection | None]] = {}
         self._wanted: dict[str, int] = {}
         self._wake = asyncio.Event()
 

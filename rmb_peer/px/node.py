@@ -34,7 +34,7 @@ from rmb_peer.px.storage.history import History
 from rmb_peer.px.storage.sync import Disk
 from rmb_peer.px.storage.writer import Damaged, Journal, JournalError
 from rmb_peer.px.transport.coalescer import Coalescer
-from rmb_peer.px.transport.peers import Links
+from rmb_peer.px.transport.peers import MemberLinks
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -85,7 +85,15 @@ class Node:
         card.life = secrets.randbits(62)
         card.compression = settings.compression != "off"
         card.removals = True
-        self._links = Links(settings, card, self._on_peer_event, self._join)
+        self._links = MemberLinks(  # before `_member`, which uses the links as it replays the journal
+            settings,
+            card,
+            tell=self._on_peer_event,
+            join=self._join,
+            trusts=lambda member: self._member.admission.trusts(member),
+            round_trip_s=lambda member: self._member.replica.round_trips.least_s(member),
+            removals=lambda: self._member.removals,
+        )
         self.listening = self._links.listening
         """Set once the member listens for the other members."""
         self._coalescer = Coalescer(self._links.send)
@@ -111,9 +119,6 @@ class Node:
             sources=(self._pipes.failures, self._safeguards.problems),
             unread=self._unread,
         )
-        self._links.removals = self._member.removals
-        self._links.trusts = self._member.admission.trusts
-        self._links.round_trip_s = self._member.replica.round_trips.least_s
         self._stop = asyncio.Event()
         self._failure = ""
         self._synced = 0

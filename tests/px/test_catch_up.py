@@ -41,8 +41,12 @@ def test_an_order_that_is_held_up_for_a_moment_is_not_idle():
 
 async def test_a_spare_line_stays_while_a_piece_trickles_in():
     reader, found, closed = asyncio.StreamReader(), [], []
-    end = connection.Connection(
-        Stream(reader, len, lambda: closed.append(True), "tcp"), pb.Card(), first=False, spare=True
+    end = connection.MemberConnection(
+        Stream(reader, len, lambda: closed.append(True), "tcp"),
+        pb.Card(),
+        first=False,
+        is_trusted=lambda: True,
+        spare=True,
     )
     reading = asyncio.ensure_future(end.read(found.append))
 
@@ -90,7 +94,9 @@ async def test_who_lacks_much_fetches_over_tcp_if_it_can(members, monkeypatch, t
 @pytest.mark.parametrize("step", range(1, 12))
 async def test_frames_come_in_any_pieces(step):
     reader, messages, found = asyncio.StreamReader(), [b"one", b"", b"a longer one" * 3, b"x"], []
-    end = connection.Connection(Stream(reader, len, pytest.fail, "tcp"), pb.Card(), first=True)
+    end = connection.MemberConnection(
+        Stream(reader, len, pytest.fail, "tcp"), pb.Card(), first=True, is_trusted=lambda: True
+    )
     data = b"".join(map(frame, messages))
     reading = asyncio.ensure_future(end.read(found.append))
     for at in range(0, len(data), step):

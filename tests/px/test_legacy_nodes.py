@@ -22,7 +22,7 @@ from rmb_peer.px.core.events import LeftOut
 from rmb_peer.px.core.legacy_wire import PAXOS, GuestMessage, Ping, Pong, Splitter, encode
 from rmb_peer.px.settings import read_settings
 from rmb_peer.px.transport import legacy_nodes
-from rmb_peer.px.transport.peers import Links
+from rmb_peer.px.transport.peers import MemberLinks
 from rmb_peer.px.transport.streams import ALPN
 
 
@@ -67,7 +67,15 @@ async def test_the_original_gets_its_pongs_and_no_votes(tmp_path, caplog, silent
     original = Original(theirs)
     server = await original.listen()
     told = []
-    links = Links(ours, pb.Card(member="new#1"), told.append, pytest.fail)
+    links = MemberLinks(
+        ours,
+        pb.Card(member="new#1"),
+        tell=told.append,
+        join=pytest.fail,
+        trusts=lambda member: True,
+        round_trip_s=lambda member: 0.0,
+        removals=lambda: None,
+    )
     running = asyncio.ensure_future(links.run())
     try:
         assert await original.hear(Ping) == GuestMessage("new", "old", Ping(1, "are you there?"))

@@ -11,7 +11,7 @@ from rmb_peer.px.api.clients import Window
 from rmb_peer.px.codec import Malformed, decode_message
 from rmb_peer.px.transport import connection, peers, quic
 from rmb_peer.px.transport.compressed import PLAIN_BYTES_MAX, compress_frame
-from rmb_peer.px.transport.connection import CONSUMED_BYTES, Connection
+from rmb_peer.px.transport.connection import CONSUMED_BYTES, MemberConnection
 from rmb_peer.px.transport.handshake import LENGTH, frame
 from rmb_peer.px.transport.streams import Stream
 from tests.support.waiting import until
@@ -28,7 +28,7 @@ def packed(data: bytes) -> bytes:
 
 async def receive(data: bytes, take, write=len, *, compression=True) -> None:
     reader = asyncio.StreamReader()
-    end = Connection(Stream(reader, write, pytest.fail, "tcp"), pb.Card(), first=True)
+    end = MemberConnection(Stream(reader, write, pytest.fail, "tcp"), pb.Card(), first=True, is_trusted=lambda: True)
     end.compression = compression
     reader.feed_data(data)
     reader.feed_eof()
@@ -62,7 +62,9 @@ async def test_flow_control_counts_the_original_size():
 async def test_parts_of_a_large_message_are_acknowledged(monkeypatch):
     monkeypatch.setattr(connection, "PROGRESS_S", 0)
     reader, written = asyncio.StreamReader(), []
-    end = Connection(Stream(reader, written.append, pytest.fail, "tcp"), pb.Card(), first=True)
+    end = MemberConnection(
+        Stream(reader, written.append, pytest.fail, "tcp"), pb.Card(), first=True, is_trusted=lambda: True
+    )
     reading = asyncio.ensure_future(end.read(pytest.fail))
     for part in (LENGTH.pack(1000), bytes(100)):
         reader.feed_data(part)

@@ -9,6 +9,9 @@ from rmb_peer.px.codec import Malformed, encode_message
 from rmb_peer.px.transport.compressed import COMPRESSED_TAG, decompress_message
 from rmb_peer.px.transport.handshake import LENGTH, frame
 from rmb_peer.px.transport.streams import Stream, pour
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 SILENT_TICKS = 4
 """Seconds without received data after which a connection is closed and redialled."""
@@ -36,7 +39,7 @@ They show the sender that this member is alive, although the sender's heartbeats
 """
 
 
-class Connection:
+class MemberConnection:
     """One end of an authenticated connection between two px members, carrying length-prefixed messages.
 
     Attributes:
@@ -51,7 +54,9 @@ class Connection:
             `UNTRUSTED_BYTES_MAX`.
     """
 
-    def __init__(self, stream: Stream, card: pb.Card, *, first: bool, spare: bool = False) -> None:
+    def __init__(
+        self, stream: Stream, card: pb.Card, *, first: bool, is_trusted: Callable[[], bool], spare: bool = False
+    ) -> None:
         """Wrap an authenticated stream to another member.
 
         Args:
@@ -59,7 +64,7 @@ class Connection:
             first: whether the dialling member's name sorts before the accepting member's name.
             spare: whether this member opened the connection only to fetch missed log entries.
         """
-        self.is_trusted: Callable[[], bool] = lambda: True
+        self.is_trusted = is_trusted
         self.stream = stream
         self.card = card
         self.first = first

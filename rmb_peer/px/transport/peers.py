@@ -35,15 +35,18 @@ from rmb_peer.px.core.validation import is_name
 from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.transport.bind_check import address_problem
 from rmb_peer.px.transport.compressed import PLAIN_BYTES_MIN, compress_frame
-from rmb_peer.px.transport.connection import CONSUMED_BYTES, Connection
+from rmb_peer.px.transport.connection import CONSUMED_BYTES, MemberConnection
 from rmb_peer.px.transport.handshake import Handshaker, Removed, frame
 from rmb_peer.px.transport.legacy_nodes import Guests
 from rmb_peer.px.transport.streams import UNPROVEN_MAX, Stream, a_task_each
 from rmb_peer.px.transport.tcp import Carrier, make_carriers
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.network.address import address_text
+
+keep_former_names(__name__)
 
 CONNECT_S = 3.0
 ATTEMPTS_BEFORE_TCP = 3
@@ -79,7 +82,7 @@ _CONNECTION_ERRORS = (OSError, EOFError, DecodeError, Malformed, NotProven)
 _log = get_logger("px")
 
 
-class Links:
+class MemberLinks:
     """A px member's connections to all other members: it opens, accepts and authenticates them, and sends on them.
 
     Attributes:
@@ -88,11 +91,18 @@ class Links:
         rejected: the number of rejected messages, by the sender's name.
         trusts: returns whether a member may lead, and may supply committed entries and snapshots.
         round_trip_s: returns the measured round trip to a member.
-        removals: the rules for removed members; None until the journal is replayed.
     """
 
     def __init__(
-        self, settings: Settings, card: pb.Card, tell: Callable[[ev.Event], None], join: Callable[[str], None]
+        self,
+        settings: Settings,
+        card: pb.Card,
+        *,
+        tell: Callable[[ev.Event], None],
+        join: Callable[[str], None],
+        trusts: Callable[[str], bool],
+        round_trip_s: Callable[[str], float],
+        removals: Callable[[], Removals | None],
     ) -> None:
         """Load the TLS credentials for the connections to the other members; `run` opens the connections.
 
@@ -102,19 +112,19 @@ class Links:
         """
         self.card = card
         self._settings = settings
-        self.removals: Removals | None = None
-        self.hellos = Handshaker(settings, card, lambda: self.removals)
+        self._removals = removals
+        self.hellos = Handshaker(settings, card, removals)
         self.certificates: dict[str, bytes] = {}
         self._peers = {peer.name: peer for peer in settings.peers}
         self.guests = Guests(settings.name, self._peers, lambda: settings.guests and bool(self.why_not()))
         self.rejected = Counter[str]()
-        self.trusts: Callable[[str], bool] = lambda member: True
-        self.round_trip_s: Callable[[str], float] = lambda member: 0.0
+        self.trusts = trusts
+        self.round_trip_s = round_trip_s
         self._retry_s = max(settings.retry_s, 0.05)
         self._carriers = make_carriers(settings)
         self._tell = tell
         self._join = join
-        self._connections: dict[str, list[Connection]] = {}
+        self._connections: dict[str, list[MemberConnection]] = {}
         self._encoded: tuple[Message | None, bytes] = (None, b"")
         self._compressed = b""
         self._wanted: tuple[str, Message | None] = ("", None)
@@ -128,6 +138,11 @@ class Links:
         self._begin_spare: Callable[[str, bool], None] = lambda name, preferred: None
         self._failures = Counter[str]()
         self._why_not: dict[str, str] = {}
+
+    @property
+    def removals(self) -> Removals | None:
+        """The rules for removed members."""
+        return self._removals()
 
     def send(self, member: str, message: Message) -> None:
         """Send a message to a member. Drop it if the member is not connected or has too much unacknowledged data."""
@@ -186,7 +201,7 @@ class Links:
             if self._is_slow(member) and lines[0].stream.is_throttled():
                 self._begin_spare(name_of(member), True)
 
-    def line_for_old(self, member: str) -> Connection | None:
+    def line_for_old(self, member: str) -> MemberConnection | None:
         """Return the connection for sending a member the log entries or snapshot that it lacks; `None` if not
         connected.
         """
@@ -242,7 +257,7 @@ class Links:
             line.tick()
         self.apply_removals()
 
-    def _all_connections(self) -> list[Connection]:
+    def _all_connections(self) -> list[MemberConnection]:
         return [line for lines in self._connections.values() for line in lines]
 
     def load(self, settings: Settings) -> None:
@@ -253,7 +268,7 @@ class Links:
         Raises:
             ValueError, OSError: a file is unreadable or invalid.
         """
-        hellos = Handshaker(settings, self.card, lambda: self.removals)
+        hellos = Handshaker(settings, self.card, self._removals)
         for carrier in self._carriers:
             carrier.load(settings)
         same = hellos.credentials.same_as(self.hellos.credentials)
@@ -314,7 +329,7 @@ class Links:
                         backoff.reset()
                         back.clear()
                         self._why_not.pop(name, None)
-                        await self._run_connection(Connection(stream, card, first=self.card.member < card.member))
+                        await self._run_connection(self._connection(stream, card, first=self.card.member < card.member))
             except _CONNECTION_ERRORS as error:
                 if isinstance(error, Removed) and self.removals:
                     self.removals.notices[name] = error.as_of
@@ -331,7 +346,9 @@ class Links:
             with closing(await _attempt(self._carriers[-1], self._peers[name])) as stream:
                 card = await self.hellos.introduce(name, stream, preferred=preferred)
                 with suppress(*_CONNECTION_ERRORS):
-                    await self._run_connection(Connection(stream, card, first=False, spare=not preferred), preferred)
+                    await self._run_connection(
+                        self._connection(stream, card, first=False, spare=not preferred), preferred
+                    )
         except _CONNECTION_ERRORS as error:
             doing = "staying on" if preferred else "catching up over"
             event(_log, logging.INFO, f"{doing} QUIC; TCP would be faster", member=name, reason=_reason(error))
@@ -389,18 +406,20 @@ class Links:
         name = name_of(card.member)
         if name in self._back:
             self._back[name].set()  # the member is up, so skip the backoff
-        await self._run_connection(Connection(stream, card, first=card.member < self.card.member), card.preferred)
+        await self._run_connection(self._connection(stream, card, first=card.member < self.card.member), card.preferred)
 
     # --- both directions ----------------------------------------------------------------------------------------------
 
-    async def _run_connection(self, line: Connection, preferred: bool = False) -> None:
+    def _connection(self, stream: Stream, card: pb.Card, *, first: bool, spare: bool = False) -> MemberConnection:
+        return MemberConnection(stream, card, first=first, is_trusted=partial(self.trusts, card.member), spare=spare)
+
+    async def _run_connection(self, line: MemberConnection, preferred: bool = False) -> None:
         """Register an authenticated connection to another member, and receive messages until the connection fails.
 
         Each message is passed to the Paxos logic. A `preferred` connection takes over from the others.
         """
         member = line.card.member
         name = name_of(line.card.member)
-        line.is_trusted = partial(self.trusts, member)
         line.compression = self.card.compression and line.card.compression
         line.preferred = preferred
         self._close_replaced(line)
@@ -427,7 +446,7 @@ class Links:
                 del self._connections[member]
                 self._tell(ev.Unlinked(member))
 
-    def _close_replaced(self, new: Connection) -> None:
+    def _close_replaced(self, new: MemberConnection) -> None:
         """Close a member's outdated connections, now that the connection `new` to that member is open.
 
         Connections from before the member's last restart are closed. So are the oldest ones beyond `LINES_MAX`.
@@ -437,7 +456,7 @@ class Links:
             if newer >= LINES_MAX or (other.card.member, other.card.life) != (new.card.member, new.card.life):
                 other.stream.close()
 
-    def _on_message(self, line: Connection, member: str, data: memoryview) -> None:
+    def _on_message(self, line: MemberConnection, member: str, data: memoryview) -> None:
         trusted = self.trusts(member)
         try:
             cluster, message = decode_message(data, trusted=trusted)
@@ -468,7 +487,7 @@ class Links:
         self._tell(ev.Received(member, message))
 
 
-def _for_old(lines: list[Connection]) -> Connection:
+def _for_old(lines: list[MemberConnection]) -> MemberConnection:
     """Return the one of a member's connections that carries missed log entries and snapshots."""
     return lines[0] if lines[0].preferred else lines[-1]
 
