@@ -368,7 +368,7 @@ DIRECT_PARSERS = {
     # What the program itself has written.
     "rmb_peer.commands.bulk.withdrawal": ["Record"],
     "rmb_peer.durable.queue": ["Record"],
-    "rmb_peer.durable.reports": ["Message"],
+    "rmb_peer.durable.receiving.reports": ["Message"],
     "rmb_peer.endpoint.sealing.format_pins": ["FormatPin"],
     "rmb_peer.inspection.sent_schedules": ["Record"],
     "rmb_peer.queues.records.backlog": ["Backlog"],

@@ -4,31 +4,20 @@
                              |  <---- ack -----         |              |
     program <-- outcome <-- awaited <-- report <----- owed <-----------+
 
-The path of one message:
+The path of one message, with the folder of each step:
 
-**1. It is accepted** (`intake.py`, `acceptance.py`). The gateway validates a request that has `keep`, charges it to the
-quotas (`quota.py`), and moves it from the outbox to the queue of each destination (`queue.py`). Its program gets the
-receipt `accepted` once that is on disk (`receipts.py`).
+1. `accepting/`: a program pushes a request with `keep`. The gateway moves it to the queue of each destination.
+2. `sending/`: it waits until its destination responds to a probe.
+3. `sending/`: it travels in a numbered batch.
+4. `receiving/`: the receiver pushes it to its service's list, and from then on *owes* a report.
+5. `ending/`: the acknowledgement ends its time in the queue. The sender now *awaits* the report.
+6. `receiving/`: the receiver reports the worker's response, or why none came.
+7. `ending/`: the message ends, and its program gets the result.
 
-**2. It waits** until its destination responds to a probe (`sender.py`). If its `keep` ends first, it fails.
+Until step 7, the sender can cancel the message by its uid or key (`cancelling.py`).
 
-**3. It travels** in a numbered batch (`transfer.py`, `wire.py`), or in pieces if it is large (`upload.py`).
-
-**4. The receiver stores it** (`receiver.py`). One script (`receiving.lua`) drops a retransmission or the repeat of a
-key, removes a message that this one replaces (`replacing.lua`), and pushes it to its service's list. A scheduled
-message waits in the retry set. From then on, the receiver *owes* a report.
-
-**5. The acknowledgement ends its time in the queue** (`outcomes.py`). The sender now *awaits* the report, and keeps a
-copy for the dead letter.
-
-**6. The receiver reports** (`reports.py`) the worker's response, or why none came. The report is a durable message too,
-so it takes steps 2 and 3 in the other direction, unless the sender fetches it (`fetching.py`).
-
-**7. The message ends** (`outcomes.py`). Its program gets the result. `endings.py` has the table of all endings: it
-decides whether the key is free again, who gets a dead letter, and what a retry does.
-
-Until step 7, the sender can cancel the message by its uid or key (`cancelling.py`, `key_search.py`).
-
-Steps 1 and 5 to 7 are guarded changes (`changes.py`), which happen once however often they are attempted. `engine.py`
-joins steps 2 to 4, and `local_programs.py` the others. `keys.py` lists the Redis keys, and DESIGN.md has the reasons.
+This folder has what the steps share: the queues (`queue.py`), their quotas (`quota.py`), the wire format (`wire.py`),
+the table of all endings (`endings.py`), the Redis keys (`keys.py`) and the Lua scripts. Steps 1 and 5 to 7 are guarded
+changes (`changes.py`), which happen once however often they are attempted. `parts.py` joins steps 2 to 4, and
+`local_programs.py` the others. DESIGN.md has the reasons.
 """

@@ -11,10 +11,7 @@ from dataclasses import dataclass
 from rmb_peer.durable import keys
 from rmb_peer.durable.accounts import LOOKUP_S_MAX
 from rmb_peer.durable.backlog import find_ids
-from rmb_peer.durable.endings import Ending, ending_named
-from rmb_peer.durable.engine import Durable
-from rmb_peer.durable.generations import Generations, SiteKey
-from rmb_peer.durable.key_search import (
+from rmb_peer.durable.ending.key_search import (
     Candidates,
     KeyedMessage,
     QueuedKeys,
@@ -22,9 +19,12 @@ from rmb_peer.durable.key_search import (
     repeats_of,
     uid_that_ran,
 )
-from rmb_peer.durable.keyed_letters import KeyedLetter, KeyedLetters
+from rmb_peer.durable.ending.keyed_letters import KeyedLetter, KeyedLetters
+from rmb_peer.durable.endings import Ending, ending_named
+from rmb_peer.durable.generations import Generations, SiteKey
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.durable.local_messages import key_of
+from rmb_peer.durable.parts import Durable
 from rmb_peer.durable.queue import DurableQueue, placeholder
 from rmb_peer.durable.wire import KEEP_S_MAX, command_of
 from rmb_peer.protocol.cancellation import CANCELLED_TEXT, REPLACED_TEXT, CancelRequest, ReplacedRequest

@@ -6,8 +6,8 @@ from itertools import chain
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.backlog import Call
+from rmb_peer.durable.ending.key_search import messages_with_key
 from rmb_peer.durable.generations import Generations, SiteKey, journal_hash, without_suffix
-from rmb_peer.durable.key_search import messages_with_key
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.inspection.retries import waiting_retries
 from rmb_peer.inspection.store_reader import Letter, StoreReader

@@ -2,16 +2,16 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 
+from rmb_peer.durable.accepting.intake import Intake
+from rmb_peer.durable.accepting.receipts import HeldReceipts
 from rmb_peer.durable.accounts import Accounts
 from rmb_peer.durable.base import NO_PUSH, STRAY, Outcome, Push
 from rmb_peer.durable.changes import ChangeWriter
-from rmb_peer.durable.intake import Intake
-from rmb_peer.durable.outcomes import Outcomes
+from rmb_peer.durable.ending.outcomes import Outcomes
 from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.quota import Quota
-from rmb_peer.durable.receipts import HeldReceipts
+from rmb_peer.durable.receiving.reports import Reports
 from rmb_peer.durable.redis_sync import RedisSync
-from rmb_peer.durable.reports import Reports
 from rmb_peer.protocol.pb.durable_pb2 import Message
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.records.journal import Journal

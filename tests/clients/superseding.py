@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from rmb_peer.durable.key_search import uid_that_ran
+from rmb_peer.durable.ending.key_search import uid_that_ran
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.messages import local_error
 from tests.clients.calling import failure, time_in

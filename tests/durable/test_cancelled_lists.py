@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from rmb_peer.durable.outcomes import CANCELLED_LIST_S
+from rmb_peer.durable.ending.outcomes import CANCELLED_LIST_S
 from rmb_peer.queues.base import Delivery
 from rmb_peer.queues.codec.messages import local_error
 from rmb_peer.queues.database.connection import connect

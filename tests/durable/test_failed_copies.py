@@ -12,10 +12,10 @@ from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import Outcome
 from rmb_peer.durable.endings import Ending, ending_after_delivery
 from rmb_peer.durable.failed_copies import lacking
-from rmb_peer.durable.fetching import waiting_reports
 from rmb_peer.durable.lanes import report_queue
-from rmb_peer.durable.receiver import Receiver, Rules
-from rmb_peer.durable.transfer import Shared, Timing
+from rmb_peer.durable.receiving.receiver import Receiver, Rules
+from rmb_peer.durable.sending.fetching import waiting_reports
+from rmb_peer.durable.sending.transfer import Shared, Timing
 from rmb_peer.gateway.monitoring.held_back import sender_problems
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position, Record
 from rmb_peer.queues.database.retrying_store import RetryingStore

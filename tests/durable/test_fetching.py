@@ -7,9 +7,9 @@ from functools import partial
 import pytest
 
 from rmb_peer.durable import keys, wire
-from rmb_peer.durable.departures import Departures
-from rmb_peer.durable.fetching import Fetcher, waiting_reports
-from rmb_peer.durable.transfer import Shared
+from rmb_peer.durable.sending.departures import Departures
+from rmb_peer.durable.sending.fetching import Fetcher, waiting_reports
+from rmb_peer.durable.sending.transfer import Shared
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
 from tests.support.durable_pair import FAST, OFFLINE, SOURCE, TWIN, durable_pair
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from rmb_peer.durable import keys, queue
-from rmb_peer.durable.reports import Reply
+from rmb_peer.durable.receiving.reports import Reply
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.pb.durable_pb2 import Message
 from rmb_peer.queues.codec.messages import OutgoingResponse
@@ -57,7 +57,7 @@ async def test_reports_share_one_wait_and_a_stop_ends_it(site: Site, monkeypatch
 async def test_a_stop_waits_until_the_gathered_reports_have_arrived(store_of_worker, monkeypatch) -> None:
     monkeypatch.setattr(queue, "GATHER_S", 3600)
     monkeypatch.setattr(queue, "HURRY_S_MAX", 3600)
-    monkeypatch.setattr("rmb_peer.durable.sender.RESCAN_EVERY", 10**9)
+    monkeypatch.setattr("rmb_peer.durable.sending.sender.RESCAN_EVERY", 10**9)
     async with durable_pair(store_of_worker) as pair:
         await pair.add("first")
         await pair.start_sender()

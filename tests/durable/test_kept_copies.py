@@ -7,8 +7,9 @@ import time
 
 import pytest
 
-from rmb_peer.durable import keys, outcomes, quota
+from rmb_peer.durable import keys, quota
 from rmb_peer.durable.base import Outcome
+from rmb_peer.durable.ending import outcomes
 from rmb_peer.inspection.health import _dead_letter_problems
 from rmb_peer.protocol.pb.durable_pb2 import Message
 from rmb_peer.queues.codec.messages import parse_request

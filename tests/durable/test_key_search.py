@@ -3,7 +3,7 @@
 import pytest
 
 from rmb_peer.durable import keys
-from rmb_peer.durable.key_search import QueuedKeys
+from rmb_peer.durable.ending.key_search import QueuedKeys
 from tests.durable.test_keys import sites as sites
 from tests.support.stepped_sites import HUB
 

@@ -8,8 +8,8 @@ import pytest
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.backlog import read_backlog
 from rmb_peer.durable.lanes import KEYED_LANES, keyed_queue
-from rmb_peer.durable.sender import LANES_AT_ONCE
-from rmb_peer.durable.transfer import PROBE
+from rmb_peer.durable.sending.sender import LANES_AT_ONCE
+from rmb_peer.durable.sending.transfer import PROBE
 from rmb_peer.protocol.pb.durable_pb2 import Batch
 from tests.support.durable_pair import OFFLINE, TWIN, durable_pair
 

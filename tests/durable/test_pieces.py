@@ -10,10 +10,10 @@ import pytest
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.backlog import find_ids
-from rmb_peer.durable.fetching import waiting_reports
-from rmb_peer.durable.signers import Signers
-from rmb_peer.durable.transfer import LOSSES_MAX, Shared
-from rmb_peer.durable.upload import Upload
+from rmb_peer.durable.receiving.signers import Signers
+from rmb_peer.durable.sending.fetching import waiting_reports
+from rmb_peer.durable.sending.transfer import LOSSES_MAX, Shared
+from rmb_peer.durable.sending.upload import Upload
 from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.protocol import pieces
 from rmb_peer.protocol.errors import InvalidPayloadData
@@ -28,7 +28,7 @@ PHOTO = random.Random(0).randbytes(400_000)
 
 @pytest.fixture
 async def pair(store_of_worker, monkeypatch):
-    monkeypatch.setattr("rmb_peer.durable.upload.PIECE_BYTES_MAX", 4096)
+    monkeypatch.setattr("rmb_peer.durable.sending.upload.PIECE_BYTES_MAX", 4096)
     async with durable_pair(store_of_worker) as made:
         made.receiver.pieces = Pieces(made.counts)
         yield made
@@ -154,8 +154,8 @@ async def test_another_ordering_key_passes_between_the_pieces(pair):
 
 async def test_large_messages_pass_a_larger_one_if_memory_allows(pair, monkeypatch):
     monkeypatch.setattr("tests.support.durable_pair.FAST", FAST._replace(timeout_s=3600, overdue_s=3600))
-    monkeypatch.setattr("rmb_peer.durable.transfer.WINDOW_BYTES", wire.WHOLE_BYTES_MAX)
-    monkeypatch.setattr("rmb_peer.durable.transfer.PASSING_BYTES_MAX", 100_000)
+    monkeypatch.setattr("rmb_peer.durable.sending.transfer.WINDOW_BYTES", wire.WHOLE_BYTES_MAX)
+    monkeypatch.setattr("rmb_peer.durable.sending.transfer.PASSING_BYTES_MAX", 100_000)
     begun = set()
 
     async def route(command, payload):
@@ -213,7 +213,7 @@ async def test_a_large_report_is_fetched_only_if_pieces_cannot_reach_the_twin(pa
 
 
 async def test_a_busy_queue_is_bulk_with_its_probes_until_all_is_acknowledged(pair, monkeypatch):
-    monkeypatch.setattr("rmb_peer.durable.transfer.BULK_BYTES", 10_000)
+    monkeypatch.setattr("rmb_peer.durable.sending.transfer.BULK_BYTES", 10_000)
     released = asyncio.Event()
 
     async def route(command, payload):

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from rmb_peer.durable.transfer import LARGE_MAX, PROBE, WINDOW_BYTES
+from rmb_peer.durable.sending.transfer import LARGE_MAX, PROBE, WINDOW_BYTES
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.pb.durable_pb2 import Batch
 from tests.durable.test_transfer import always, waits_because

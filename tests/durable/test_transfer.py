@@ -9,8 +9,8 @@ from rmb_peer.durable import keys, wire
 from rmb_peer.durable.backlog import find_ids, find_message, read_backlog
 from rmb_peer.durable.base import NO_PUSH, STRAY, MessageId, Push
 from rmb_peer.durable.queue import Selection
-from rmb_peer.durable.signers import Signers
-from rmb_peer.durable.transfer import BATCH_BYTES, LOSSES_MAX, PROBE, batch_of
+from rmb_peer.durable.receiving.signers import Signers
+from rmb_peer.durable.sending.transfer import BATCH_BYTES, LOSSES_MAX, PROBE, batch_of
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import InvalidPayloadData, MessageTooLarge, RefusedByRelay
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message, Record

@@ -3,7 +3,7 @@
 import asyncio
 
 from rmb_peer.durable import wire
-from rmb_peer.durable.transfer import PROBE, WINDOW_BYTES_MIN
+from rmb_peer.durable.sending.transfer import PROBE, WINDOW_BYTES_MIN
 from rmb_peer.protocol.pb.durable_pb2 import Batch
 from tests.support.durable_pair import durable_pair
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from rmb_peer.durable import intake, keys
+from rmb_peer.durable import keys
+from rmb_peer.durable.accepting import intake
 from tests.integration import test_following_relays
 from tests.integration.test_new_name_holder import has, run, send
 

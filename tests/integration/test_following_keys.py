@@ -13,7 +13,7 @@ from relay.directory.identity import NetworkIdentity
 from relay.directory.reset import reset_directory
 from rmb_peer.commands import backup, dead, restore
 from rmb_peer.durable import keys as durable_keys
-from rmb_peer.durable.transfer import Timing
+from rmb_peer.durable.sending.transfer import Timing
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.protocol.directory.entry import Version
 from rmb_peer.protocol.directory.facts import Relay, Removal, Retirement, fact_of, sign_fact
@@ -42,7 +42,7 @@ async def acme(network, monkeypatch):  # noqa: F811
     monkeypatch.setattr(feed, "PAUSE_S", 0.05)
     monkeypatch.setattr(key_changes, "AGAIN_S", 0.2)
     monkeypatch.setattr(tls_changes, "AGAIN_S", 0.2)
-    monkeypatch.setattr("rmb_peer.durable.engine.Timing", lambda: Timing(retry_max_s=0.25, timeout_s=2))
+    monkeypatch.setattr("rmb_peer.durable.parts.Timing", lambda: Timing(retry_max_s=0.25, timeout_s=2))
     live = network.primary.now.live
     await live.writer.add(Keys.first(live.network.signer(), RECOVERY))
     return network

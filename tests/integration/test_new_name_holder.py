@@ -143,7 +143,7 @@ async def test_a_new_holder_that_starts_late_does_not_inherit_the_backoff(networ
     async def waits_because(text):
         return text in (await shop.redis.hget(f"{keys.STATE_PREFIX}hq", "error") or b"").decode()
 
-    monkeypatch.setattr("rmb_peer.durable.sender.Sender._backoff", lambda _: GrownBackoff())
+    monkeypatch.setattr("rmb_peer.durable.sending.sender.Sender._backoff", lambda _: GrownBackoff())
     shop = await network.site("shop", follow_names=True)
     new = await network.site("next")
     await new.stop()

@@ -11,7 +11,7 @@ from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.outsiders import BURST, Outsiders
 from rmb_peer.endpoint.policy import ALL_OWN_SITES
-from rmb_peer.gateway.builtin_commands import cancel_marks
+from rmb_peer.gateway.cancellation import cancel_marks
 from rmb_peer.gateway.receiving.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.queues.dead.dead_letters import DeadLetterLimits

@@ -12,9 +12,9 @@ import pytest
 
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.gateway.builtin_commands import cancel_command, cancel_marks
-from rmb_peer.gateway.builtin_commands.cancel_command import CancelCommand
-from rmb_peer.gateway.builtin_commands.cancel_marks import CancelMarks
+from rmb_peer.gateway.cancellation import cancel_command, cancel_marks
+from rmb_peer.gateway.cancellation.cancel_command import CancelCommand
+from rmb_peer.gateway.cancellation.cancel_marks import CancelMarks
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import CancelRequest
 from rmb_peer.protocol.envelope import Envelope

@@ -20,15 +20,15 @@ from rmb_peer.commands import dead
 from rmb_peer.commands.bulk.given_back import cancel_retries
 from rmb_peer.commands.shared.store import with_store
 from rmb_peer.durable import wire
+from rmb_peer.durable.accepting.intake import Offer
 from rmb_peer.durable.base import Outcome
-from rmb_peer.durable.intake import Offer
 from rmb_peer.durable.local_messages import durable_uid
-from rmb_peer.durable.reports import Reply
-from rmb_peer.durable.signers import SIGNER_BYTES, Signers
+from rmb_peer.durable.receiving.reports import Reply
+from rmb_peer.durable.receiving.signers import SIGNER_BYTES, Signers
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.gateway.builtin_commands.cancel_command import CancelCommand
-from rmb_peer.gateway.builtin_commands.cancel_marks import CancelMarks
-from rmb_peer.gateway.features.cancellations import Cancellations
+from rmb_peer.gateway.cancellation.cancel_command import CancelCommand
+from rmb_peer.gateway.cancellation.cancel_marks import CancelMarks
+from rmb_peer.gateway.cancellation.cancellations import Cancellations
 from rmb_peer.gateway.features.durable_setup import DurableMessages
 from rmb_peer.inspection.health import _published_problems
 from rmb_peer.protocol.address import Address

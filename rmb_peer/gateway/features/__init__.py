@@ -1,1 +1,1 @@
-"""What builds on both paths: durable messages, cancellation, connections, and sites that leave."""
+"""What builds on both paths: durable messages, connections, and sites that leave."""

@@ -11,11 +11,11 @@ import time
 from collections.abc import Awaitable, Callable, Collection
 
 from rmb_peer.durable import wire
-from rmb_peer.durable.audit import still_awaited
 from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.durable.link import EndpointLink
+from rmb_peer.durable.sending.audit import still_awaited
 from rmb_peer.endpoint.endpoint import Endpoint
-from rmb_peer.gateway.builtin_commands.cancel_marks import CancelMarks
+from rmb_peer.gateway.cancellation.cancel_marks import CancelMarks
 from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.directory.partner_facts import VOID
 from rmb_peer.protocol.errors import RmbError

@@ -39,7 +39,7 @@ EXPIRED_TEXT = "request expired: the worker that had it ended, and no other fini
 
 NEVER_RELEASED_TEXT = "the scheduled message expired before a worker could take it"
 OPERATOR_TEXT = "the receiver's operator cancelled the"
-"""The texts by which `durable/endings.py` and `durable/reports.py` recognise these two errors."""
+"""The texts by which `durable/endings.py` and `durable/receiving/reports.py` recognise these two errors."""
 
 CAN_RETRY = "can retry"
 """Words in the first line of `keys.WORKER_SCRIPT`, if the gateway lets workers give requests back."""

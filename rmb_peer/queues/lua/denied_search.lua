@@ -1,4 +1,4 @@
--- Selects, for `list_search.lua`, the scheduled messages of denied calls. `durable/reports.py` then reports on them.
+-- Selects, for `list_search.lua`, the scheduled messages of denied calls. `durable/receiving/reports.py` then reports on them.
 -- KEYS: deadlines of the owed reports, retry set
 -- ARGV: those of the search, then a JSON object whose keys are the denied calls, each as "<twin> <command>"
 -- Returns: after the index, the calls of the scheduled messages that stay

@@ -7,8 +7,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from rmb_peer.gateway.builtin_commands import cancel_command
-from rmb_peer.gateway.features import cancellations
+from rmb_peer.gateway.cancellation import cancel_command, cancellations
 from rmb_peer.queues import keys
 from tests.gateway.stories.steps import WEEK_S, manage, pop, restart, serve, sites
 from tests.support.stepped.stories import clock, eventually, story

@@ -8,8 +8,7 @@ import pytest
 from relay.store.keys import mailbox_key
 from rmb_peer.cli import main
 from rmb_peer.durable.keys import DESTINATIONS, RECEIVERS
-from rmb_peer.gateway.builtin_commands import cancel_command
-from rmb_peer.gateway.features import cancellations
+from rmb_peer.gateway.cancellation import cancel_command, cancellations
 from rmb_peer.gateway.monitoring.status_source import GatewaySource
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys

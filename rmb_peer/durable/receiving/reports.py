@@ -16,12 +16,11 @@ from typing import NamedTuple
 from google.protobuf.message import DecodeError
 
 from rmb_peer.durable import keys
+from rmb_peer.durable.accepting.intake import QUEUE_FULL, check_size
 from rmb_peer.durable.base import IDLE_SWEEP_S, Outcome, Push
 from rmb_peer.durable.changes import Change, ChangeWriter, Word
 from rmb_peer.durable.endings import WITHHELD_TEXT, is_response_optional, reported_ending
-from rmb_peer.durable.evictions import Evictions
 from rmb_peer.durable.failed_copies import UNTOLD, bury_copy, hold_copy, overdue_copies
-from rmb_peer.durable.intake import QUEUE_FULL, check_size
 from rmb_peer.durable.lanes import report_queue
 from rmb_peer.durable.local_messages import (
     failure_report,
@@ -34,6 +33,7 @@ from rmb_peer.durable.local_messages import (
 )
 from rmb_peer.durable.queue import DurableQueue, lua_source
 from rmb_peer.durable.quota import Quota
+from rmb_peer.durable.receiving.evictions import Evictions
 from rmb_peer.durable.wire import has_content, key_digest
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import CANCELLED, REPLACED_TEXT

@@ -17,7 +17,7 @@ from rmb_peer.durable.local_messages import may_be_durable
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import TOO_MANY
-from rmb_peer.gateway.builtin_commands.cancel_marks import MARKS_MAX, CancelMarks
+from rmb_peer.gateway.cancellation.cancel_marks import MARKS_MAX, CancelMarks
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import (
     CANCEL_COMMAND,

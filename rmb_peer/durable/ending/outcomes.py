@@ -15,9 +15,11 @@ from contextlib import suppress
 from functools import partial
 from itertools import starmap
 
-from rmb_peer.durable import keys, late_reports
+from rmb_peer.durable import keys
 from rmb_peer.durable.base import IDLE_SWEEP_S, MessageId, Outcome
 from rmb_peer.durable.changes import Change, ChangeWriter
+from rmb_peer.durable.ending import late_reports
+from rmb_peer.durable.ending.key_search import key_name
 from rmb_peer.durable.endings import (
     Ending,
     ending_after_delivery,
@@ -27,7 +29,6 @@ from rmb_peer.durable.endings import (
     with_warning,
 )
 from rmb_peer.durable.failed_copies import keep_end_s, settle_copy
-from rmb_peer.durable.key_search import key_name
 from rmb_peer.durable.local_messages import (
     entry_bytes_max,
     failure_report,
@@ -41,7 +42,7 @@ from rmb_peer.durable.local_messages import (
     wants,
 )
 from rmb_peer.durable.queue import DurableQueue, parse_any_record, placeholder
-from rmb_peer.durable.receiver import KEY_S_MIN
+from rmb_peer.durable.receiving.receiver import KEY_S_MIN
 from rmb_peer.durable.wire import (
     BATCH_MESSAGES_MAX,
     WINDOW_BATCHES_MAX,

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.link import Link
-from rmb_peer.durable.transfer import new_run
+from rmb_peer.durable.sending.transfer import new_run
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Batch
 from rmb_peer.queues.database.retrying_store import RetryingStore

@@ -14,7 +14,7 @@ from itertools import islice
 from rmb_peer.durable.backlog import Call
 from rmb_peer.durable.keys import NEWER_PREFIX
 from rmb_peer.durable.link import Link
-from rmb_peer.durable.rejected_cancellations import AT_ONCE, RETRY_S, STALL_S_MAX, has_decided
+from rmb_peer.durable.sending.rejected_cancellations import AT_ONCE, RETRY_S, STALL_S_MAX, has_decided
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, CancelRequest
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
 

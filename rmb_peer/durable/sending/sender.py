@@ -9,13 +9,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 from rmb_peer.durable import keys, wire
-from rmb_peer.durable.aliases import Aliases
+from rmb_peer.durable.accepting.readdressing import Readdressing
 from rmb_peer.durable.base import MessageId, Outcome
-from rmb_peer.durable.departures import Departures
 from rmb_peer.durable.lanes import report_queue, site_of
 from rmb_peer.durable.link import Format2Response, Response
-from rmb_peer.durable.readdressing import Readdressing
-from rmb_peer.durable.transfer import PROBE, TRANSIENT_CODES, Interruption, Limits, Shared, Transfer, new_run
+from rmb_peer.durable.sending.aliases import Aliases
+from rmb_peer.durable.sending.departures import Departures
+from rmb_peer.durable.sending.transfer import PROBE, TRANSIENT_CODES, Interruption, Limits, Shared, Transfer, new_run
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT

@@ -6,19 +6,19 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 
 from rmb_peer.durable import keys, wire
+from rmb_peer.durable.accepting.readdressing import Readdressing
 from rmb_peer.durable.accounts import Accounts
 from rmb_peer.durable.backlog import find_ids
 from rmb_peer.durable.base import LocalSide, MessageId, Outcome
-from rmb_peer.durable.fetching import Abandon, Fetcher, waiting_reports
 from rmb_peer.durable.link import EndpointLink
 from rmb_peer.durable.queue import DurableQueue
-from rmb_peer.durable.readdressing import Readdressing
-from rmb_peer.durable.receiver import Receiver, Rules
+from rmb_peer.durable.receiving.receiver import Receiver, Rules
+from rmb_peer.durable.receiving.signers import Signers
 from rmb_peer.durable.redis_sync import RedisSync
-from rmb_peer.durable.rejected_cancellations import RejectedCancellations
-from rmb_peer.durable.sender import Sender
-from rmb_peer.durable.signers import Signers
-from rmb_peer.durable.transfer import BATCH_BYTES, Shared, Timing, new_run
+from rmb_peer.durable.sending.fetching import Abandon, Fetcher, waiting_reports
+from rmb_peer.durable.sending.rejected_cancellations import RejectedCancellations
+from rmb_peer.durable.sending.sender import Sender
+from rmb_peer.durable.sending.transfer import BATCH_BYTES, Shared, Timing, new_run
 from rmb_peer.endpoint.answers import Answer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint

@@ -14,13 +14,13 @@ from typing import Any, NamedTuple
 
 from rmb_peer.durable import wire
 from rmb_peer.durable.accounts import Accounts, account_of, another_account_text, is_for_another
-from rmb_peer.durable.aliases import Aliases
 from rmb_peer.durable.base import LocalSide, MessageId, Outcome
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.durable.link import Link, Response
-from rmb_peer.durable.open_cancellations import OpenCancellations
 from rmb_peer.durable.queue import DurableQueue, Selection, placeholder
-from rmb_peer.durable.upload import PIECE_BYTES_MAX, Upload
+from rmb_peer.durable.sending.aliases import Aliases
+from rmb_peer.durable.sending.open_cancellations import OpenCancellations
+from rmb_peer.durable.sending.upload import PIECE_BYTES_MAX, Upload
 from rmb_peer.durable.wire import TRANSIENT_CODES as TRANSIENT_CODES
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol import path_estimate

@@ -12,8 +12,8 @@ import orjson
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.changes import Change
+from rmb_peer.durable.ending.key_search import UNKNOWN_OUTCOME, key_name
 from rmb_peer.durable.endings import Ending, ending_after_delivery, reported_ending, with_warning
-from rmb_peer.durable.key_search import UNKNOWN_OUTCOME, key_name
 from rmb_peer.durable.local_messages import failure_report, outcome_life_s
 from rmb_peer.durable.wire import key_digest
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record

@@ -6,8 +6,11 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from rmb_peer.durable.acceptance import QUEUE_FULL as QUEUE_FULL
-from rmb_peer.durable.acceptance import Acceptance, Sites, confirm_failure, refuse
+from rmb_peer.durable.accepting.acceptance import QUEUE_FULL as QUEUE_FULL
+from rmb_peer.durable.accepting.acceptance import Acceptance, Sites, confirm_failure, refuse
+from rmb_peer.durable.accepting.readdressing import Readdressing
+from rmb_peer.durable.accepting.receipts import HeldReceipts
+from rmb_peer.durable.accepting.superseding import Superseding
 from rmb_peer.durable.accounts import LOOKUP_S_MAX as LOOKUP_S_MAX
 from rmb_peer.durable.accounts import LOOKUPS_MAX as LOOKUPS_MAX
 from rmb_peer.durable.accounts import Accounts
@@ -16,9 +19,6 @@ from rmb_peer.durable.generations import Generations, SiteKey
 from rmb_peer.durable.local_messages import request_record
 from rmb_peer.durable.queue import DurableQueue
 from rmb_peer.durable.quota import Quota
-from rmb_peer.durable.readdressing import Readdressing
-from rmb_peer.durable.receipts import HeldReceipts
-from rmb_peer.durable.superseding import Superseding
 from rmb_peer.durable.wire import FRAME_BYTES as FRAME_BYTES
 from rmb_peer.durable.wire import KEEP_S_MAX, command_of
 from rmb_peer.protocol.errors import BadRequest, DestinationDeleted, MessageTooLarge, RmbError, UnknownDestination

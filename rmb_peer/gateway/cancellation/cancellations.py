@@ -6,8 +6,8 @@ that it cancels and survives a crash. Its response returns to `msgbus.system.can
 
 For a durable message, a failed `rmb.cancel` is repeated while the message can run: at once if it has expired, and after
 a pause if it was rejected. A new connection to a relay ends that pause, and so does a durable message for its site
-(`durable/rejected_cancellations.py`). The gateway itself pushes the cancellation of a superseded message, whose
-successor waits for the response (`durable/open_cancellations.py`).
+(`durable/sending/rejected_cancellations.py`). The gateway itself pushes the cancellation of a superseded message, whose
+successor waits for the response (`durable/sending/open_cancellations.py`).
 
 A batch stays in Redis until it is processed, and is safe to process twice.
 """

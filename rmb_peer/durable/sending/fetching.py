@@ -13,13 +13,13 @@ from dataclasses import dataclass, field
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.accounts import another_account_text, is_for_another
-from rmb_peer.durable.audit import unknown_requests
 from rmb_peer.durable.base import Outcome
-from rmb_peer.durable.departures import Departures
 from rmb_peer.durable.failed_copies import lacking
 from rmb_peer.durable.lanes import report_queue
-from rmb_peer.durable.sender import RETRIES_PER_S
-from rmb_peer.durable.transfer import PROBE, Shared, batch_of, read_intact
+from rmb_peer.durable.sending.audit import unknown_requests
+from rmb_peer.durable.sending.departures import Departures
+from rmb_peer.durable.sending.sender import RETRIES_PER_S
+from rmb_peer.durable.sending.transfer import PROBE, Shared, batch_of, read_intact
 from rmb_peer.protocol.errors import InvalidPayloadData, MessageTooLarge, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
 from rmb_peer.registry.errors import AnotherAccount
