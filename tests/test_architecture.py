@@ -367,7 +367,7 @@ DIRECT_PARSERS = {
     "rmb_peer.protocol.bounded_parser": ["kind"],
     # What the program itself has written.
     "rmb_peer.commands.bulk.withdrawal": ["Record"],
-    "rmb_peer.durable.queue": ["Record"],
+    "rmb_peer.durable.queues": ["Record"],
     "rmb_peer.durable.receiving.reports": ["Message"],
     "rmb_peer.endpoint.sealing.format_pins": ["FormatPin"],
     "rmb_peer.inspection.sent_schedules": ["Record"],

@@ -16,8 +16,8 @@ The path of one message, with the folder of each step:
 
 Until step 7, the sender can cancel the message by its uid or key (`cancelling.py`).
 
-This folder has what the steps share: the queues (`queue.py`), their quotas (`quota.py`), the wire format (`wire.py`),
+This folder has what the steps share: the queues (`queues.py`), their quotas (`quota.py`), the wire format (`wire.py`),
 the table of all endings (`endings.py`), the Redis keys (`keys.py`) and the Lua scripts. Steps 1 and 5 to 7 are guarded
 changes (`changes.py`), which happen once however often they are attempted. `parts.py` joins steps 2 to 4, and
-`local_programs.py` the others. DESIGN.md has the reasons.
+`local_side.py` the others. DESIGN.md has the reasons.
 """

@@ -25,7 +25,7 @@ from rmb_peer.durable.generations import Generations, SiteKey
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.durable.local_messages import key_of
 from rmb_peer.durable.parts import Durable
-from rmb_peer.durable.queue import DurableQueue, placeholder
+from rmb_peer.durable.queues import DurableQueue, placeholder
 from rmb_peer.durable.wire import KEEP_S_MAX, command_of
 from rmb_peer.protocol.cancellation import CANCELLED_TEXT, REPLACED_TEXT, CancelRequest, ReplacedRequest
 from rmb_peer.protocol.errors import RmbError

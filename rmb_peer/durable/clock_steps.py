@@ -37,8 +37,8 @@ class ClockSteps:
         is_right: returns whether the clock agrees with a relay's.
     """
 
-    def __init__(self, store: RetryingStore, script: Script) -> None:
-        self.is_right: Callable[[], bool] = lambda: False
+    def __init__(self, store: RetryingStore, script: Script, is_right: Callable[[], bool]) -> None:
+        self.is_right = is_right
         self._store = store
         self._script = script
         self._booted_s = 0

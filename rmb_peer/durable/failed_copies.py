@@ -12,7 +12,7 @@ from rmb_peer.durable import keys
 from rmb_peer.durable.base import MessageId, Outcome
 from rmb_peer.durable.changes import Change
 from rmb_peer.durable.endings import Ending, reported_ending, with_warning
-from rmb_peer.durable.queue import DurableQueue
+from rmb_peer.durable.queues import DurableQueue
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.database.retrying_store import RetryingStore
 

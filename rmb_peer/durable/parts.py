@@ -11,7 +11,7 @@ from rmb_peer.durable.accounts import Accounts
 from rmb_peer.durable.backlog import find_ids
 from rmb_peer.durable.base import LocalSide, MessageId, Outcome
 from rmb_peer.durable.link import EndpointLink
-from rmb_peer.durable.queue import DurableQueue
+from rmb_peer.durable.queues import DurableQueue
 from rmb_peer.durable.receiving.receiver import Receiver, Rules
 from rmb_peer.durable.receiving.signers import Signers
 from rmb_peer.durable.redis_sync import RedisSync
@@ -52,14 +52,16 @@ class Durable:
         journal: Journal,
         metered: bool = False,
         *,
-        is_cancelled: Callable[[int, str], bool] = lambda _source, _uid: False,
-        give_up: Callable[[int, Sequence[str]], Awaitable[int]] | None = None,
-        accounts: Accounts | None = None,
-        is_removed: Callable[[int], bool] = lambda twin: False,
-        abandon: Abandon | None = None,
-        readdressing: Readdressing | None = None,
-        names: SiteNames | None = None,
-        redis_sync: RedisSync | None = None,
+        is_cancelled: Callable[[int, str], bool],
+        is_cancelling: Callable[[int], bool],
+        is_held: Callable[[int], bool],
+        give_up: Callable[[int, Sequence[str]], Awaitable[int]] | None,
+        accounts: Accounts | None,
+        is_removed: Callable[[int], bool],
+        abandon: Abandon | None,
+        readdressing: Readdressing | None,
+        names: SiteNames | None,
+        redis_sync: RedisSync | None,
     ) -> None:
         """Register the command `rmb.durable` with `endpoint`; `run` starts the sender.
 
@@ -72,22 +74,25 @@ class Durable:
             resolve: returns the twin id of a site name.
             journal: records message events.
             metered: probe offline destinations rarely.
-            is_cancelled: returns whether a twin has cancelled its request with this uid.
             give_up, abandon: see `Fetcher`.
             accounts: see `Shared`.
             is_removed, readdressing, names: see `Sender`.
-            redis_sync: see `Receiver`.
+            is_cancelled, is_cancelling, is_held, redis_sync: see `Receiver`.
         """
         self._queue = queue
-        queue.clock.is_right = endpoint.pool.confirms_clock
         self._link = EndpointLink(endpoint)
         batch_bytes = min(BATCH_BYTES, endpoint.message_bytes_max // 2)
         self._has_lost_data = asyncio.Event()
         self._shared = shared = Shared(
-            queue, local, self._link, METERED if metered else Timing(), batch_bytes, accounts=accounts
+            queue,
+            local,
+            self._link,
+            METERED if metered else Timing(),
+            batch_bytes,
+            accounts=accounts,
+            guests=endpoint.gate.guests.ids,
+            source=endpoint.who.twin_id,
         )
-        shared.guests = endpoint.gate.guests.ids
-        shared.source = endpoint.who.twin_id
         self.rejected_cancellations = RejectedCancellations(queue.store, self._link, journal)
         self.open_cancellations = shared.open_cancellations
         self._sender = Sender(
@@ -99,7 +104,7 @@ class Durable:
             names=names,
             before_transfer=self._repeat_cancellations,
         )
-        on_fetch = partial(waiting_reports, shared)
+        self._pieces = Pieces(endpoint.counts, endpoint.gate.guests.share)
         self.receiver = Receiver(
             queue.store,
             lists,
@@ -108,13 +113,15 @@ class Durable:
             journal,
             endpoint.counts,
             is_cancelled=is_cancelled,
-            on_fetch=on_fetch,
+            is_held=is_held,
+            is_cancelling=is_cancelling,
+            pieces=self._pieces,
+            outsiders=endpoint.gate.outsiders,
+            on_fetch=partial(waiting_reports, shared),
             message_bytes_max=endpoint.message_bytes_max,
             on_batch=lambda twin, batch: self._fetcher.heard_from(twin, batch.run),
             redis_sync=redis_sync,
         )
-        self.receiver.pieces = self._pieces = Pieces(endpoint.counts, endpoint.gate.guests.share)
-        self.receiver.outsiders = endpoint.gate.outsiders
         self._fetcher = Fetcher(
             shared,
             self._sender.pace,

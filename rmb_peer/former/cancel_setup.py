@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 from rmb_peer.endpoint.endpoint import Endpoint
-from rmb_peer.gateway.cancellation.cancel_command import CancelCommand
+from rmb_peer.former.gateway_paths import CancelCommand
 from rmb_peer.gateway.receiving.inbound import Inbound
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND
 from rmb_peer.queues.lists.cancel_search import CancelSearch

@@ -3,7 +3,7 @@
 Each keeps its original behaviour, implemented on top of its replacement.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import fields
 from typing import Any
 
@@ -13,6 +13,8 @@ from redis.asyncio import Redis
 from rmb_peer import __version__
 from rmb_peer.bao.core.range_spec import Request
 from rmb_peer.bao.core.selection import ChunkRanges
+from rmb_peer.durable.backlog import Call
+from rmb_peer.durable.ending.key_search import Candidates, QueuedKeys
 from rmb_peer.endpoint.built_in import VERSION_LIFETIME_S
 from rmb_peer.gateway.configuration.config import GatewayConfig, config_of
 from rmb_peer.gateway.sending.envelopes import response_message
@@ -117,3 +119,8 @@ def run_until_signalled(make: Callable[[], server.Stoppable]) -> None:
 def response_envelope(response: OutgoingResponse, once: bytes) -> Envelope:
     """Like `response_message`, but return an envelope."""
     return response_message(response, once).to_envelope()
+
+
+async def search_queues(call: Call, sites: Collection[str], wanted: Collection[bytes]) -> dict[bytes, Candidates]:
+    """Return `QueuedKeys.search` for a single search."""
+    return await QueuedKeys(call).search(sites, wanted)

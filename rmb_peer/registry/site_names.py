@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from rmb_peer.protocol.site_names import check_site_name, is_full_name
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged
+from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged, network_of
 from rmb_peer.registry.cached import ENTRIES_MAX, FAILURE_S, HURRY_S
 from rmb_peer.registry.errors import NameOfGroup, UnknownGuest, UnknownName
 from rmb_peer.registry.name_changes import NameChanges
@@ -74,7 +74,7 @@ class SiteNames:
         self.on_guest: Callable[[], None] = lambda: None
         self.on_holder: Callable[[], None] = lambda: None
         self._registry = registry
-        self._view = view = registry.network() if hasattr(registry, "network") else None
+        self._view = view = network_of(registry)
         self._guests: Collection[int] = () if view is None else view.guests.known
         if view is not None:
             view.guests.listeners.append(self._guest_changed)

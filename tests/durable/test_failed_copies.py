@@ -13,7 +13,7 @@ from rmb_peer.durable.base import Outcome
 from rmb_peer.durable.endings import Ending, ending_after_delivery
 from rmb_peer.durable.failed_copies import lacking
 from rmb_peer.durable.lanes import report_queue
-from rmb_peer.durable.receiving.receiver import Receiver, Rules
+from rmb_peer.durable.receiving.receiver import Rules
 from rmb_peer.durable.sending.fetching import waiting_reports
 from rmb_peer.durable.sending.transfer import Shared, Timing
 from rmb_peer.gateway.monitoring.held_back import sender_problems
@@ -26,6 +26,7 @@ from rmb_peer.queues.lists.quotas import WaitingLimits
 from rmb_peer.queues.lists.service_lists import ServiceLists
 from tests.durable.test_local_programs import DAY_S, Site
 from tests.durable.test_local_programs import site as site
+from tests.support.durable_parts import new_receiver
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -85,7 +86,7 @@ async def test_that_room_follows_the_disk_and_is_shared_by_a_partners_sites(site
     site.start_on_small_disk(sharing=lambda twin: [7, 8] if twin < 9 else [twin])
     lists = ServiceLists(site.client, WaitingLimits())
     rules = Rules(lambda *_: True, lambda _: asyncio.sleep(0, []))
-    receiver = Receiver(RetryingStore(site.client), lists, site.local, rules, site.journal, Counter())
+    receiver = new_receiver(RetryingStore(site.client), lists, site.local, rules, site.journal, Counter())
     await expire(site, payload=bytes(150_000))
     assert await held(9) == []
     (cause,) = await held(8)

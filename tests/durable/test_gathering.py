@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from rmb_peer.durable import keys, queue
+from rmb_peer.durable import keys, queues
 from rmb_peer.durable.receiving.reports import Reply
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.pb.durable_pb2 import Message
@@ -44,8 +44,8 @@ async def test_only_an_unwatched_success_gathers_and_it_is_stored_at_once(site: 
 
 
 async def test_reports_share_one_wait_and_a_stop_ends_it(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queue, "GATHER_S", 3600)
-    monkeypatch.setattr(queue, "HURRY_S_MAX", 0.001)
+    monkeypatch.setattr(queues, "GATHER_S", 3600)
+    monkeypatch.setattr(queues, "HURRY_S_MAX", 0.001)
     woken = watch_wakes(site)
     for uid in "abc":
         await site.receive(uid, one_way=True)
@@ -55,8 +55,8 @@ async def test_reports_share_one_wait_and_a_stop_ends_it(site: Site, monkeypatch
 
 
 async def test_a_stop_waits_until_the_gathered_reports_have_arrived(store_of_worker, monkeypatch) -> None:
-    monkeypatch.setattr(queue, "GATHER_S", 3600)
-    monkeypatch.setattr(queue, "HURRY_S_MAX", 3600)
+    monkeypatch.setattr(queues, "GATHER_S", 3600)
+    monkeypatch.setattr(queues, "HURRY_S_MAX", 3600)
     monkeypatch.setattr("rmb_peer.durable.sending.sender.RESCAN_EVERY", 10**9)
     async with durable_pair(store_of_worker) as pair:
         await pair.add("first")
@@ -82,7 +82,7 @@ async def test_a_selection_is_last_only_at_the_end_of_its_queue(site: Site) -> N
 
 
 async def test_overtaken_requests_are_read_in_limited_pages(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queue, "STOP_BYTES_MAX", 1500)
+    monkeypatch.setattr(queues, "STOP_BYTES_MAX", 1500)
     uids = [await site.send(json="x" * 1000) for _ in range(5)]
     ids = await site.local.queue.first("7")
     await site.redis.set(keys.MESSAGE_PREFIX + str(ids[0]), "damaged")

@@ -7,8 +7,8 @@ import time
 import pytest
 
 from rmb_peer.durable import keys
+from rmb_peer.durable.allowance import GENERATION_BYTES
 from rmb_peer.durable.generations import Generation
-from rmb_peer.durable.quota import GENERATION_BYTES
 from rmb_peer.queues.codec.cancel_messages import HAS_RUN
 from rmb_peer.queues.codec.messages import MalformedMessage, parse_request
 from rmb_peer.queues.keys import CANCELLATIONS, LOCAL_REQUESTS

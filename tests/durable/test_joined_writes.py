@@ -6,7 +6,7 @@ import pytest
 from redis.exceptions import OutOfMemoryError, ResponseError
 
 from rmb_peer.durable import keys
-from rmb_peer.durable.queue import queue_script
+from rmb_peer.durable.queues import queue_script
 from tests.durable.test_local_programs import Site
 from tests.durable.test_local_programs import site as site
 from tests.support.services import valkey

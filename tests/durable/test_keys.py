@@ -120,7 +120,7 @@ async def test_a_replacement_fails_visibly_and_leaves_the_original_alone(sites, 
     await shop.send("new", "k", cmd="other" if state == "of another command" else "work", replace=True)
     await settle(shop, hub)
     assert (await errors(shop), await endings(shop)) == ([("new", 409)], ["key-taken"])
-    assert (await jobs(hub), hub.marks.by_twin) == ([] if request else ["old"], {})
+    assert (await jobs(hub), hub.cancelled.marks.by_twin) == ([] if request else ["old"], {})
 
 
 async def test_the_repeat_of_a_replacement_that_has_run_is_a_duplicate(sites):
@@ -330,7 +330,7 @@ async def test_originals_that_are_removed_together_get_their_own_results(sites, 
 async def test_a_replacement_leaves_the_letter_of_a_later_one_that_was_rejected(sites, monkeypatch, cause):
     shop, _ = sites
     await shop.send("first", "k", replace=True)
-    monkeypatch.setattr("rmb_peer.durable.quota.Allowance.take", lambda *_, **__: "the queue is full")
+    monkeypatch.setattr("rmb_peer.durable.allowance.Allowance.take", lambda *_, **__: "the queue is full")
     options = {"replace": True, "not_before": in_seconds(2 * KEEP_S if cause == "time" else 60)}
     request = {"cmd": "work", "dst": [HUB], "json": 2, "keep": KEEP_S, "key": "k", "one_way": options}
     await shop.redis.lpush(LOCAL_REQUESTS, json.dumps(request))

@@ -8,7 +8,7 @@ import pytest
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.backlog import find_ids, find_message, read_backlog
 from rmb_peer.durable.base import NO_PUSH, STRAY, MessageId, Push
-from rmb_peer.durable.queue import Selection
+from rmb_peer.durable.queues import Selection
 from rmb_peer.durable.receiving.signers import Signers
 from rmb_peer.durable.sending.transfer import BATCH_BYTES, LOSSES_MAX, PROBE, batch_of
 from rmb_peer.endpoint.answers import ErrorAnswer

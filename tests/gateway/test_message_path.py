@@ -66,7 +66,7 @@ async def test_every_part_is_connected(tmp_path, monkeypatch):
     assert any("order" in feature.status() for feature in collector.parts.features)
     expected = {"rmb_gateway_unread_responses 0", *streams.metrics(), *path.connections.metrics()}
     assert expected <= set(collector.metrics().decode().splitlines())
-    assert path.inbound.is_cancelled == cancel.drops
+    assert path.inbound.is_cancelled == cancel._cancelled.drops
     assert (cancel.end_durable, cancel.earlier_durable) == (
         durable.cancelled,
         durable.receiver.wait_for_earlier_batches,
@@ -76,5 +76,5 @@ async def test_every_part_is_connected(tmp_path, monkeypatch):
     assert gate.owes_report == durable._fetcher.may_owe
     monkeypatch.setattr(streams.sent, "end", lambda source, uid, *_: uid == "open")
     assert cancel.end_stream(Address(7), "open")
-    cancel._marks.add(mark_of("7", "cancelled"), time.time() + 3600, time.time())
+    cancel._cancelled.marks.add(mark_of("7", "cancelled"), time.time() + 3600, time.time())
     assert [durable.receiver.is_cancelled(7, uid) for uid in ("cancelled", "other")] == [True, False]

@@ -15,6 +15,7 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.gateway.cancellation import cancel_command, cancel_marks
 from rmb_peer.gateway.cancellation.cancel_command import CancelCommand
 from rmb_peer.gateway.cancellation.cancel_marks import CancelMarks
+from rmb_peer.gateway.cancellation.cancelled import Cancelled
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import CancelRequest
 from rmb_peer.protocol.envelope import Envelope
@@ -30,6 +31,7 @@ from rmb_peer.queues.records.journal import Journal
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.library import open_redis
+from tests.support.durable_parts import new_cancel_command
 
 LIST = "msgbus.work"
 
@@ -63,7 +65,7 @@ def cancellation(twin: int, uid: str, command: str = "work") -> Arrival:
 
 
 def handler(site: Any, tasks: asyncio.TaskGroup) -> CancelCommand:
-    return CancelCommand(site.search, tasks, Journal(), lambda *_: True, lambda: asyncio.sleep(0))
+    return new_cancel_command(site.search, tasks)
 
 
 async def outcomes(site: Any, *cancellations: Arrival) -> list[str]:
@@ -218,9 +220,10 @@ async def test_a_request_in_the_same_batch_is_dropped(site: Any, was_delivered: 
     if was_delivered:
         await site.redis.set(keys.SEEN_PREFIX + "mark-one", "")
     async with asyncio.TaskGroup() as tasks:
-        command = handler(site, tasks)
+        cancelled = Cancelled(CancelMarks(), Journal())
+        command = new_cancel_command(site.search, tasks, cancelled=cancelled)
         responding = command.answer(cancellation(7, "one"))
-        assert [command.drops(arrival(twin, "work", uid)) for twin, uid in ((7, "one"), (8, "one"), (7, "two"))] == [
+        assert [cancelled.drops(arrival(twin, "work", uid)) for twin, uid in ((7, "one"), (8, "one"), (7, "two"))] == [
             True,
             False,
             False,

@@ -100,7 +100,10 @@ def holds(module, name, member, earlier):
 @pytest.mark.smoke
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_every_released_name_is_there_and_takes_its_arguments():
-    """Give a moved or renamed name a line in `rmb_peer/runtime/former_names.txt`, and a new parameter a default."""
+    """Give a moved or renamed name a line in `rmb_peer/runtime/former_names.txt`.
+
+    A new collaborator is required. Its default goes into an adapter in `former/`, which gets the released name.
+    """
     gone = {name for names in GONE.values() for name in names.split()}
     released, changed = set(entries(EARLIER)), set(entries(CHANGED))
     missing = {f"{module}.{name}" for module, name in {entry[:2] for entry in released} if not found(module, name)}

@@ -26,10 +26,10 @@ from rmb_peer.durable.local_messages import durable_uid
 from rmb_peer.durable.receiving.reports import Reply
 from rmb_peer.durable.receiving.signers import SIGNER_BYTES, Signers
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.gateway.cancellation.cancel_command import CancelCommand
 from rmb_peer.gateway.cancellation.cancel_marks import CancelMarks
 from rmb_peer.gateway.cancellation.cancellations import Cancellations
-from rmb_peer.gateway.features.durable_setup import DurableMessages
+from rmb_peer.gateway.cancellation.cancelled import Cancelled
+from rmb_peer.gateway.features.durable_setup import DurableMessages, local_side
 from rmb_peer.inspection.health import _published_problems
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope
@@ -50,6 +50,7 @@ from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.capacity import Capacity
 from rmb_peer.store.client import StoreClient
 from tests.durable.test_local_programs import Names, OfflineRegistry
+from tests.support.durable_parts import NO, new_cancel_command, resolves
 from tests.support.services import emptied
 
 SHOP, HUB = 1, 2
@@ -68,7 +69,7 @@ class Site:
     def __init__(self, twin, url, redis, client):
         self.twin, self.url, self.redis, self.client = twin, url, redis, client
         self.store = RetryingStore(client)
-        self.marks = CancelMarks()
+        self.cancelled = Cancelled(CancelMarks(), Journal())
         self.at_relay = []
         self.unread_age = 0
         self.restart()
@@ -85,7 +86,7 @@ class Site:
         endpoint.pool.confirms_clock = lambda: True
         queues = SimpleNamespace(
             store=self.store, call=call, capacity=Capacity(call), dead_letters=self.trimmer, service_lists=self.lists,
-            rollbacks=SimpleNamespace(listeners=[]), backlog_filled_redis=bool, until_room=None,
+            rollbacks=SimpleNamespace(listeners=[]), backlog_filled_redis=bool, until_room=resolves(),
         )  # fmt: skip
         config = SimpleNamespace(
             durable_bytes_max=2**24,
@@ -96,12 +97,13 @@ class Site:
             unread_age=self.unread_age,
         )
         registry = OfflineRegistry()
+        names, journal = Names(registry, {"hub": HUB}), Journal()
+        self.local = local_side(config, endpoint, queues, names, registry, journal)
+        self.local.outcomes.still_owed = resolves(set())
         self.durable = DurableMessages(
-            config, endpoint, queues, None, Names(registry, {"hub": HUB}), registry, Journal(), lambda *_: True, None,
-            is_cancelled=lambda twin, uid: self.marks.has_request(twin, uid, time.time()),
+            config, endpoint, queues, None, names, registry, journal, lambda *_: True, None,
+            local=self.local, is_cancelled=self.cancelled.has, is_cancelling=NO, is_held=NO,
         )  # fmt: skip
-        self.local = self.durable._local
-        self.local.outcomes.still_owed = None
 
     async def _taken(self, name, kind):
         while raw := await self.redis.rpop(name):
@@ -151,11 +153,8 @@ class Site:
         envelope.request.command = "rmb.cancel"
         async with asyncio.TaskGroup() as tasks:
             search = CancelSearch(self.store, self.lists.removed)
-            command = CancelCommand(
-                search, tasks, Journal(), lambda *_: True, lambda: asyncio.sleep(0),
-                marks=self.marks, end_durable=self.durable.cancelled,
-            )  # fmt: skip
-            command.remove_replaced = getattr(self.durable.receiver, "remove_replaced", None)
+            durable = {"end_durable": self.durable.cancelled, "remove_replaced": self.durable.receiver.remove_replaced}
+            command = new_cancel_command(search, tasks, cancelled=self.cancelled, **durable)
             while sender.at_relay:
                 arrival = Arrival(envelope, Address(sender.twin), "request", 600, (), 0, sender.at_relay.pop(0))
                 outcomes.append(json.loads((await command.answer(arrival)).payload)["outcome"])

@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from rmb_peer.durable.accepting.superseding import Superseding
+from rmb_peer.durable.allowance import Allowance
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.changes import Change
 from rmb_peer.durable.endings import Ending
 from rmb_peer.durable.generations import SiteKey
 from rmb_peer.durable.local_messages import destination_of, journal_key, optional, reply_entry, request_entry, wants
-from rmb_peer.durable.quota import Allowance
 from rmb_peer.durable.wire import command_of
 from rmb_peer.protocol.errors import BadRequest, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Record

@@ -17,7 +17,7 @@ from rmb_peer.durable.accounts import Accounts
 from rmb_peer.durable.changes import Change, ChangeWriter
 from rmb_peer.durable.generations import Generations, SiteKey
 from rmb_peer.durable.local_messages import request_record
-from rmb_peer.durable.queue import DurableQueue
+from rmb_peer.durable.queues import DurableQueue
 from rmb_peer.durable.quota import Quota
 from rmb_peer.durable.wire import FRAME_BYTES as FRAME_BYTES
 from rmb_peer.durable.wire import KEEP_S_MAX, command_of
@@ -27,7 +27,7 @@ from rmb_peer.protocol.pb.durable_pb2 import Record
 from rmb_peer.queues.base import TakenItem
 from rmb_peer.queues.codec.durable_fields import Durability
 from rmb_peer.queues.codec.messages import OutgoingRequest
-from rmb_peer.registry.base import Registry
+from rmb_peer.registry.base import Registry, network_of
 from rmb_peer.registry.errors import UnknownName
 from rmb_peer.registry.name_queue import UnknownSite
 from rmb_peer.registry.site_names import SiteNames
@@ -80,11 +80,11 @@ class Intake:
         registry: Registry,
         message_bytes_max: Callable[[], int],
         *,
-        accounts: Accounts | None = None,
-        receipts: HeldReceipts | None = None,
+        accounts: Accounts,
+        receipts: HeldReceipts | None,
     ) -> None:
         self._receipts = receipts
-        self._accounts = accounts or Accounts(registry)
+        self._accounts = accounts
         self._queue = queue
         self._quota = quota
         self._writer = writer
@@ -94,7 +94,7 @@ class Intake:
         self._site_key = partial(SiteKey.of, names)
         self._known_twins: set[int] = set()
         self._accepting = asyncio.Lock()
-        self._view = view = registry.network() if hasattr(registry, "network") else None
+        self._view = view = network_of(registry)
         self.readdressing = None if view is None else Readdressing(queue, quota, writer, names, view, self._accepting)
 
     async def accept(self, offers: Sequence[Offer]) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 
 from rmb_peer.durable.changes import Change, ChangeWriter
 from rmb_peer.durable.lanes import site_of
-from rmb_peer.durable.queue import DurableQueue, Stopped
+from rmb_peer.durable.queues import DurableQueue, Stopped
 from rmb_peer.durable.quota import Quota
 from rmb_peer.protocol.pb.durable_pb2 import Record
 from rmb_peer.registry.errors import RegistryUnavailable

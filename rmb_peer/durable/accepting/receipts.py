@@ -8,15 +8,17 @@ import asyncio
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.changes import Change, ChangeWriter
-from rmb_peer.durable.queue import DurableQueue
+from rmb_peer.durable.numbering import Numbering
 from rmb_peer.durable.redis_sync import RedisSync
+from rmb_peer.queues.database.retrying_store import RetryingStore
 
 
 class HeldReceipts:
     """Syncs the disk, and then moves receipts to their `ret` lists."""
 
-    def __init__(self, queue: DurableQueue, writer: ChangeWriter, redis_sync: RedisSync) -> None:
-        self._queue = queue
+    def __init__(self, store: RetryingStore, numbering: Numbering, writer: ChangeWriter, redis_sync: RedisSync) -> None:
+        self._store = store
+        self._numbering = numbering
         self._writer = writer
         self._redis_sync = redis_sync
         self._turn = asyncio.Lock()
@@ -31,7 +33,7 @@ class HeldReceipts:
         """Release receipts, at first those of an earlier run, until cancelled."""
         while True:
             self._added.clear()
-            await self.release(await self._queue.last_number())
+            await self.release(await self._numbering.last_stored())
             await self._added.wait()
 
     async def release(self, number: int) -> None:
@@ -41,8 +43,8 @@ class HeldReceipts:
         async with self._turn:
             if number <= self._synced_number:
                 return
-            last_number = await self._queue.last_number()
-            newest = await self._queue.store.call(("XREVRANGE", keys.RECEIPTS, "+", "-", "COUNT", 1))
+            last_number = await self._numbering.last_stored()
+            newest = await self._store.call(("XREVRANGE", keys.RECEIPTS, "+", "-", "COUNT", 1))
             await self._redis_sync.sync()
             await self._writer.apply([Change("", "release_receipts", entry) for entry, _ in newest])
             self._synced_number = last_number

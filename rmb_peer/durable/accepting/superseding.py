@@ -3,9 +3,9 @@
 import time
 from typing import NamedTuple
 
+from rmb_peer.durable.allowance import Allowance
 from rmb_peer.durable.changes import Change
 from rmb_peer.durable.generations import Generation, Generations, SiteKey
-from rmb_peer.durable.quota import Allowance
 from rmb_peer.durable.wire import KEEP_S_MAX, content_digest
 from rmb_peer.protocol.pb.durable_pb2 import Record
 from rmb_peer.queues.codec.cancel_messages import generation_end_json

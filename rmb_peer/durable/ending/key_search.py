@@ -13,7 +13,7 @@ from rmb_peer.durable import keys
 from rmb_peer.durable.backlog import Call
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.local_messages import key_of
-from rmb_peer.durable.queue import lua_source, parse_any_record, parse_record
+from rmb_peer.durable.queues import lua_source, parse_any_record, parse_record
 from rmb_peer.durable.wire import command_of, content_digest, key_digest
 from rmb_peer.protocol.cancellation import CANCELLED
 from rmb_peer.protocol.pb.durable_pb2 import Record

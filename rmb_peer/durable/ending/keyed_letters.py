@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from rmb_peer.durable.queue import lua_source
+from rmb_peer.durable.queues import lua_source
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.dead.dead_totals import INDEX_KEYS, indexed_source
 from rmb_peer.queues.keys import DEAD

@@ -41,7 +41,7 @@ from rmb_peer.durable.local_messages import (
     request_entry,
     wants,
 )
-from rmb_peer.durable.queue import DurableQueue, parse_any_record, placeholder
+from rmb_peer.durable.queues import DurableQueue, parse_any_record, placeholder
 from rmb_peer.durable.receiving.receiver import KEY_S_MIN
 from rmb_peer.durable.wire import (
     BATCH_MESSAGES_MAX,
@@ -88,6 +88,8 @@ _UNKNOWN_ADVICE = (
     "If no outcome follows, see `rmb-peer status` at that site"
 )
 
+StillOwed = Callable[[int, Sequence[str]], Awaitable[set[str]]]
+
 _Failure = tuple[int, str] | None
 
 
@@ -105,8 +107,9 @@ class Outcomes:
         names: SiteNames,
         journal: Journal,
         *,
-        on_report: Callable[[int], None] = lambda twin: None,
-        until_room: Callable[[], Awaitable[None]] | None = None,
+        on_report: Callable[[int], None],
+        until_room: Callable[[], Awaitable[None]],
+        still_owed: StillOwed,
         unread_age_s: int = 0,
     ) -> None:
         """`on_report` is called with the twin of each awaited report, but not for a retransmission.
@@ -114,7 +117,7 @@ class Outcomes:
         `until_room` waits until Redis may store responses. `unread_age_s` overrides `CANCELLED_LIST_S`, unless it is 0.
         """
         self._cancelled_list_s = unread_age_s or CANCELLED_LIST_S
-        self.still_owed: Callable[[int, Sequence[str]], Awaitable[set[str]]] | None = None
+        self.still_owed = still_owed
         self._until_room = until_room
         self._on_report = on_report
         self._queue = queue
@@ -247,7 +250,7 @@ class Outcomes:
 
         async def ask(twin: int, records: dict[str, Record]) -> None:
             with suppress(RmbError, TimeoutError):
-                for uid in await self.still_owed(twin, list(records)) if self.still_owed else ():
+                for uid in await self.still_owed(twin, list(records)):
                     postpone(f"{twin} {uid}", records[uid], "EXISTS", f"{keys.AWAITED_PREFIX}{twin} {uid}")
 
         await asyncio.gather(*starmap(ask, by_twin.items()))
@@ -370,9 +373,7 @@ class Outcomes:
         changes = []
         any_key = False
         awaited = await self._awaited([name for name, _ in endings])
-        if self._until_room is not None and any(
-            found and report and has_content(report) for (_, report), found in zip(endings, awaited, strict=True)
-        ):
+        if any(found and report and has_content(report) for (_, report), found in zip(endings, awaited, strict=True)):
             await self._until_room()
         for (name, report), found in zip(endings, awaited, strict=True):
             twin, _, uid = name.partition(" ")

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import NO_PUSH, Push
 from rmb_peer.durable.changes import Word
-from rmb_peer.durable.queue import lua_source
+from rmb_peer.durable.queues import lua_source
 from rmb_peer.durable.receiving.signers import SIGNER_BYTES, Signers
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message
 from rmb_peer.queues import keys as queue_keys

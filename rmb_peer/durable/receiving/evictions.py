@@ -4,7 +4,7 @@ import math
 import time
 
 from rmb_peer.durable import keys
-from rmb_peer.durable.queue import lua_source
+from rmb_peer.durable.queues import lua_source
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.keys import PROBE
 from rmb_peer.store.facts import ServerFacts

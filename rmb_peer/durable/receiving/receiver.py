@@ -88,11 +88,15 @@ class Receiver:
         counts: Counter[str],
         limits: ReceiverLimits = ReceiverLimits(),  # noqa: B008  # immutable
         *,
-        is_cancelled: Callable[[int, str], bool] = lambda _source, _uid: False,
-        on_fetch: Callable[[int, Batch], Awaitable[bytes]] | None = None,
-        message_bytes_max: int = 0,
-        on_batch: Callable[[int, Batch], None] = lambda _source, _batch: None,
-        redis_sync: RedisSync | None = None,
+        is_cancelled: Callable[[int, str], bool],
+        is_held: Callable[[int], bool],
+        is_cancelling: Callable[[int], bool],
+        pieces: Pieces | None,
+        outsiders: Outsiders | None,
+        on_fetch: Callable[[int, Batch], Awaitable[bytes]] | None,
+        message_bytes_max: int,
+        on_batch: Callable[[int, Batch], None],
+        redis_sync: RedisSync | None,
     ) -> None:
         """Create the receiver. `lists` enforces the quotas of service lists; `counts` gets the outcomes.
 
@@ -109,11 +113,11 @@ class Receiver:
         self._journal = journal
         self._counts = counts
         self.is_cancelled = is_cancelled
-        self.is_held: Callable[[int], bool] = lambda _source: False
-        self.is_cancelling: Callable[[int], bool] = lambda _source: False
+        self.is_held = is_held
+        self.is_cancelling = is_cancelling
         self.on_fetch = on_fetch
-        self.pieces: Pieces | None = None
-        self.outsiders: Outsiders | None = None
+        self.pieces = pieces
+        self.outsiders = outsiders
         self._turns: WeakValueDictionary[int, asyncio.Lock] = WeakValueDictionary()
         self._originals: dict[int, _Originals] = {}
         self._warned: set[int] = set()

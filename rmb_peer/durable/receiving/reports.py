@@ -31,7 +31,7 @@ from rmb_peer.durable.local_messages import (
     report_of,
     service_key,
 )
-from rmb_peer.durable.queue import DurableQueue, lua_source
+from rmb_peer.durable.queues import DurableQueue, lua_source
 from rmb_peer.durable.quota import Quota
 from rmb_peer.durable.receiving.evictions import Evictions
 from rmb_peer.durable.wire import has_content, key_digest
@@ -127,7 +127,7 @@ class Reports:
         names: SiteNames,
         message_bytes_max: Callable[[], int],
         *,
-        allowed_as: Callable[[int, str], Sequence[str]] = lambda _twin, _command: (),
+        allowed_as: Callable[[int, str], Sequence[str]],
     ) -> None:
         self.evictions = Evictions(queue.store)
         self.allowed_as = allowed_as

@@ -124,11 +124,11 @@ class Sender:
         shared: Shared,
         resolve: Callable[[str], Awaitable[int]],
         *,
-        is_removed: Callable[[int], bool] = lambda twin: False,
-        guests: KnownGuests | None = None,
-        readdressing: Readdressing | None = None,
-        names: SiteNames | None = None,
-        before_transfer: Callable[[int, str], Awaitable[None]] = lambda _twin, _name: asyncio.sleep(0),
+        is_removed: Callable[[int], bool],
+        guests: KnownGuests | None,
+        readdressing: Readdressing | None,
+        names: SiteNames | None,
+        before_transfer: Callable[[int, str], Awaitable[None]],
     ) -> None:
         """Create the sender; `run` starts it.
 

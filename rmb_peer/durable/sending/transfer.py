@@ -17,7 +17,7 @@ from rmb_peer.durable.accounts import Accounts, account_of, another_account_text
 from rmb_peer.durable.base import LocalSide, MessageId, Outcome
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.durable.link import Link, Response
-from rmb_peer.durable.queue import DurableQueue, Selection, placeholder
+from rmb_peer.durable.queues import DurableQueue, Selection, placeholder
 from rmb_peer.durable.sending.aliases import Aliases
 from rmb_peer.durable.sending.open_cancellations import OpenCancellations
 from rmb_peer.durable.sending.upload import PIECE_BYTES_MAX, Upload

@@ -9,15 +9,14 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from rmb_peer.durable.local_messages import may_be_durable
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import TOO_MANY
-from rmb_peer.gateway.cancellation.cancel_marks import MARKS_MAX, CancelMarks
+from rmb_peer.gateway.cancellation.cancel_marks import MARKS_MAX
+from rmb_peer.gateway.cancellation.cancelled import Cancelled, Wanted
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import (
     CANCEL_COMMAND,
@@ -51,21 +50,6 @@ LIFETIME_S = 300
 """Lifetime of the response."""
 
 
-@dataclass(slots=True)
-class _Wanted:
-    """A request that is being searched for.
-
-    Attributes:
-        outcome: the result of the search.
-        dropped: the request's deduplication keys, if it arrived meanwhile and was dropped.
-        was_stream: whether its stream was open, so that its service learns of the end even without a lease.
-    """
-
-    outcome: "asyncio.Future[RemoteOutcome]" = field(default_factory=asyncio.Future)
-    dropped: tuple[str, ...] | None = None
-    was_stream: bool = False
-
-
 class CancelCommand:
     """The handler of `rmb.cancel`.
 
@@ -84,12 +68,13 @@ class CancelCommand:
         permits: Callable[[int, str], bool],
         earlier_requests: Callable[[], Awaitable[None]],
         *,
-        marks: CancelMarks | None = None,
-        end_stream: Callable[[Address, str], bool] = lambda _source, _uid: False,
-        end_durable: Callable[[str], Awaitable[None]] | None = None,
-        earlier_durable: Callable[[int], Awaitable[None]] = lambda _twin: asyncio.sleep(0),
-        on_removed: Callable[[str], None] = lambda _: None,
-        on_cancelled: Callable[[str], None] = lambda _: None,
+        cancelled: Cancelled,
+        end_stream: Callable[[Address, str], bool],
+        end_durable: Callable[[str], Awaitable[None]],
+        remove_replaced: Callable[[int, str, str], Awaitable[bool]],
+        earlier_durable: Callable[[int], Awaitable[None]],
+        on_removed: Callable[[str], None],
+        on_cancelled: Callable[[str], None],
     ) -> None:
         """Create the handler.
 
@@ -99,8 +84,8 @@ class CancelCommand:
             journal: records message events.
             permits: returns whether a twin may call a command, and so may cancel a call of it.
             earlier_requests: waits until the requests received so far are in their lists.
-            marks: the cancelled requests, if another part reads them too.
-            end_stream, end_durable, earlier_durable: see the class.
+            cancelled: gets the cancelled requests.
+            end_stream, end_durable, remove_replaced, earlier_durable: see the class.
             on_removed: gets the mark of a request that was removed before a worker took it.
             on_cancelled: gets the mark of each cancelled request, wherever that is.
         """
@@ -108,16 +93,15 @@ class CancelCommand:
         self._on_removed = on_removed
         self.end_stream = end_stream
         self.end_durable = end_durable
-        self.remove_replaced: Callable[[int, str, str], Awaitable[bool]] = lambda *_: asyncio.sleep(0, False)
+        self.remove_replaced = remove_replaced
         self.earlier_durable = earlier_durable
         self._earlier_requests = earlier_requests
         self._search = search
         self._tasks = tasks
         self._journal = journal
         self._permits = permits
-        self._marks = marks or CancelMarks()
-        self._wanted: dict[str, _Wanted] = {}
-        self._next_search: dict[str | None, list[_Wanted]] = {}
+        self._cancelled = cancelled
+        self._next_search: dict[str | None, list[Wanted]] = {}
         """By command whose search task runs: the requests for that task's next pass."""
         self._in_progress: dict[int, Counter[str | None]] = {}
         self._in_progress_count = 0
@@ -126,31 +110,9 @@ class CancelCommand:
         """Read the marks that an earlier run stored, and repeat its searches, which it may not have completed."""
         now_s = time.time()
         for mark, until_s in (await self._search.marks())[-MARKS_MAX:]:
-            self._marks.add(mark, until_s, now_s)
-        if self._marks.by_twin:
+            self._cancelled.marks.add(mark, until_s, now_s)
+        if self._cancelled.marks.by_twin:
             self._tasks.create_task(self._search.remove_everywhere(self._found))
-
-    def is_marked(self, twin: int, uid: str) -> bool:
-        """Return whether a twin's gateway has cancelled its request `uid`."""
-        return self._marks.has_request(twin, uid, time.time())
-
-    def seeks_durable(self, twin: int) -> bool:
-        """Return whether the search for a twin's cancelled durable message is in progress."""
-        return any(twin_of(mark) == twin and may_be_durable(mark.partition(" ")[2]) for mark in self._wanted)
-
-    def drops(self, request: Arrival) -> bool:
-        """Return whether a received request has been cancelled already. The caller must then drop it."""
-        if request.source.twin not in self._marks.by_twin:
-            return False
-        source = str(request.source)
-        uid = request.envelope.uid
-        mark = mark_of(source, uid)
-        if not self._marks.has(mark, time.time()):
-            return False
-        if mark in self._wanted:
-            self._wanted[mark].dropped = request.marks
-        self._journal.note(uid, "cancelled", source=source, outcome="dropped")
-        return True
 
     def answer(self, arrival: Arrival) -> Coroutine[Any, Any, Answer]:
         """Mark the request at once, so that it is dropped if it is in the same batch, and return the remaining work.
@@ -168,7 +130,7 @@ class CancelCommand:
             raise BadRequest("the session id is too long for a cancellation")
         if command is not None and not self._permits(twin, command):
             raise NotAllowed(twin, command)
-        own = self._in_progress.get(self._marks.share(twin), Counter())
+        own = self._in_progress.get(self._cancelled.marks.share(twin), Counter())
         if (
             own.total() >= WAITING_PER_TWIN_MAX
             or self._in_progress_count >= WAITING_MAX
@@ -181,9 +143,9 @@ class CancelCommand:
         mark = mark_of(source, uid)
         now_s = time.time()
         until_s = now_s + min(arrival.ttl_s, MARK_S_MAX)
-        evicted = self._marks.add(mark, until_s, now_s)
+        evicted = self._cancelled.marks.add(mark, until_s, now_s)
         self._count(twin, command, 1)
-        wanted = self._wanted.setdefault(mark, _Wanted())
+        wanted = self._cancelled.wanted.setdefault(mark, Wanted())
         wanted.was_stream |= self.end_stream(arrival.source, uid)
         return self._cancel(arrival, mark, command, wanted, partial(self._search.mark, mark, until_s, evicted))
 
@@ -202,7 +164,7 @@ class CancelCommand:
         arrival: Arrival,
         mark: str,
         command: str | None,
-        wanted: _Wanted,
+        wanted: Wanted,
         store_mark: Callable[[int], Awaitable[None]],
     ) -> Answer:
         try:
@@ -218,12 +180,12 @@ class CancelCommand:
             outcome = await asyncio.shield(wanted.outcome)
             if outcome == "not-found" and wanted.dropped is not None:
                 outcome = outcome if await self._search.was_delivered(wanted.dropped) else "removed"
-            elif outcome != "not-found" and self.end_durable is not None:
+            elif outcome != "not-found":
                 await self.end_durable(mark)
         finally:
             self._count(twin_of(mark), command, -1)
-            if self._wanted.get(mark) is wanted:
-                del self._wanted[mark]
+            if self._cancelled.wanted.get(mark) is wanted:
+                del self._cancelled.wanted[mark]
         return Answer(encode_outcome(outcome), "application/json", LIFETIME_S)
 
     async def _search_passes(self, command: str | None) -> None:
@@ -241,12 +203,12 @@ class CancelCommand:
             self._on_removed(mark)
         source, _, uid = mark.rpartition(" ")
         self._journal.note(uid, "cancelled", source=source, outcome=outcome)
-        wanted = self._wanted.get(mark)
+        wanted = self._cancelled.wanted.get(mark)
         if wanted is not None and not wanted.outcome.done():
             wanted.outcome.set_result(outcome)
 
     def _count(self, twin: int, command: str | None, change: int) -> None:
-        share = self._marks.share(twin)
+        share = self._cancelled.marks.share(twin)
         own = self._in_progress.setdefault(share, Counter())
         own[command] += change
         self._in_progress_count += change
@@ -256,5 +218,5 @@ class CancelCommand:
             del self._in_progress[share]
 
 
-def _any_open(batch: list[_Wanted]) -> bool:
+def _any_open(batch: list[Wanted]) -> bool:
     return any(not wanted.outcome.done() for wanted in batch)

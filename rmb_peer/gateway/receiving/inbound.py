@@ -50,11 +50,9 @@ from rmb_peer.queues.codec.destinations import addressed
 from rmb_peer.queues.codec.large_json import encoded, with_dat
 from rmb_peer.queues.codec.messages import incoming_request, incoming_response
 from rmb_peer.queues.codec.plain_json import PAYLOAD_BYTES_MAX, with_json, with_large_json
-from rmb_peer.queues.dead.dead_letters import DeadLetterLimits
 from rmb_peer.queues.keys import CREDIT_PREFIX, LIST_ENTRIES_MAX, command_list
 from rmb_peer.queues.lists.overdue_search import LIST_SPARE_S
 from rmb_peer.queues.records.journal import Journal
-from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.concurrency.tasks import TaskSet
 from rmb_peer.runtime.logs import event, get_logger
@@ -108,15 +106,16 @@ class Inbound:
         writer: OutboxWriter,
         tasks: asyncio.TaskGroup,
         journal: Journal,
-        known: KnownCommands | None = None,
-        letters: DeadLetterQuota | None = None,
-        names: SiteNames | None = None,
+        known: KnownCommands | None,
+        letters: DeadLetterQuota,
         *,
-        streams: Streams | None = None,
-        openings: IncomingOpenings | None = None,
-        takes_frame: Callable[[Arrival], bool] = lambda _: False,
-        on_queued: Callable[[Envelope, int], None] = lambda _request, _ends_s: None,
-        on_partner_response: Callable[[int, PendingRequest, int | None], None] = lambda _twin, _request, _code: None,
+        name_of: Callable[[int], str | None],
+        is_cancelled: Callable[[Arrival], bool],
+        streams: Streams | None,
+        openings: IncomingOpenings,
+        takes_frame: Callable[[Arrival], bool],
+        on_queued: Callable[[Envelope, int], None],
+        on_partner_response: Callable[[int, PendingRequest, int | None], None],
     ) -> None:
         """Register with `endpoint` for all incoming messages that no other callback takes; `run` pushes them to Redis
         lists.
@@ -130,23 +129,23 @@ class Inbound:
             journal: records message events.
             known: the accepted commands; `None` accepts all.
             letters: the per-sender quota on dead letters.
-            names: provides the senders' site names for the field `src_name`.
+            name_of: returns a sender's site name, for the field `src_name`.
+            is_cancelled: returns whether a request's caller has cancelled it already; it is then dropped.
             streams: gets the frames of streams. Without it, services are not told that a caller accepts parts.
             openings: gets the requests that open a connection to a service on the gateway's socket.
             takes_frame: handles a response if it is a frame of a connection, and returns whether it was.
             on_queued: gets each request that was pushed, and the Unix time of its expiry.
             on_partner_response: gets a partner's site that has responded, the request, and the code of an error.
         """
-        self.is_cancelled: Callable[[Arrival], bool] = lambda _: False
-        """Returns whether a request's caller has cancelled it already; it is then dropped."""
+        self.is_cancelled = is_cancelled
         self._takes_frame = takes_frame
         self._on_queued = on_queued
         self._on_partner_response = on_partner_response
         self._guests = endpoint.gate.guests.ids
-        self._openings = openings or IncomingOpenings(endpoint, journal)
+        self._openings = openings
         self._unstored = UnstoredOpenings(endpoint, self._openings, lambda: cannot_save(queues.trouble))
         self.streams = streams
-        self._name_of: Callable[[int], str | None] = (lambda twin: None) if names is None else names.peek_name
+        self._name_of = name_of
         self._endpoint = endpoint
         self._outsiders = endpoint.gate.outsiders
         self._queues = queues
@@ -155,7 +154,7 @@ class Inbound:
         self._tasks = tasks
         self._journal = journal
         self._known = known
-        self._dead_letter_quota = letters or DeadLetterQuota(DeadLetterLimits())
+        self._dead_letter_quota = letters
         self._extra_answers = ExtraAnswers()
         self._ready: list[Arrival] = []
         self._batch_ready = SingleWaiterEvent()

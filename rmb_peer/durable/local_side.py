@@ -7,8 +7,9 @@ from rmb_peer.durable.accepting.receipts import HeldReceipts
 from rmb_peer.durable.accounts import Accounts
 from rmb_peer.durable.base import NO_PUSH, STRAY, Outcome, Push
 from rmb_peer.durable.changes import ChangeWriter
-from rmb_peer.durable.ending.outcomes import Outcomes
-from rmb_peer.durable.queue import DurableQueue
+from rmb_peer.durable.ending.outcomes import Outcomes, StillOwed
+from rmb_peer.durable.numbering import Numbering
+from rmb_peer.durable.queues import DurableQueue
 from rmb_peer.durable.quota import Quota
 from rmb_peer.durable.receiving.reports import Reports
 from rmb_peer.durable.redis_sync import RedisSync
@@ -23,7 +24,8 @@ class LocalPrograms:
     """The implementation of `base.LocalSide`.
 
     Attributes:
-        queue: the waiting messages.
+        queue, quota: the waiting messages, and their limits.
+        redis_sync: syncs an embedded Redis that does not sync each write itself.
         accounts: whom twin ids stand for.
         intake, reports: take durable requests, and the responses to them, from the outbox.
         outcomes: reports to the senders' programs. The caller runs it and `reports`.
@@ -40,20 +42,23 @@ class LocalPrograms:
         message_bytes_max: Callable[[], int],
         on_buried: Callable[[int], None],
         *,
-        on_report: Callable[[int], None] = lambda twin: None,
-        until_room: Callable[[], Awaitable[None]] | None = None,
-        allowed_as: Callable[[int, str], Sequence[str]] = lambda _twin, _command: (),
-        redis_sync: RedisSync | None = None,
+        on_report: Callable[[int], None],
+        until_room: Callable[[], Awaitable[None]],
+        still_owed: StillOwed,
+        allowed_as: Callable[[int, str], Sequence[str]],
+        is_clock_right: Callable[[], bool],
+        redis_sync: RedisSync | None,
         unread_age_s: int = 0,
     ) -> None:
         """Create the parts. `on_buried` is called with the bytes of new dead letters; see also `Outcomes`."""
-        self._quota = quota
-        self.queue = DurableQueue(store)
+        self.quota = quota
+        self.redis_sync = redis_sync
         self.accounts = Accounts(registry)
         writer = ChangeWriter(store, quota, journal, on_buried)
-        self.receipts = None if redis_sync is None else HeldReceipts(self.queue, writer, redis_sync)
-        if self.receipts is not None:
-            self.queue.release = self.receipts.release
+        numbering = Numbering()
+        self.receipts = None if redis_sync is None else HeldReceipts(store, numbering, writer, redis_sync)
+        release = None if self.receipts is None else self.receipts.release
+        self.queue = DurableQueue(store, numbering, is_clock_right=is_clock_right, release=release)
         self.intake = Intake(
             self.queue,
             quota,
@@ -66,7 +71,14 @@ class LocalPrograms:
         )
         self.reports = Reports(self.queue, quota, writer, names, message_bytes_max, allowed_as=allowed_as)
         self.outcomes = Outcomes(
-            self.queue, writer, names, journal, on_report=on_report, until_room=until_room, unread_age_s=unread_age_s
+            self.queue,
+            writer,
+            names,
+            journal,
+            on_report=on_report,
+            until_room=until_room,
+            still_owed=still_owed,
+            unread_age_s=unread_age_s,
         )
 
     async def conclude(self, outcomes: Sequence[Outcome]) -> None:
@@ -86,7 +98,7 @@ class LocalPrograms:
         if len(reports) < len(messages):
             account = (await self.accounts.of([source]))[source]
             await self.reports.evictions.refresh()
-        waits = any(message.wants_copy for message in messages) and await self._quota.has_many_failed(source)
+        waits = any(message.wants_copy for message in messages) and await self.quota.has_many_failed(source)
         return [
             self.reports.push_of(source, message, sealed, account, waits=waits)
             if message.kind == Message.REQUEST

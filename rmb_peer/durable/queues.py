@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 from rmb_peer.durable import keys
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.clock_steps import ClockSteps
+from rmb_peer.durable.numbering import Numbering
 from rmb_peer.protocol.pb.durable_pb2 import Record
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.keys import PROBE
@@ -76,16 +77,22 @@ class DurableQueue:
         release: `HeldReceipts.release`, if the gateway syncs the disk.
     """
 
-    def __init__(self, store: RetryingStore) -> None:
+    def __init__(
+        self,
+        store: RetryingStore,
+        numbering: Numbering,
+        *,
+        is_clock_right: Callable[[], bool],
+        release: Callable[[int], Awaitable[None]] | None,
+    ) -> None:
         self.store = store
         self.on_added: Callable[[str], None] = lambda _: None
-        self.release: Callable[[int], Awaitable[None]] | None = None
+        self.release = release
         self._steps = queue_script(lua_source("sending.lua"), [PROBE])
         self._run = os.urandom(16)
-        self._number = 0
+        self._numbering = numbering
         self._gathering: set[str] = set()
-        self._appending = asyncio.Lock()
-        self.clock = ClockSteps(store, queue_script(lua_source("clock_steps.lua"), [PROBE]))
+        self.clock = ClockSteps(store, queue_script(lua_source("clock_steps.lua"), [PROBE]), is_clock_right)
 
     async def call(self, *words: bytes | str | int) -> Any:
         """Run one Redis command, for the searches that command-line tools use too."""
@@ -94,7 +101,7 @@ class DurableQueue:
     async def follow_clock(self) -> None:
         """Make the stored deadlines agree with the clock. This must precede their use, except in `appending`."""
         if not self.clock.is_ready(is_storing=False):
-            async with self._appending:
+            async with self._numbering.appending:
                 await self.clock.prepare(is_storing=False)
 
     @asynccontextmanager
@@ -112,14 +119,14 @@ class DurableQueue:
             name = str(destination)
             if name not in series:
                 series[name] = self._series(name)
-            self._number += 1
-            return MessageId(uid, name, series[name], self._number, int(time.time()))
+            self._numbering.last += 1
+            return MessageId(uid, name, series[name], self._numbering.last, int(time.time()))
 
-        async with self._appending:
+        async with self._numbering.appending:
             await self.clock.prepare(is_storing=True)
             yield new_id
             if not series:
-                self._number += 1  # rejections are released by number too
+                self._numbering.last += 1  # rejections are released by number too
         for destination in series:
             if not may_wait:
                 self.on_added(destination)
@@ -143,11 +150,6 @@ class DurableQueue:
 
     def _series(self, destination: str) -> int:
         return int.from_bytes(hashlib.blake2b(destination.encode(), key=self._run, digest_size=8).digest())
-
-    async def last_number(self) -> int:
-        """Return the number up to which the messages of this run are in Redis."""
-        async with self._appending:
-            return self._number
 
     async def until_on_disk(self, ids: Sequence[MessageId]) -> None:
         """Wait until a power cut cannot undo the acceptance of these messages, which would then get new numbers."""

@@ -1,0 +1,131 @@
+"""The released constructors of the parts that carry a gateway's messages, with their defaults."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.former.durable_parts import at_once, ignore, never
+from rmb_peer.gateway.access_control.known_commands import KnownCommands
+from rmb_peer.gateway.cancellation import cancel_command
+from rmb_peer.gateway.cancellation.cancel_marks import CancelMarks
+from rmb_peer.gateway.cancellation.cancelled import Cancelled
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.features import durable_setup
+from rmb_peer.gateway.receiving import inbound
+from rmb_peer.gateway.receiving.dead_letter_quota import DeadLetterQuota
+from rmb_peer.gateway.receiving.incoming_openings import IncomingOpenings
+from rmb_peer.gateway.sending import outbound
+from rmb_peer.gateway.sending.outbox_writer import OutboxWriter
+from rmb_peer.gateway.sending.pending import PendingRequests
+from rmb_peer.queues.base import LocalQueues
+from rmb_peer.queues.dead.dead_letters import DeadLetterLimits
+from rmb_peer.queues.lists.cancel_search import CancelSearch
+from rmb_peer.queues.records.journal import Journal
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.site_names import SiteNames
+
+
+class CancelCommand(cancel_command.CancelCommand):
+    """The released constructor, and the methods that `Cancelled` has now."""
+
+    def __init__(
+        self,
+        search: CancelSearch,
+        tasks: asyncio.TaskGroup,
+        journal: Journal,
+        permits: Callable[[int, str], bool],
+        earlier_requests: Callable[[], Awaitable[None]],
+        *,
+        marks: CancelMarks | None = None,
+        **options: Any,
+    ) -> None:
+        defaults: dict[str, Any] = {
+            "cancelled": Cancelled(marks or CancelMarks(), journal),
+            "end_stream": never,
+            "end_durable": at_once,
+            "earlier_durable": at_once,
+            "remove_replaced": lambda *_: asyncio.sleep(0, False),
+            "on_removed": ignore,
+            "on_cancelled": ignore,
+        }
+        super().__init__(search, tasks, journal, permits, earlier_requests, **defaults | options)
+
+    def is_marked(self, twin: int, uid: str) -> bool:
+        """See `Cancelled.has`."""
+        return self._cancelled.has(twin, uid)
+
+    def drops(self, request: Arrival) -> bool:
+        """See `Cancelled.drops`."""
+        return self._cancelled.drops(request)
+
+
+class DurableMessages(durable_setup.DurableMessages):
+    """The released constructor."""
+
+    def __init__(
+        self,
+        config: GatewayConfig,
+        endpoint: Endpoint,
+        queues: durable_setup.Queues,
+        writer: OutboxWriter,
+        names: SiteNames,
+        registry: Registry,
+        journal: Journal,
+        permits: Callable[[int, str], bool],
+        known: KnownCommands | None,
+        **options: Any,
+    ) -> None:
+        local = durable_setup.local_side(config, endpoint, queues, names, registry, journal)
+        defaults: dict[str, Any] = {"local": local, "is_cancelled": never, "is_cancelling": never, "is_held": never}
+        options = defaults | options
+        super().__init__(config, endpoint, queues, writer, names, registry, journal, permits, known, **options)
+
+
+class Inbound(inbound.Inbound):
+    """The released constructor."""
+
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        queues: LocalQueues,
+        remembered: PendingRequests,
+        writer: OutboxWriter,
+        tasks: asyncio.TaskGroup,
+        journal: Journal,
+        known: KnownCommands | None = None,
+        letters: DeadLetterQuota | None = None,
+        names: SiteNames | None = None,
+        **options: Any,
+    ) -> None:
+        defaults: dict[str, Any] = {
+            "name_of": ignore if names is None else names.peek_name,
+            "streams": None,
+            "openings": IncomingOpenings(endpoint, journal),
+            "is_cancelled": never,
+            "takes_frame": never,
+            "on_queued": ignore,
+            "on_partner_response": ignore,
+        }
+        letters = letters or DeadLetterQuota(DeadLetterLimits())
+        super().__init__(endpoint, queues, remembered, writer, tasks, journal, known, letters, **defaults | options)
+
+
+class Outbound(outbound.Outbound):
+    """The released constructor."""
+
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        queues: LocalQueues,
+        remembered: PendingRequests,
+        writer: OutboxWriter,
+        uid_key: bytes,
+        journal: Journal,
+        names: SiteNames | None = None,
+        tasks: asyncio.TaskGroup | None = None,
+        **options: Any,
+    ) -> None:
+        options = {"streams": None, "durable": None, "groups": None, "on_response": ignore} | options
+        super().__init__(endpoint, queues, remembered, writer, uid_key, journal, names, tasks, **options)
