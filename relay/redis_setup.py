@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import time
-from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Any
@@ -54,8 +53,7 @@ class RedisSetup:
         self._config = config
         self._can_fail_over = False
         self._reported = ""
-        self.disk_state: Callable[[], int] = int
-        """Returns the `DiskState` of the embedded server."""
+        self._embedded: EmbeddedValkey | None = None
         self.cluster = False
         self.topology: Topology | None = None
         """A cluster's servers and slots. All clients share those of the oldest open client."""
@@ -79,8 +77,12 @@ class RedisSetup:
             raise StartFailed(f"cannot start the embedded Redis: {error}") from None
         stack.push_async_callback(valkey.stop)
         tasks.create_task(valkey.keep_running())
-        self.disk_state = valkey.disk_state
+        self._embedded = valkey
         return valkey.url
+
+    def disk_state(self) -> int:
+        """Return the `DiskState` of the embedded server, or 0 if none was started."""
+        return 0 if self._embedded is None else self._embedded.disk_state()
 
     async def check(self, url: str) -> None:
         """Wait until Redis is ready, check its version and data format, and detect whether it is a cluster."""
