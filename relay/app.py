@@ -402,11 +402,11 @@ class RelayApp:
         )
         server.add_to(up.app)
         up.run(invitations.watch(server.guests, server.send_away))
-        enforcement.on_change = server.check_twin
+        sign_in.on_exclusion(server.check_twin)
         server.on_pong = sign_in.on_pong
         sign_in.on_retirement(lambda: server.admit(admission.now))
         sign_in.on_new_key(server.end_all)
-        up.run(enforcement.run(), server.end_revoked())
+        up.run(enforcement.run(server.check_twin), server.end_revoked())
         if isinstance(lookup, CachedRegistry):
             lookup.listeners.append(server.revocations.changed)
             lookup.on_record = server.revocations.check_account

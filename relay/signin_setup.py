@@ -129,8 +129,7 @@ class SignInSetup:
         else:
             sign_in = await self._external()
         self.rule.excluded = sign_in.excluded
-        sign_in.on_exclusion(lambda twin: sign_in.enforcement.on_change(twin))
-        await sign_in.enforcement.sync()
+        await sign_in.enforcement.sync(lambda twin: None)  # no twin is connected yet
         return sign_in
 
     async def _hosted(self) -> SignIn:
@@ -177,12 +176,12 @@ class SignInSetup:
                 up.stack,
                 up.tasks,
                 process,
+                partial(keys.restore, self.invitations),
             )
         except NameInUse:
             await keys.describe_for_repair(self.invitations)
             raise
         keys.live = network.live
-        network.live.restore_keys = partial(keys.restore, self.invitations)
         network.start_monitor(up.client, up.run, metrics, self.now_s)
         listed = network.peers.listed  # the other relays know this one's key by its name in the directory
         domains = up.domains | {listed.name, *listed.aliases}

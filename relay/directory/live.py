@@ -68,7 +68,6 @@ class LiveDirectory:
         on_reset: called when `directory` has become that of a later key. `listeners` then get all its entries.
         listeners: called with the entries that were added to `directory`.
         on_stored: called when this process has added entries of any channel to Redis.
-        restore_keys: called first if Redis has lost the network; stores it together with the relay's own keys.
         store: the whole directory.
         writer: changes the directory, if this relay is the primary.
     """
@@ -79,10 +78,12 @@ class LiveDirectory:
         network: NetworkIdentity,
         relay_key: bytes,
         *,
-        shared: Callable[[Callable[[], None]], DirectoryStore] | None = None,
+        restore_keys: Callable[[], Awaitable[None]],
+        shared: Callable[[Callable[[], None]], DirectoryStore] | None,
     ) -> None:
         """Follow the directory in `redis` as the relay with the public key `relay_key`. Call `sync` first.
 
+        `restore_keys` is called first if Redis has lost the network, and stores the relay's own keys again.
         `shared` opens the directory of a px member, given the function to call after each of its changes.
         """
         self.network = network
@@ -93,10 +94,10 @@ class LiveDirectory:
         self.on_reset: list[Callable[[], None]] = []
         self.listeners: list[Callable[[Sequence[Entry]], None]] = []
         self.on_stored: list[Callable[[], None]] = []
-        self.restore_keys: Callable[[], Awaitable[None]] | None = None
         self.store = DirectoryStore(redis, self._stored) if shared is None else shared(self._stored)
         self.writer = DirectoryWriter(self.store, network, relay_key)
         self._redis = redis
+        self._restore_keys = restore_keys
         self._after = 0
         self._spare = _Spare()
         self._compared: Position | None = None
@@ -186,8 +187,7 @@ class LiveDirectory:
     async def _check_network(self) -> None:
         """Store the network again if Redis has lost it, and never mix its entries with those of another."""
         if (stored := await read_network(self._redis)) is None:
-            if self.restore_keys is not None:
-                await self.restore_keys()
+            await self._restore_keys()
             stored = await keep_network(self._redis, self.network)
         was_foreign, self._is_foreign = self._is_foreign, stored.key != self.network.key
         if self._is_foreign:

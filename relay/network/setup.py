@@ -1,7 +1,7 @@
 """Wires a named network into a relay process. Only a relay that is in a network imports this module."""
 
 import asyncio
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -199,6 +199,7 @@ async def open_network(
     stack: AsyncExitStack,
     tasks: asyncio.TaskGroup,
     process: Process,
+    restore_keys: Callable[[], Awaitable[None]],
 ) -> NetworkRelay:
     """Create, adopt or reopen the relay's network, before the registry opens. `stack` and `tasks` own a px member.
 
@@ -230,7 +231,9 @@ async def open_network(
         if (network := await read_network(redis)) is None:
             raise StartFailed("the network has disappeared from Redis: start the relay again")
         own = own._replace(has_key=network.seed is not None)
-        live = LiveDirectory(redis, network, own.key, shared=None if shared is None else shared.directory)
+        live = LiveDirectory(
+            redis, network, own.key, restore_keys=restore_keys, shared=None if shared is None else shared.directory
+        )
         grants = ReturnedGrants(redis, live)
         live.store.before_receive.append(grants.withdraw)
         live.store.after_receive.append(partial(report_foreign, redis, live, count_foreign))

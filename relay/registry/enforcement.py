@@ -20,13 +20,11 @@ class Enforcement:
     """Keeps the suspended twins of an admission rule up to date.
 
     Attributes:
-        on_change: called with each twin whose state may have changed.
         published: the suspended twins, if the registry publishes them to other relays and to gateways.
     """
 
     def __init__(self, rule: AdmissionRule, store: Store, hosted: ExclusionStore | None) -> None:
         """Follow the suspensions in `store`; `hosted` is given if this relay hosts the registry."""
-        self.on_change: Callable[[int], None] = lambda twin: None
         self._store = store
         self._suspensions = Suspensions(store)
         self._hosted = hosted if hosted is not None and hosted.published else None
@@ -35,18 +33,21 @@ class Enforcement:
         rule.suspended = self._suspensions.current
         self.published: Container[int | None] = () if self._hosted is None else self._suspensions.current
 
-    async def run(self) -> None:
+    async def run(self, on_change: Callable[[int], None]) -> None:
         """Apply each change of the suspensions, until cancelled."""
         while True:
             await next_tick(suspensions.LOOK_EVERY_S)
-            await self.sync()
+            await self.sync(on_change)
 
-    async def sync(self) -> None:
-        """Apply and publish the latest changes. If Redis fails, keep the known state; the next call catches up."""
+    async def sync(self, on_change: Callable[[int], None]) -> None:
+        """Apply and publish the latest changes. If Redis fails, keep the known state; the next call catches up.
+
+        `on_change` is called with each twin whose state may have changed.
+        """
         with suppress(*STORE_ERRORS, RegistryUnavailable):
             twins, is_complete = await self._suspensions.look()
             for twin in twins:
-                self.on_change(twin)
+                on_change(twin)
             if self._hosted is not None:
                 self._unpublished |= twins
                 self._must_compare |= is_complete

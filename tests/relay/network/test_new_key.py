@@ -66,8 +66,12 @@ async def problem(redis):
     return (await PeerStates(redis).read()).problem
 
 
+async def no_keys():
+    """Restore nothing: these processes have no keys of their own."""
+
+
 async def process(redis):
-    live = LiveDirectory(redis, await keep_network(redis, FIRST), PRIMARY.relay)
+    live = LiveDirectory(redis, await keep_network(redis, FIRST), PRIMARY.relay, restore_keys=no_keys, shared=None)
     await live.look()
     return live
 
