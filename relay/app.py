@@ -71,7 +71,7 @@ from relay.mailboxes.upkeep import Upkeep
 from relay.monitoring.metrics import Metrics
 from relay.monitoring.probe import Probe, ProbeIdentity, ProbeLookup
 from relay.monitoring.problems import Notice, Total, relay_notices
-from relay.monitoring.readiness import Readiness
+from relay.monitoring.readiness import ReadinessCheck
 from relay.monitoring.store_checks import StoreChecks
 from relay.network_start import settled
 from relay.own_keys import open_own_keys
@@ -171,7 +171,7 @@ class RelayApp:
         self.identity: RelayIdentity
         self.federation: Federation | None = None
         self.network: NetworkRelay | None = None
-        self.readiness: Readiness
+        self.readiness: ReadinessCheck
         self.presence: RedisPresence
         self.passing: Passing
 
@@ -422,7 +422,13 @@ class RelayApp:
 
     async def _start_monitoring(self, up: Startup, invitations: Invitations, sign_in: SignIn) -> None:
         probe = Probe(self._probe_identity, self.url, now_s=self._now_s, clock=time.monotonic)
-        self.readiness = readiness = Readiness(probe, time.monotonic, self._redis.topology)
+        self.readiness = readiness = ReadinessCheck(
+            probe,
+            time.monotonic,
+            self._redis.topology,
+            is_retired=sign_in.is_retired,
+            is_displaced=sign_in.is_displaced,
+        )
         if (topology := self._redis.topology) is not None:
             self.metrics.shards_unavailable = lambda: len(topology.unavailable())
         for name in ("drain_s", "drain_notice_s"):
@@ -430,8 +436,6 @@ class RelayApp:
         if self.network is not None:
             invitations = self.network.members.invitations
         guests = invitations if self._config.limits.admission == "ticket" else None
-        readiness.is_retired = sign_in.is_retired
-        readiness.is_displaced = sign_in.is_displaced
         up.run(readiness.watch(up.client))
         self.metrics.notices = self._problem_notices
         source = relay_source(
@@ -450,7 +454,7 @@ class RelayApp:
             unused + relay_notices(self.readiness.latest(), total, failing) + self._store_checks.notices() + of_network
         )
 
-    async def _give_notice(self, readiness: Readiness) -> None:
+    async def _give_notice(self, readiness: ReadinessCheck) -> None:
         """Begin the shutdown by failing `/readyz`, and keep serving for `drain_notice_s` seconds.
 
         This gives load balancers time to stop sending traffic.

@@ -19,7 +19,7 @@ from relay.limits.occupancy import Occupancy
 from relay.limits.windows import WINDOW_S
 from relay.mailboxes.base import Mailboxes
 from relay.monitoring.metrics import Metrics
-from relay.monitoring.readiness import Readiness
+from relay.monitoring.readiness import ReadinessCheck
 from relay.registry.opening import copies_registry, offered_registry
 from relay.settings.config import RelayConfig
 from relay.settings.sockets import address_of, listen
@@ -142,7 +142,7 @@ async def serve_admin(
     source: Source,
     scrape: Callable[[], Awaitable[bytes]],
     mailboxes: Mailboxes,
-    readiness: Readiness,
+    readiness: ReadinessCheck,
     site_metrics: Callable[[], Awaitable[bytes]] | None = None,
 ) -> str:
     """Serve metrics, health checks and the status page. Return the admin port's address, or "" if they are `public`.

@@ -62,7 +62,7 @@ LAYERS = {
     "relay": """
         __main__
         cli
-        commands
+        commands former
         processes
         app
         limit_reload redis_setup delivery_setup http_setup federation_setup signin_setup network_start

@@ -7,7 +7,7 @@ from aiohttp import hdrs, web
 
 from relay.http.public_metrics import PublicMetrics
 from relay.mailboxes.base import Mailboxes, MailboxFailed
-from relay.monitoring.readiness import Readiness
+from relay.monitoring.readiness import ReadinessCheck
 from rmb_peer.monitoring.prometheus import CONTENT_TYPE
 from rmb_peer.monitoring.status_page.access import FOREIGN_HOST, Access, may_be_rebound
 from rmb_peer.registry.errors import RegistryUnavailable
@@ -19,7 +19,7 @@ def add_admin_routes(
     app: web.Application,
     scrape: Callable[[], Awaitable[bytes]],
     mailboxes: Mailboxes,
-    readiness: Readiness,
+    readiness: ReadinessCheck,
     *,
     public: PublicMetrics | None = None,
 ) -> None:

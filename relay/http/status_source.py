@@ -7,7 +7,7 @@ from relay.federation.outbound.federation import Federation
 from relay.federation.outbound.known_relays import RelayStatus
 from relay.federation.outbound.outbox_records import OutboxFailed
 from relay.http.status_view import ROWS_MAX, SERIES, can_retry, numbers_of, view_of
-from relay.monitoring.readiness import Readiness
+from relay.monitoring.readiness import ReadinessCheck
 from relay.monitoring.totals import read_totals
 from relay.signin.invitations import Invitations
 from rmb_peer.monitoring.status_page.routes import Source, SourceUnavailable
@@ -33,7 +33,7 @@ class NetworkStatusSource(Protocol):
 def relay_source(
     name: str,
     scrape: Callable[[], Awaitable[bytes]],
-    readiness: Readiness,
+    readiness: ReadinessCheck,
     federation: Federation | None,
     invitations: Invitations | None,
     now_s: Callable[[], float],

@@ -7,25 +7,34 @@ from typing import Any
 from relay.monitoring.probe import PROBE_TWIN, ProbeFailed
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import write_check_key
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.shortages import shortage
 from rmb_peer.store.slots import slot_of
 from rmb_peer.store.topology import Topology
+
+keep_former_names(__name__)
 
 PROBE_EVERY_S = 3.0
 """Seconds for which `/readyz` reuses the result of a test message, so that clients cannot cause load by polling."""
 
 WRITE_S_MAX = 2.0
-"""Timeout of the write with which `Readiness.watch` checks Redis."""
+"""Timeout of the write with which `ReadinessCheck.watch` checks Redis."""
 
 Answer = tuple[int, dict[str, Any]]
 """The HTTP status and JSON body of a response to the readiness check, `/readyz`."""
 
 
-class Readiness:
+class ReadinessCheck:
     """The relay's readiness check (`/readyz`): sends a test message through the relay and briefly caches the result."""
 
     def __init__(
-        self, probe: Callable[[], Awaitable[float]], clock: Callable[[], float], topology: Topology | None = None
+        self,
+        probe: Callable[[], Awaitable[float]],
+        clock: Callable[[], float],
+        topology: Topology | None,
+        *,
+        is_retired: Callable[[], bool],
+        is_displaced: Callable[[], bool],
     ) -> None:
         """Create the relay's readiness check (`/readyz`); no test message is sent yet.
 
@@ -33,6 +42,8 @@ class Readiness:
             probe: sends a message through the relay; returns the latency in seconds, or raises `ProbeFailed`.
             clock: returns monotonic seconds.
             topology: the shards, if Redis is a cluster.
+            is_retired: returns whether this relay was removed from its network.
+            is_displaced: returns whether sites are sent to another relay with this one's key.
         """
         self._probe = probe
         self._clock = clock
@@ -41,8 +52,8 @@ class Readiness:
         self._last: tuple[float, Answer] | None = None
         self._stopping = False
         self._look = asyncio.Event()
-        self.is_retired: Callable[[], bool] = lambda: False
-        self.is_displaced: Callable[[], bool] = lambda: False
+        self.is_retired = is_retired
+        self.is_displaced = is_displaced
 
     def stopping(self) -> None:
         """Mark the relay as shutting down, so that all later readiness checks fail."""

@@ -3,7 +3,7 @@
 import asyncio
 
 from relay.monitoring.probe import ProbeFailed
-from relay.monitoring.readiness import PROBE_EVERY_S, Readiness
+from relay.monitoring.readiness import PROBE_EVERY_S, ReadinessCheck
 
 
 class Scene:
@@ -15,7 +15,9 @@ class Scene:
         self.problem: ProbeFailed | None = None
         self.gate = asyncio.Event()
         self.gate.set()
-        self.readiness = Readiness(self.probe, lambda: self.now_s)
+        self.readiness = ReadinessCheck(
+            self.probe, lambda: self.now_s, None, is_retired=lambda: False, is_displaced=lambda: False
+        )
 
     async def probe(self) -> float:
         self.probes += 1
