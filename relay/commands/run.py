@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from relay.commands import COMMANDS, FOR_SITES
-from relay.processes.control import Control, WorkerInfo
+from relay.processes.control import SupervisorConnection, WorkerInfo
 from relay.settings import flags
 from relay.settings.config import RelayConfig
 from relay.settings.parser import SettingsParser, named_config
@@ -144,8 +144,7 @@ async def _run_worker(config: RelayConfig, words: Sequence[str], worker: WorkerI
     )
     async with relay:
         started.set()
-        control = await Control.open(worker, relay.metrics.text, stop.set)
-        control.reload = reload
+        control = await SupervisorConnection.open(worker, relay.metrics.text, stop.set, reload=reload)
         relay.metrics.processes_down = lambda: control.processes_down
         relay.metrics.disk_state = lambda: control.disk_state
         relay.scrape_with(control.scrape)

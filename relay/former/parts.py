@@ -1,8 +1,12 @@
 """The released constructors of the relay's parts. Each passes defaults for what the current class requires."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
+from typing import Self
 
 from relay.monitoring.readiness import ReadinessCheck
+from relay.processes.control import SupervisorConnection, WorkerInfo
+from rmb_peer.runtime.configuration.reloads import ReloadResult
 from rmb_peer.store.topology import Topology
 
 
@@ -13,3 +17,30 @@ class Readiness(ReadinessCheck):
         self, probe: Callable[[], Awaitable[float]], clock: Callable[[], float], topology: Topology | None = None
     ) -> None:
         super().__init__(probe, clock, topology, is_retired=lambda: False, is_displaced=lambda: False)
+
+
+class Control(SupervisorConnection):
+    """A `SupervisorConnection` that reloads nothing by default."""
+
+    def __init__(
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        own_metrics: Callable[[], bytes],
+        stop: Callable[[], None],
+        *,
+        reload: Callable[[], ReloadResult] = ReloadResult,
+    ) -> None:
+        super().__init__(reader, writer, own_metrics, stop, reload=reload)
+
+    @classmethod
+    async def open(
+        cls,
+        place: WorkerInfo,
+        own_metrics: Callable[[], bytes],
+        stop: Callable[[], None],
+        *,
+        reload: Callable[[], ReloadResult] = ReloadResult,
+    ) -> Self:
+        """Open the control channel on the inherited socket."""
+        return await super().open(place, own_metrics, stop, reload=reload)

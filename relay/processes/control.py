@@ -24,7 +24,7 @@ import os
 import socket
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field, replace
-from typing import Any
+from typing import Any, Self
 
 from relay.settings.config import RelayConfig
 from rmb_peer.runtime.configuration.reloads import ReloadResult
@@ -109,7 +109,7 @@ class WorkerInfo:
         return {VARIABLE: f"{self.number}:{self.port}:{self.admin_port}:{self.descriptor}"}
 
 
-class Control:
+class SupervisorConnection:
     """A worker process's connection to the relay's parent process (the supervisor).
 
     It carries readiness reports and metrics. Create it with `open`, and run `run` as a task.
@@ -126,8 +126,10 @@ class Control:
         writer: asyncio.StreamWriter,
         own_metrics: Callable[[], bytes],
         stop: Callable[[], None],
+        *,
+        reload: Callable[[], ReloadResult],
     ) -> None:
-        self.reload: Callable[[], ReloadResult] = ReloadResult
+        self.reload = reload
         self.processes_down = 0
         self.disk_state = 0
         self._reader = reader
@@ -137,18 +139,26 @@ class Control:
         self._waiting: list[asyncio.Future[bytes]] = []
 
     @classmethod
-    async def open(cls, place: WorkerInfo, own_metrics: Callable[[], bytes], stop: Callable[[], None]) -> "Control":
+    async def open(
+        cls,
+        place: WorkerInfo,
+        own_metrics: Callable[[], bytes],
+        stop: Callable[[], None],
+        *,
+        reload: Callable[[], ReloadResult],
+    ) -> Self:
         """Open the control channel on the inherited socket.
 
         Args:
             place: this worker's parameters.
             own_metrics: returns this process's metrics.
             stop: called when the supervisor has exited.
+            reload: reloads the worker's settings.
         """
         line = socket.socket(fileno=place.descriptor)
         line.setblocking(False)
         reader, writer = await asyncio.open_connection(sock=line, limit=LINE_BYTES_MAX)
-        return cls(reader, writer, own_metrics, stop)
+        return cls(reader, writer, own_metrics, stop, reload=reload)
 
     def ready(self, address: str) -> None:
         """Notify the supervisor, the relay's parent process, that this worker is serving clients at `address`."""

@@ -1,8 +1,12 @@
 """The released constructors of the relay's parts still take their arguments."""
 
+import socket
 from pkgutil import resolve_name
 
 import pytest
+
+from relay.processes.control import WorkerInfo
+from rmb_peer.runtime.configuration.reloads import ReloadResult
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
 
@@ -13,3 +17,12 @@ def test_readiness(module):
     assert readiness.latest()[0] == 200
     readiness.is_retired = lambda: True
     assert readiness.latest()[0] == 503
+
+
+@pytest.mark.parametrize("module", ["relay.control", "relay.processes.control"])
+async def test_control(module):
+    ours, theirs = socket.socketpair()
+    with ours:
+        control = await resolve_name(f"{module}:Control").open(WorkerInfo(0, 80, theirs.detach()), bytes, pytest.fail)
+        control.close()
+    assert control.reload() == ReloadResult()

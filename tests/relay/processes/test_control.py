@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from relay.processes.control import SEED_BYTES, VARIABLE, Control, WorkerInfo, read_line, write_line
+from relay.processes.control import SEED_BYTES, VARIABLE, SupervisorConnection, WorkerInfo, read_line, write_line
 from relay.settings.config import RelayConfig
 from relay.settings.operations import OperationSettings
 from tests.support.waiting import PATIENCE_S
@@ -17,7 +17,9 @@ from tests.support.waiting import PATIENCE_S
 class Line:
     """Both ends."""
 
-    def __init__(self, control: Control, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def __init__(
+        self, control: SupervisorConnection, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
         self.control = control
         self.reader = reader
         self.writer = writer
@@ -30,7 +32,9 @@ async def line() -> AsyncIterator[Line]:
     ours.setblocking(False)
     reader, writer = await asyncio.open_connection(sock=ours)
     stopped = asyncio.Event()
-    control = await Control.open(WorkerInfo(0, 80, theirs.detach()), lambda: b"own\n", stopped.set)
+    control = await SupervisorConnection.open(
+        WorkerInfo(0, 80, theirs.detach()), lambda: b"own\n", stopped.set, reload=pytest.fail
+    )
     line = Line(control, reader, writer)
     line.stopped = stopped
     running = asyncio.create_task(control.run())
