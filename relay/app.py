@@ -22,7 +22,7 @@ from redis.asyncio import Redis
 from redis.exceptions import RedisError
 
 from relay.connections.session_log import SessionLog
-from relay.delivery.delivery import Delivery
+from relay.delivery.delivery import MailboxDelivery
 from relay.delivery.dropped import DropHandler
 from relay.delivery.error_replies import ErrorReplies
 from relay.delivery.passing import Passing
@@ -287,7 +287,7 @@ class RelayApp:
         senders = Senders(lookup=sign_in.lookup, border=border)
         up.run(senders.run())
         payers = senders.payers if config.retention.sender_share < 100 else no_payers
-        delivery = Delivery(
+        delivery = MailboxDelivery(
             stored,
             sessions,
             self.metrics,
@@ -295,10 +295,10 @@ class RelayApp:
             presence=self.presence,
             siblings=config.processes - 1,
             payers=payers,
+            partner_of=border.payer if border else None,
             crowded_bytes=self._retention.total_bytes // 64,
             stalled=stored.stalled,
         )
-        delivery.partner_of = border.payer if border else None
         channels = Channels(up.client, config.redis_cluster or (url,), self.process)
         self.passing = Passing(self.process, channels, self.presence, delivery, self.metrics, self._now_s)
         stack.push_async_callback(self.passing.close)

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
-from relay.delivery.delivery import Delivery
+from relay.delivery.delivery import MailboxDelivery
 from relay.delivery.sender_epochs import SenderEpochs
 from relay.delivery.sessions import Sessions
 from relay.limits.senders import Senders, Via
@@ -21,7 +21,7 @@ class Delivering(NamedTuple):
     epochs: SenderEpochs
     senders: Senders
     payers: Callable[[bytes], str]
-    delivery: Delivery
+    delivery: MailboxDelivery
     mailboxes: Mailboxes
     janitor: Janitor | ClusterJanitor
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from functools import partial
 
 from relay.delivery.handover import DirectEnvelope, Handover
-from relay.delivery.presence import ALONE, Presence, connected_elsewhere
+from relay.delivery.presence import Presence, connected_elsewhere
 from relay.delivery.sessions import Session, Sessions
 from relay.limits.senders import Via
 from relay.mailboxes.base import ENTRIES_MAX, EntryId, Mailboxes, MailboxFull, Place, Receipt, StoredEnvelope, Then
@@ -14,6 +14,9 @@ from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal, mailbox_full, store_failed
 from relay.store.batcher import settle
 from rmb_peer.protocol.address import Address
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 PACED_DEPTH = ENTRIES_MAX // 2
 """Number of entries in a connected client's mailbox above which senders to that client are slowed down.
@@ -43,7 +46,7 @@ def refusal_of_append(owner: Address, error: Exception) -> Refusal:
     return store_failed(owner, str(error))
 
 
-class Delivery:
+class MailboxDelivery:
     """Stores envelopes in mailboxes, and schedules them for sending to connected sessions.
 
     It is the single entry point for storing them.
@@ -56,7 +59,7 @@ class Delivery:
         gone: the sessions that have disconnected since the shutdown began.
         payers: returns the sender quotas that an envelope counts against.
         notify: tells another process of an append for its session; see `Passing.notify`.
-        partner_of: `Border.payer`, in a named network.
+        absence_listeners: called with each session that is not connected, and may have mail.
     """
 
     def __init__(
@@ -66,11 +69,12 @@ class Delivery:
         metrics: Metrics,
         *,
         entries_max: int = ENTRIES_MAX,
-        presence: Presence = ALONE,
+        presence: Presence,
         siblings: int = 0,
-        payers: Callable[[bytes, Via | None], str] = lambda data, via: "",
+        payers: Callable[[bytes, Via | None], str],
+        partner_of: Callable[[bytes], str | None] | None,
         crowded_bytes: int = 0,
-        stalled: Callable[[], int] = lambda: 0,
+        stalled: Callable[[], int],
     ) -> None:
         """Set up the storing of envelopes in mailboxes, and their delivery to connected sessions.
 
@@ -83,6 +87,7 @@ class Delivery:
             siblings: the number of other processes that stop together with this one (`--processes`).
             payers: returns the names of the senders whose storage quotas an envelope counts against; see
                 `Mailboxes.append`.
+            partner_of: `Border.payer`, in a named network.
             crowded_bytes: the total size of all mailboxes at or above which small envelopes for connected sessions also
                 count against quotas.
             stalled: returns the number of appends that wait for a hanging shard or a moving slot.
@@ -98,9 +103,8 @@ class Delivery:
         self._siblings = siblings
         self.payers = payers
         self.notify: Callable[[Address, Place], None] = lambda owner, place: None
-        self.on_absent: Callable[[Address], None] = lambda owner: None
-        """Called for a session that is not connected, and may have mail."""
-        self.partner_of: Callable[[bytes], str | None] | None = None
+        self.absence_listeners: list[Callable[[Address], None]] = []
+        self.partner_of = partner_of
         self.session = sessions.get
         self.draining = False
         self.gone: set[Address] = set()
@@ -113,6 +117,11 @@ class Delivery:
     def connected(self, owner: Address) -> bool:
         """Return whether the client session with address `owner` is connected to this relay process."""
         return self._sessions.get(owner) is not None
+
+    def on_absent(self, owner: Address) -> None:
+        """Tell the listeners that the session is not connected, and may have mail."""
+        for listener in self.absence_listeners:
+            listener(owner)
 
     async def connected_anywhere(self, owner: Address) -> bool:
         """Return whether the session is connected to any process of this relay."""

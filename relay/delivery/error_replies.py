@@ -14,7 +14,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from relay.delivery.delivery import Delivery
+from relay.delivery.delivery import MailboxDelivery
 from relay.log_lines import UID_CHARS_LOGGED_MAX, printable
 from relay.mailboxes.base import MailboxFailed
 from relay.monitoring.metrics import Metrics
@@ -72,7 +72,7 @@ class ErrorReplies:
 
     def __init__(
         self,
-        delivery: Delivery,
+        delivery: MailboxDelivery,
         lookup: TwinLookup,
         domains: frozenset[str],
         metrics: Metrics,

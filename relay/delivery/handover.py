@@ -116,7 +116,7 @@ reply.
 
 
 class MailboxWriter(Protocol):
-    """The mailbox operations in Redis that a client's send queue (`Handover`) needs; implemented by `Delivery`."""
+    """The mailbox operations that a client's send queue (`Handover`) needs; implemented by `MailboxDelivery`."""
 
     @property
     def stops_serving(self) -> bool:

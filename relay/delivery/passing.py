@@ -12,7 +12,7 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from relay.delivery.delivery import Delivery, refusal_of_append
+from relay.delivery.delivery import MailboxDelivery, refusal_of_append
 from relay.delivery.handover import DirectEnvelope
 from relay.delivery.passing_channels import Channels
 from relay.delivery.passing_frames import (
@@ -74,7 +74,7 @@ class Passing:
         links: the links that are up, by process.
         lanes: see `passing_lanes.Process`.
         senders: issues a number for each sender's connection.
-        payers: returns the sender quotas that an envelope counts against; see `Delivery`.
+        payers: returns the sender quotas that an envelope counts against; see `MailboxDelivery`.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class Passing:
         process: str,
         channels: Channels,
         presence: RedisPresence,
-        delivery: Delivery,
+        delivery: MailboxDelivery,
         metrics: Metrics,
         now_s: Callable[[], float],
     ) -> None:

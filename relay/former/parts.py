@@ -4,6 +4,13 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Self
 
+from relay.delivery.delivery import MailboxDelivery
+from relay.delivery.presence import ALONE, Presence
+from relay.delivery.sessions import Sessions
+from relay.delivery_setup import no_payers
+from relay.limits.senders import Via
+from relay.mailboxes.base import ENTRIES_MAX, Mailboxes
+from relay.monitoring.metrics import Metrics
 from relay.monitoring.readiness import ReadinessCheck
 from relay.processes.control import SupervisorConnection, WorkerInfo
 from rmb_peer.runtime.configuration.reloads import ReloadResult
@@ -44,3 +51,33 @@ class Control(SupervisorConnection):
     ) -> Self:
         """Open the control channel on the inherited socket."""
         return await super().open(place, own_metrics, stop, reload=reload)
+
+
+class Delivery(MailboxDelivery):
+    """A `MailboxDelivery` that by default has no other processes, no quotas and no partners."""
+
+    def __init__(
+        self,
+        mailboxes: Mailboxes,
+        sessions: Sessions,
+        metrics: Metrics,
+        *,
+        entries_max: int = ENTRIES_MAX,
+        presence: Presence = ALONE,
+        siblings: int = 0,
+        payers: Callable[[bytes, Via | None], str] = no_payers,
+        crowded_bytes: int = 0,
+        stalled: Callable[[], int] = lambda: 0,
+    ) -> None:
+        super().__init__(
+            mailboxes,
+            sessions,
+            metrics,
+            entries_max=entries_max,
+            presence=presence,
+            siblings=siblings,
+            payers=payers,
+            partner_of=None,
+            crowded_bytes=crowded_bytes,
+            stalled=stalled,
+        )

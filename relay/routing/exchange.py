@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from relay.delivery.delivery import Delivery
+from relay.delivery.delivery import MailboxDelivery
 from relay.delivery.passing import Passing
 from relay.delivery.presence import ALONE, Presence
 from relay.delivery.sender_epochs import SenderEpochs
@@ -53,7 +53,7 @@ class Exchange:
         loads: how full the mailboxes and outboxes are; without it, no envelope is deferred.
     """
 
-    delivery: Delivery
+    delivery: MailboxDelivery
     lookup: TwinLookup
     domains: frozenset[str]
     limiter: RateLimiter | None

@@ -5,7 +5,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 
-from relay.delivery.delivery import Delivery
+from relay.delivery.delivery import MailboxDelivery
 from relay.federation.outbound.federation import Federation
 from relay.mailboxes.retention import Retention
 from relay.routing.queue_load import QueueLoad
@@ -91,7 +91,7 @@ class QueueLoads:
         return load
 
     async def measure(
-        self, federation: Federation | None, delivery: Delivery, target: Address | Twin, load: QueueLoad
+        self, federation: Federation | None, delivery: MailboxDelivery, target: Address | Twin, load: QueueLoad
     ) -> None:
         """Correct an estimate from Redis."""
         stored = load.stored

@@ -10,7 +10,6 @@ from multidict import CIMultiDict, CIMultiDictProxy
 
 from relay.connections.relays.post import accept_post
 from relay.connections.websocket import BadHandshake, check_handshake, wants_websocket
-from relay.delivery.delivery import Delivery
 from relay.delivery.sessions import Sessions
 from relay.limits.windows import RateLimit, RateLimiter
 from relay.monitoring.metrics import Metrics
@@ -22,6 +21,7 @@ from rmb_peer.protocol.envelope import Envelope, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
 from tests.support.memory_mailboxes import MemoryMailboxes
 from tests.support.relay import DOMAIN, Directory
+from tests.support.relay_delivery import plain_delivery
 from tests.support.waiting import PATIENCE_S
 
 NOW_S = 1_700_000_000
@@ -66,7 +66,7 @@ frames = st.binary(max_size=60) | envelopes().map(Envelope.SerializeToString)
 def exchange(limiter: RateLimiter | None = None) -> Exchange:
     metrics, sessions = Metrics(), Sessions(10)
     return Exchange(
-        delivery=Delivery(MemoryMailboxes(), sessions, metrics),
+        delivery=plain_delivery(MemoryMailboxes(), sessions, metrics),
         lookup=Directory(7, 9),
         domains=frozenset({DOMAIN}),
         limiter=limiter,

@@ -171,15 +171,15 @@ def test_a_module_that_moved() -> None:
 
 def test_a_package_in_place_of_a_module() -> None:
     """Names that went deeper are found from outside, in either way of writing it."""
-    import relay.delivery
-    from relay.delivery.delivery import Delivery
+    import relay.store
+    from relay.store.client import connect
 
-    text = r"^relay\.delivery\.Delivery is relay\.delivery\.delivery\.Delivery now$"
+    text = r"^relay\.store\.connect is relay\.store\.client\.connect now$"
     with pytest.warns(DeprecationWarning, match=text) as warned:
-        assert relay.delivery.Delivery is Delivery  # type: ignore[attr-defined]
+        assert relay.store.connect is connect  # type: ignore[attr-defined]
     assert warned[0].filename == __file__
     with pytest.raises(AttributeError, match="no attribute 'nothing'"):
-        _ = relay.delivery.nothing  # type: ignore[attr-defined]
+        _ = relay.store.nothing  # type: ignore[attr-defined]
 
 
 def run(*words: str) -> subprocess.CompletedProcess[str]:

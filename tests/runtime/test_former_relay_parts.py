@@ -5,8 +5,12 @@ from pkgutil import resolve_name
 
 import pytest
 
+from relay.delivery.sessions import Sessions
+from relay.monitoring.metrics import Metrics
 from relay.processes.control import WorkerInfo
+from rmb_peer.protocol.address import Address
 from rmb_peer.runtime.configuration.reloads import ReloadResult
+from tests.support.memory_mailboxes import MemoryMailboxes
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
 
@@ -26,3 +30,12 @@ async def test_control(module):
         control = await resolve_name(f"{module}:Control").open(WorkerInfo(0, 80, theirs.detach()), bytes, pytest.fail)
         control.close()
     assert control.reload() == ReloadResult()
+
+
+@pytest.mark.parametrize("module", ["relay.delivery", "relay.delivery.delivery"])
+async def test_delivery(module):
+    delivery = resolve_name(f"{module}:Delivery")(MemoryMailboxes(), Sessions(1), Metrics())
+    absent = []
+    delivery.on_absent = absent.append
+    await delivery.deliver(Address(7), b"data", 60)
+    assert absent == [Address(7)]

@@ -110,7 +110,7 @@ async def open_federation(
         places.border.listeners.append(senders.recheck)
     moved_mail = MailboxMigrator(here, outboxes, candidates, lookup, domains=domains, wake=senders.wake, now_s=now_s)
     search = SessionSearch(here, moved_mail, candidates, lookup, speakers.post, now_s)
-    here.delivery.on_absent = search.start
+    here.delivery.absence_listeners.append(search.start)
     federation = Federation(
         outboxes,
         candidates,
@@ -128,6 +128,7 @@ async def open_federation(
     try:
         yield federation
     finally:
+        here.delivery.absence_listeners.remove(search.start)
         await search.close()
         await federation.close()
         await moved_mail.close()

@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
-from relay.delivery.delivery import Delivery
+from relay.delivery.delivery import MailboxDelivery
 from relay.federation.address_policy import AddressForbidden
 from relay.federation.outbound.candidates import Candidates
 from relay.federation.outbound.outbox import LIFETIME_S_MAX, Outboxes
@@ -88,7 +88,7 @@ class LocalMailboxes:
 
     mailboxes: Mailboxes
     upkeep: Upkeep
-    delivery: Delivery
+    delivery: MailboxDelivery
     lease: Callable[[str], Lease]
 
 

@@ -87,7 +87,6 @@ class SessionSearch:
 
     async def close(self) -> None:
         """End all searches. After a restart, the janitor finds their mailboxes."""
-        self._here.delivery.on_absent = lambda owner: None
         await end_tasks(list(self._tasks))
 
     async def _follow(self, owner: Address) -> None:

@@ -9,7 +9,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from websockets.exceptions import ConnectionClosed
 
-from relay.delivery.delivery import Delivery
 from relay.delivery.handover import DirectEnvelope
 from relay.delivery.sessions import Sessions
 from relay.limits.windows import RateLimit, RateLimiter
@@ -25,6 +24,7 @@ from tests.relay.test_noise import NOW_S, frames
 from tests.support.link_client import link_client
 from tests.support.memory_mailboxes import MemoryMailboxes
 from tests.support.relay import DOMAIN, Directory, TestBed, request
+from tests.support.relay_delivery import plain_delivery
 from tests.support.waiting import PATIENCE_S, until
 
 
@@ -56,7 +56,7 @@ def test_any_envelopes(data: list[bytes], limited: bool) -> None:
         limiter.connect(7)
         metrics, sessions = Metrics(), Sessions(10)
         shared = Exchange(
-            delivery=Delivery(MemoryMailboxes(), sessions, metrics),
+            delivery=plain_delivery(MemoryMailboxes(), sessions, metrics),
             lookup=Directory(7, 9),
             domains=frozenset({DOMAIN}),
             limiter=limiter if limited else None,

@@ -4,13 +4,14 @@ import asyncio
 
 import pytest
 
-from relay.delivery.delivery import PACE_S_MAX, PACED_DEPTH, Delivery
+from relay.delivery.delivery import PACE_S_MAX, PACED_DEPTH
 from relay.delivery.feed import Feed
 from relay.delivery.sessions import Session, Sessions
 from relay.mailboxes.base import ENTRIES_MAX, MailboxFull, Receipt
 from relay.monitoring.metrics import Metrics
 from rmb_peer.protocol.address import Address
 from tests.support.memory_mailboxes import MemoryMailboxes
+from tests.support.relay_delivery import plain_delivery
 
 A = Address(9)
 
@@ -18,7 +19,7 @@ A = Address(9)
 class Bench:
     def __init__(self) -> None:
         self.mailboxes, self.sessions, self.metrics = MemoryMailboxes(), Sessions(10), Metrics()
-        self.delivery = Delivery(self.mailboxes, self.sessions, self.metrics)
+        self.delivery = plain_delivery(self.mailboxes, self.sessions, self.metrics)
 
     async def deliver(self, data: bytes) -> None:
         """Deliver to `A`, and let the event loop tell everybody."""

@@ -6,7 +6,6 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from relay.delivery.delivery import Delivery
 from relay.delivery.error_replies import TEXT_CHARS_MAX, ErrorReplies
 from relay.delivery.feed import Feed
 from relay.delivery.sessions import Sessions
@@ -19,6 +18,7 @@ from rmb_peer.protocol.errors import LocalError
 from rmb_peer.protocol.twin import Twin
 from tests.support.memory_mailboxes import MemoryMailboxes
 from tests.support.relay import DOMAIN, Directory, receive, relay, request, response
+from tests.support.relay_delivery import plain_delivery
 
 NOW_S = 1_700_000_000
 
@@ -41,7 +41,7 @@ class Bench:
 
     def __init__(self, **options: int) -> None:
         self.mailboxes, self.metrics, self.sessions = MemoryMailboxes(), Metrics(), Sessions(10)
-        self.delivery = Delivery(self.mailboxes, self.sessions, self.metrics)
+        self.delivery = plain_delivery(self.mailboxes, self.sessions, self.metrics)
         self.directory = Directory(7)
         self.directory.add(8, ("other.test", "third.test"))
         self.telling = ErrorReplies(

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from relay.delivery.delivery import PACED_DEPTH, Delivery
+from relay.delivery.delivery import PACED_DEPTH
 from relay.delivery.feed import Feed
 from relay.delivery.handover import WAITING_BYTES_MAX, WAITING_MAX, DirectEnvelope, Handover, OnLink
 from relay.delivery.presence import Alone
@@ -27,6 +27,7 @@ from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome, Wi
 from rmb_peer.protocol.names import BULK_UID_PREFIX
 from tests.support.memory_mailboxes import MemoryMailboxes
 from tests.support.relay import DOMAIN, Directory, request
+from tests.support.relay_delivery import plain_delivery
 from tests.support.steady_clock import steady_clock
 from tests.support.waiting import PATIENCE_S, until
 
@@ -129,7 +130,7 @@ class Client:
 class Bench:
     def __init__(self) -> None:
         self.mailboxes, self.sessions, self.metrics = HeldMailboxes(), Sessions(10), Metrics()
-        self.delivery = Delivery(self.mailboxes, self.sessions, self.metrics)
+        self.delivery = plain_delivery(self.mailboxes, self.sessions, self.metrics)
         self.ear = Ear()
         self.new_link = lambda: Link(Window(10, 10_000))
         self.number = 0
@@ -326,7 +327,7 @@ async def test_while_the_relay_stops_another_host_serves_the_mailbox() -> None:
 
     for siblings, stored in ((3, []), (2, [b"0"])):
         async with Bench() as bench:
-            bench.delivery = Delivery(
+            bench.delivery = plain_delivery(
                 bench.mailboxes, bench.sessions, bench.metrics, presence=Hosts(), siblings=siblings
             )
             client = await bench.connect()

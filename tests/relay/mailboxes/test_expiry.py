@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from relay.delivery.delivery import Delivery
 from relay.delivery.dropped import DropHandler
 from relay.delivery.error_replies import ErrorReplies
 from relay.delivery.sessions import Sessions
@@ -15,6 +14,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import Envelope, parse_envelope
 from tests.support.memory_mailboxes import MemoryMailboxes
 from tests.support.relay import DOMAIN, Directory, request
+from tests.support.relay_delivery import plain_delivery
 
 A = Address(9)
 T0 = 1_700_000_000
@@ -155,7 +155,7 @@ async def test_the_rest_is_passed_on() -> None:
 async def test_senders_are_told_why(why: Why, text: str) -> None:
     """Each reason has its text (spec rmb 6.8 gives the first) and its count; what is no envelope is counted alone."""
     mailboxes, metrics = MemoryMailboxes(), Metrics()
-    delivery = Delivery(mailboxes, Sessions(10), metrics)
+    delivery = plain_delivery(mailboxes, Sessions(10), metrics)
     telling = ErrorReplies(delivery, Directory(7), frozenset({DOMAIN}), metrics, lambda: T0)
     dropping = DropHandler(telling, metrics, 1000)
     if why == "cap":
