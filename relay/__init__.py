@@ -7,10 +7,11 @@ connection, counts it against the limit of its address, and performs the TLS han
 request. A client authenticates its twin id with a token (`signin/token.py`), and the operator may admit only some
 twins (`signin/admission.py`).
 
-After the handshake, a `Connection` (`connections/connection.py`) reads frames, sends pings and closes gracefully. It
-has two parts: the peer (`connections/session.py` for an authenticated client) and the protocol. `connections/rmb1.py`
-implements the protocol of existing relays: one envelope per message, without acknowledgements. `connections/rmb2.py`
-implements rmb-peer's acknowledged link: many envelopes per frame, and the sender receives an outcome for each.
+After the handshake, a `WebSocketConnection` (`connections/connection.py`) reads frames, sends pings and closes
+gracefully. It has two parts: the peer (`connections/session.py` for an authenticated client) and the protocol.
+`connections/rmb1.py` implements the protocol of existing relays: one envelope per message, without acknowledgements.
+`connections/rmb2.py` implements rmb-peer's acknowledged link: many envelopes per frame, and the sender receives an
+outcome for each.
 
 The session is registered in the session table (`delivery/sessions.py`). A twin may have several sessions with
 different names; of two connections with the same name, the newer one wins.

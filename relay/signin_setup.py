@@ -29,7 +29,7 @@ from rmb_peer.registry.lookup import RefreshingLookup
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 
 if TYPE_CHECKING:
-    from relay.connections.connection import Connection
+    from relay.connections.connection import WebSocketConnection
     from relay.directory.border import Border
     from relay.directory.contacts import ContactBook
     from relay.directory.relays import NetworkRelays
@@ -100,7 +100,7 @@ class SignIn:
     relays: "NetworkRelays | None" = None
     contacts: "ContactBook | None" = None
     status: "NetworkStatusSource | None" = None
-    on_pong: "Callable[[Connection, bytes], None] | None" = None
+    on_pong: "Callable[[WebSocketConnection, bytes], None] | None" = None
     network: "NetworkRelay | None" = None
 
 

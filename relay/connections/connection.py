@@ -32,8 +32,11 @@ from relay.routing_rules import Refusal
 from rmb_peer.protocol.heartbeat import Heartbeat, KeepaliveSettings, LinkDead
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.concurrency.tasks import TaskGroup, TaskSet, end_tasks
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.transport.splitter import BINARY, PING, PONG
 from rmb_peer.transport.tcp import arriving_at
+
+keep_former_names(__name__)
 
 TURN_FRAMES = 64
 """Number of frames from one client that are handled before yielding to other tasks.
@@ -57,7 +60,7 @@ _LATE_TASKS: TaskSet["asyncio.Task[None]"] = TaskSet()
 """Keeps the tasks of ended connections alive; the event loop has only weak references."""
 
 
-class Connection:
+class WebSocketConnection:
     """One accepted WebSocket connection, with its reader task and heartbeat. Call `enter`, then `run` once.
 
     Attributes:
@@ -73,10 +76,12 @@ class Connection:
         self,
         socket: ClientSocket,
         peer: Peer,
-        speak: Callable[["Connection"], LinkProtocol],
+        speak: Callable[["WebSocketConnection"], LinkProtocol],
         *,
         rhythm: KeepaliveSettings,
         metrics: Metrics,
+        on_pong: Callable[["WebSocketConnection", bytes], None] | None,
+        on_displaced: Callable[[], None] | None,
     ) -> None:
         """Wrap a WebSocket that was just accepted.
 
@@ -86,12 +91,13 @@ class Connection:
             speak: creates the object that implements the wire protocol (rmb.1 or rmb.2) on this connection.
             rhythm: ping intervals and timeouts.
             metrics: the counters to update.
+            on_pong, on_displaced: see the attributes.
         """
         self.socket = socket
         self.peer = peer
         self.reading_paused = False
-        self.on_pong: Callable[[Connection, bytes], None] | None = None
-        self.on_displaced: Callable[[], None] | None = None
+        self.on_pong = on_pong
+        self.on_displaced = on_displaced
         self._loop = asyncio.get_running_loop()
         self.heartbeat: Heartbeat[EntryId] = Heartbeat(self._loop.time(), rhythm)
         self._metrics = metrics

@@ -14,7 +14,7 @@ import asyncio
 import logging
 from collections.abc import Coroutine, Sequence
 
-from relay.connections.connection import Connection
+from relay.connections.connection import WebSocketConnection
 from relay.connections.ends import LOST, NO_ENVELOPE, End
 from relay.connections.interfaces import LinkProtocol
 from relay.connections.session import ClientSession, ConnectionContext
@@ -81,7 +81,7 @@ _LOG = get_logger("relay")
 class Rmb1(LinkProtocol):
     """The relay's side of rmb.1 on one client connection: routes the client's envelopes and sends it its mailbox."""
 
-    def __init__(self, connection: Connection, session: ClientSession, common: ConnectionContext) -> None:
+    def __init__(self, connection: WebSocketConnection, session: ClientSession, common: ConnectionContext) -> None:
         self._connection = connection
         self._session = session
         self._mailboxes = common.mailboxes

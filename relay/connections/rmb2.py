@@ -14,7 +14,7 @@ import logging
 import time
 from collections.abc import Coroutine, Sequence
 
-from relay.connections.connection import Connection
+from relay.connections.connection import WebSocketConnection
 from relay.connections.ends import LOST, End
 from relay.connections.frames import WINDOW, Frames, frame_bytes_max
 from relay.connections.interfaces import LinkProtocol
@@ -55,7 +55,7 @@ class Rmb2(LinkProtocol):
 
     def __init__(
         self,
-        connection: Connection,
+        connection: WebSocketConnection,
         frames: Frames[OnLink],
         intake: Rmb2Intake,
         handover: Handover | None = None,
@@ -79,7 +79,7 @@ class Rmb2(LinkProtocol):
         self._closing = False
 
     @classmethod
-    def for_client(cls, connection: Connection, session: ClientSession, common: ConnectionContext) -> "Rmb2":
+    def for_client(cls, connection: WebSocketConnection, session: ClientSession, common: ConnectionContext) -> "Rmb2":
         """Set up the rmb.2 protocol on an authenticated client's connection, and give its session a send queue."""
         exchange = common.exchange
         paced = PacedSocket(connection.socket)

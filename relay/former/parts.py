@@ -4,6 +4,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Self
 
+from relay.connections.connection import WebSocketConnection
+from relay.connections.interfaces import LinkProtocol, Peer
+from relay.connections.websocket import ClientSocket
 from relay.delivery.delivery import MailboxDelivery
 from relay.delivery.presence import ALONE, Presence
 from relay.delivery.sessions import Sessions
@@ -13,6 +16,7 @@ from relay.mailboxes.base import ENTRIES_MAX, Mailboxes
 from relay.monitoring.metrics import Metrics
 from relay.monitoring.readiness import ReadinessCheck
 from relay.processes.control import SupervisorConnection, WorkerInfo
+from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.runtime.configuration.reloads import ReloadResult
 from rmb_peer.store.topology import Topology
 
@@ -81,3 +85,18 @@ class Delivery(MailboxDelivery):
             crowded_bytes=crowded_bytes,
             stalled=stalled,
         )
+
+
+class Connection(WebSocketConnection):
+    """A `WebSocketConnection` that reports neither its pongs nor its replacement."""
+
+    def __init__(
+        self,
+        socket: ClientSocket,
+        peer: Peer,
+        speak: Callable[[WebSocketConnection], LinkProtocol],
+        *,
+        rhythm: KeepaliveSettings,
+        metrics: Metrics,
+    ) -> None:
+        super().__init__(socket, peer, speak, rhythm=rhythm, metrics=metrics, on_pong=None, on_displaced=None)

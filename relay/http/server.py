@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import orjson
 from aiohttp import hdrs, web
 
-from relay.connections.connection import Connection
+from relay.connections.connection import WebSocketConnection
 from relay.connections.ends import KEY_ENDED, NEW_KEY, NO_PARTNER, NOT_ADMITTED, RETIRED
 from relay.connections.frames import frame_bytes_max
 from relay.connections.relays.link import LINKS_PER_RELAY_MAX, claims_relay, relay_connection
@@ -124,7 +124,7 @@ class Server:
                 `admits` returns such twins.
             contacts: is told when a site of a named network connects or leaves.
         """
-        self.on_pong: Callable[[Connection, bytes], None] | None = None
+        self.on_pong: Callable[[WebSocketConnection, bytes], None] | None = None
         """Gets the pongs of admitted clients."""
         self._contacts = contacts
         self._confirm = confirm
@@ -143,13 +143,13 @@ class Server:
         self._membership = membership
         self._body_s = body_s
         self._authenticating: Occupancy[str] = Occupancy(SIGN_INS_MAX)
-        self._connections: dict[Connection, asyncio.Task[None]] = {}
+        self._connections: dict[WebSocketConnection, asyncio.Task[None]] = {}
         """Open connections of clients and other relays, with the task that serves each."""
-        self._admitted: dict[Connection, tuple[int, Admitted]] = {}
+        self._admitted: dict[WebSocketConnection, tuple[int, Admitted]] = {}
         """For each client connection, its twin id and the ticket, if any, with which it was admitted."""
-        self._of_twin: dict[int, list[Connection]] = {}
-        self.revocations: Revocations[Connection] = Revocations()
-        self._partner_links: dict[Connection, PartnerRelay] = {}
+        self._of_twin: dict[int, list[WebSocketConnection]] = {}
+        self.revocations: Revocations[WebSocketConnection] = Revocations()
+        self._partner_links: dict[WebSocketConnection, PartnerRelay] = {}
         if exchange.border is not None:
             exchange.border.listeners.append(self._close_former_partners)
         self._all_gone = asyncio.Event()
@@ -183,7 +183,7 @@ class Server:
         for connection in self._connections:
             connection.end(NEW_KEY)
 
-    def _close_unadmitted(self, connections: Collection[Connection]) -> None:
+    def _close_unadmitted(self, connections: Collection[WebSocketConnection]) -> None:
         for connection in tuple(connections):
             twin, admitted = self._admitted[connection]
             if twin != PROBE_TWIN and not self._admission.still(twin, admitted):
@@ -268,11 +268,9 @@ class Server:
         if self._stopping:
             return _stopping()
         connection = await self._accept(request, owner, acknowledged)
-        connection.on_pong = partial(self._on_pong, owner.twin)
         self._admitted[connection] = owner.twin, admitted
         self._of_twin.setdefault(owner.twin, []).append(connection)
         if self._contacts is not None and not probes:
-            connection.on_displaced = partial(self._contacts.displaced, owner.twin, request.remote or "")
             self._contacts.signed_in(owner.twin, request.headers.get(hdrs.USER_AGENT, ""))
             if self._exchange.federation is not None:
                 self._exchange.federation.connected(proofs[0][0])
@@ -281,7 +279,7 @@ class Server:
         self.revocations.add(connection, latest if isinstance(latest, Twin) else twin, key)
         return self._upgraded(request, connection)
 
-    def _on_pong(self, twin: int, connection: Connection, payload: bytes) -> None:
+    def _on_pong(self, twin: int, connection: WebSocketConnection, payload: bytes) -> None:
         if self.on_pong is not None:
             self.on_pong(connection, payload)
         if self._contacts is not None:
@@ -306,7 +304,7 @@ class Server:
             self._close_former_partners()  # the partnership may have ended during the handshake
         return self._upgraded(request, connection)
 
-    def _upgraded(self, request: web.Request, connection: Connection) -> Upgraded:
+    def _upgraded(self, request: web.Request, connection: WebSocketConnection) -> Upgraded:
         """Start a task that serves a connection after its WebSocket upgrade. Return a placeholder response for aiohttp.
 
         The session is registered with the relay before the client can receive the real handshake response.
@@ -324,7 +322,9 @@ class Server:
         serving.add_done_callback(partial(self._on_connection_done, connection, upgraded.at_end))
         return upgraded
 
-    def _on_connection_done(self, connection: Connection, at_end: list[AtEnd], serving: "asyncio.Task[None]") -> None:
+    def _on_connection_done(
+        self, connection: WebSocketConnection, at_end: list[AtEnd], serving: "asyncio.Task[None]"
+    ) -> None:
         del self._connections[connection]
         self._partner_links.pop(connection, None)
         if (client := self._admitted.pop(connection, None)) is not None:
@@ -365,7 +365,7 @@ class Server:
             if place:
                 self._authenticating.leave(place)
 
-    async def _accept(self, request: web.Request, owner: Address, acknowledged: bool) -> Connection:
+    async def _accept(self, request: web.Request, owner: Address, acknowledged: bool) -> WebSocketConnection:
         common = self._common
         size_max = self._message_bytes_max
         if acknowledged:
@@ -376,9 +376,18 @@ class Server:
         self._exchange.senders.signed_in(owner.twin, request.remote or "")
         speak = partial(Rmb2.for_client if acknowledged else Rmb1, session=session, common=common)
         rhythm = common.rhythm.as_asked(request.headers.get(IDLE_HEADER))
-        return Connection(socket, session, speak, rhythm=rhythm, metrics=self._exchange.metrics)
+        contacts = None if owner.twin == PROBE_TWIN else self._contacts
+        return WebSocketConnection(
+            socket,
+            session,
+            speak,
+            rhythm=rhythm,
+            metrics=self._exchange.metrics,
+            on_pong=partial(self._on_pong, owner.twin),
+            on_displaced=None if contacts is None else partial(contacts.displaced, owner.twin, request.remote or ""),
+        )
 
-    async def _accept_relay(self, request: web.Request, caller: Caller) -> Connection:
+    async def _accept_relay(self, request: web.Request, caller: Caller) -> WebSocketConnection:
         return relay_connection(
             await ClientSocket.accept(request, frame_bytes_max(self._message_bytes_max), SUBPROTOCOL),
             caller.name,

@@ -8,6 +8,7 @@ import pytest
 from relay.delivery.sessions import Sessions
 from relay.monitoring.metrics import Metrics
 from relay.processes.control import WorkerInfo
+from relay.settings.config import RelayConfig
 from rmb_peer.protocol.address import Address
 from rmb_peer.runtime.configuration.reloads import ReloadResult
 from tests.support.memory_mailboxes import MemoryMailboxes
@@ -39,3 +40,11 @@ async def test_delivery(module):
     delivery.on_absent = absent.append
     await delivery.deliver(Address(7), b"data", 60)
     assert absent == [Address(7)]
+
+
+async def test_connection():
+    spoken = []
+    connection = resolve_name("relay.connections.connection:Connection")(
+        None, None, spoken.append, rhythm=RelayConfig().rhythm, metrics=Metrics()
+    )
+    assert spoken == [connection]

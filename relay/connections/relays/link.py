@@ -13,7 +13,7 @@ import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from relay.connections.connection import Connection
+from relay.connections.connection import WebSocketConnection
 from relay.connections.ends import End
 from relay.connections.frames import WINDOW, Frames
 from relay.connections.interfaces import Peer
@@ -101,7 +101,7 @@ def relay_connection(
     block: str = "",
     is_own: bool = False,
     partner: "PartnerRelay | None" = None,
-) -> Connection:
+) -> WebSocketConnection:
     """Create the rmb.2 connection for a WebSocket that another relay opened.
 
     Args:
@@ -118,7 +118,7 @@ def relay_connection(
         is_own, partner: see `Caller`. All relays of a partner have one `domain`, so they share the limit on links.
     """
 
-    def speak(connection: Connection) -> Rmb2:
+    def speak(connection: WebSocketConnection) -> Rmb2:
         frames: Frames[OnLink] = Frames(Link(WINDOW, answers=False), exchange.metrics, socket.write)
         if partner is not None:
             from relay.connections.relays.partner import PartnerIntake
@@ -130,4 +130,12 @@ def relay_connection(
         intake = Rmb2Intake(exchange, policy, frames, connection.spawn, message_bytes_max=message_bytes_max)
         return Rmb2(connection, frames, intake)
 
-    return Connection(socket, RelayLink(domain, links), speak, rhythm=rhythm, metrics=exchange.metrics)
+    return WebSocketConnection(
+        socket,
+        RelayLink(domain, links),
+        speak,
+        rhythm=rhythm,
+        metrics=exchange.metrics,
+        on_pong=None,
+        on_displaced=None,
+    )

@@ -10,7 +10,7 @@ import aiohttp
 import pytest
 from websockets.exceptions import ConnectionClosed
 
-from relay.connections.connection import Connection
+from relay.connections.connection import WebSocketConnection
 from relay.connections.rmb1 import REPLIES_BYTES_MAX, Rmb1
 from relay.delivery.feed import QUEUE_ENTRIES_MAX
 from relay.mailboxes.base import PAGE_ENTRIES_MAX
@@ -292,14 +292,14 @@ async def test_a_slow_reader_costs_bounded_memory_and_loses_nothing(
     bed: TestBed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While a client reads nothing, its queue stays bounded and the rest waits in the mailbox; then all comes."""
-    connections: list[Connection] = []
-    original = Connection.run
+    connections: list[WebSocketConnection] = []
+    original = WebSocketConnection.run
 
-    async def run(self: Connection) -> None:
+    async def run(self: WebSocketConnection) -> None:
         connections.append(self)
         await original(self)
 
-    monkeypatch.setattr(Connection, "run", run)
+    monkeypatch.setattr(WebSocketConnection, "run", run)
     uids: list[str] = []
     async with bed.client(9, max_queue=1) as client, bed.client(7) as sender:
         feed = connections[0].peer.feed
