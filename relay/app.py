@@ -43,7 +43,7 @@ from relay.federation.outbound.federation import Federation
 from relay.federation.outbound.mailbox_migration import LocalMailboxes
 from relay.federation.outbound.metrics import federation_families
 from relay.federation_setup import address_policy
-from relay.http.server import Server
+from relay.http.server import PublicServer
 from relay.http.status_source import relay_source
 from relay.http.status_view import failing_relays
 from relay.http_setup import (
@@ -353,7 +353,7 @@ class RelayApp:
         gate: PostGate,
         occupancy: Occupancy[str],
         certificates: Certificates | None,
-    ) -> Server:
+    ) -> PublicServer:
         config = self._config
         sessions = parts.sessions
         lookup = sign_in.lookup
@@ -384,7 +384,7 @@ class RelayApp:
         )
         session_log = SessionLog(lambda: len(sessions))
         up.stack.callback(session_log.end)
-        server = Server(
+        server = PublicServer(
             exchange,
             sessions,
             parts.mailboxes,
@@ -399,11 +399,11 @@ class RelayApp:
             body_s=config.limits.body_s,
             confirm=provisional.confirm if provisional else None,
             contacts=sign_in.contacts,
+            on_pong=sign_in.on_pong,
         )
         server.add_to(up.app)
         up.run(invitations.watch(server.guests, server.send_away))
         sign_in.on_exclusion(server.check_twin)
-        server.on_pong = sign_in.on_pong
         sign_in.on_retirement(lambda: server.admit(admission.now))
         sign_in.on_new_key(server.end_all)
         up.run(enforcement.run(server.check_twin), server.end_revoked())
@@ -462,7 +462,7 @@ class RelayApp:
         readiness.stopping()
         await self._sleep(self.reloads.config.operating.drain_notice_s)
 
-    async def _drain(self, server: Server) -> None:
+    async def _drain(self, server: PublicServer) -> None:
         await server.drain(self.reloads.config.operating.drain_s)
 
     def scrape_with(self, scrape: Callable[[], Awaitable[bytes]]) -> None:

@@ -18,7 +18,7 @@ from relay.start_failed import StartFailed
 from rmb_peer.runtime.configuration.reloads import Reloads
 
 if TYPE_CHECKING:
-    from relay.http.server import Server
+    from relay.http.server import PublicServer
 
 ADMISSION = tuple(
     f"limits.{name}" for name in ("admission", "admit", "admit_file", "ticket_file", "admit_accounts", "id_recovery")
@@ -26,7 +26,7 @@ ADMISSION = tuple(
 RATES = tuple(f"limits.{name}" for name in ("rate_messages", "rate_bytes", "slow_s_max"))
 
 
-def admit_again(server: "Server", reloads: Reloads[RelayConfig]) -> None:
+def admit_again(server: "PublicServer", reloads: Reloads[RelayConfig]) -> None:
     """Reload the rules for which twins may connect, and make the server enforce them.
 
     This rereads the configured allow list file and the file of ticket hashes.
@@ -43,7 +43,7 @@ def reload_limits(
     rates: TwinRates,
     sessions: Sessions,
     occupancy: Occupancy[str],
-    server: "Server",
+    server: "PublicServer",
     certificates: Certificates | None,
 ) -> None:
     """Register the callbacks that apply changed limits, admission lists and certificates on a reload."""
@@ -59,7 +59,7 @@ def reload_limits(
 
 
 def watched_files(
-    reloads: Reloads[RelayConfig], server: "Server", certificates: Certificates | None
+    reloads: Reloads[RelayConfig], server: "PublicServer", certificates: Certificates | None
 ) -> list[WatchedFiles]:
     """Return the watchers that apply changed admission lists and certificates without a reload."""
     limits = reloads.config.limits
@@ -103,5 +103,5 @@ def admission_of(config: RelayConfig) -> Admission:
     )  # fmt: skip
 
 
-def _admit(server: "Server", config: RelayConfig) -> None:
+def _admit(server: "PublicServer", config: RelayConfig) -> None:
     server.admit(admission_of(config))

@@ -2,21 +2,30 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Self
+from typing import Any, Self
 
 from relay.connections.connection import WebSocketConnection
 from relay.connections.interfaces import LinkProtocol, Peer
+from relay.connections.session_log import SessionLog
 from relay.connections.websocket import ClientSocket
 from relay.delivery.delivery import MailboxDelivery
 from relay.delivery.presence import ALONE, Presence
 from relay.delivery.sessions import Sessions
 from relay.delivery_setup import no_payers
+from relay.directory.contacts import ContactBook
+from relay.federation.inbound.gate import PostGate
+from relay.http.server import PublicServer
 from relay.limits.senders import Via
 from relay.mailboxes.base import ENTRIES_MAX, Mailboxes
 from relay.monitoring.metrics import Metrics
 from relay.monitoring.readiness import ReadinessCheck
 from relay.processes.control import SupervisorConnection, WorkerInfo
+from relay.routing.exchange import Exchange
+from relay.routing_rules import Refusal
+from relay.signin.membership import AdmissionControl
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
+from rmb_peer.protocol.twin import Twin
+from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.configuration.reloads import ReloadResult
 from rmb_peer.store.topology import Topology
 
@@ -100,3 +109,43 @@ class Connection(WebSocketConnection):
         metrics: Metrics,
     ) -> None:
         super().__init__(socket, peer, speak, rhythm=rhythm, metrics=metrics, on_pong=None, on_displaced=None)
+
+
+class Server(PublicServer):
+    """A `PublicServer` that by default has no provisional twins and no network."""
+
+    def __init__(
+        self,
+        exchange: Exchange,
+        sessions: Sessions,
+        mailboxes: Mailboxes,
+        gate: PostGate,
+        *,
+        rhythm: KeepaliveSettings,
+        message_bytes_max: int,
+        direct_s_max: float,
+        well_known: dict[str, Any],
+        admits: TwinLookup,
+        session_log: SessionLog,
+        membership: AdmissionControl,
+        body_s: float,
+        confirm: Callable[[Twin, str | None], Awaitable[Refusal | None]] | None = None,
+        contacts: ContactBook | None = None,
+    ) -> None:
+        super().__init__(
+            exchange,
+            sessions,
+            mailboxes,
+            gate,
+            rhythm=rhythm,
+            message_bytes_max=message_bytes_max,
+            direct_s_max=direct_s_max,
+            well_known=well_known,
+            admits=admits,
+            session_log=session_log,
+            membership=membership,
+            body_s=body_s,
+            confirm=confirm,
+            contacts=contacts,
+            on_pong=None,
+        )

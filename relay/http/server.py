@@ -51,11 +51,14 @@ from rmb_peer.protocol.user_agent import knows_partners
 from rmb_peer.registry.cached import LOOKUPS_MAX
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 
 if TYPE_CHECKING:
     from relay.directory.contacts import ContactBook
     from rmb_peer.protocol.directory.partner_facts import PartnerRelay
+
+keep_former_names(__name__)
 
 BODIES_BYTES_MAX = 128 * 1024 * 1024
 """Maximum total bytes of the POST bodies held in memory; beyond it, a post gets a 503 response.
@@ -80,7 +83,7 @@ _LOG = get_logger("relay")
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-class Server:
+class PublicServer:
     """The relay's public HTTP server.
 
     It accepts WebSocket connections and envelopes that other relays POST, serves the relay's description at
@@ -102,8 +105,9 @@ class Server:
         session_log: SessionLog,
         membership: AdmissionControl,
         body_s: float,
-        confirm: Callable[[Twin, str | None], Awaitable[Refusal | None]] | None = None,
-        contacts: "ContactBook | None" = None,
+        confirm: Callable[[Twin, str | None], Awaitable[Refusal | None]] | None,
+        contacts: "ContactBook | None",
+        on_pong: Callable[[WebSocketConnection, bytes], None] | None,
     ) -> None:
         """Create the server.
 
@@ -123,9 +127,9 @@ class Server:
             confirm: checks the ticket of a twin whose id is only reserved so far, and makes the id permanent; needed if
                 `admits` returns such twins.
             contacts: is told when a site of a named network connects or leaves.
+            on_pong: gets the pongs of admitted clients.
         """
-        self.on_pong: Callable[[WebSocketConnection, bytes], None] | None = None
-        """Gets the pongs of admitted clients."""
+        self.on_pong = on_pong
         self._contacts = contacts
         self._confirm = confirm
         self._exchange = exchange

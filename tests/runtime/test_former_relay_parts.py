@@ -2,6 +2,7 @@
 
 import socket
 from pkgutil import resolve_name
+from types import SimpleNamespace
 
 import pytest
 
@@ -48,3 +49,21 @@ async def test_connection():
         None, None, spoken.append, rhythm=RelayConfig().rhythm, metrics=Metrics()
     )
     assert spoken == [connection]
+
+
+def test_server():
+    server = resolve_name("relay.http.server:Server")(
+        SimpleNamespace(metrics=Metrics(), border=None),
+        Sessions(1),
+        MemoryMailboxes(),
+        None,
+        rhythm=RelayConfig().rhythm,
+        message_bytes_max=1000,
+        direct_s_max=1.0,
+        well_known={},
+        admits=None,
+        session_log=None,
+        membership=SimpleNamespace(rule=None),
+        body_s=1.0,
+    )
+    assert server.guests() == set()
