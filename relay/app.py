@@ -409,7 +409,7 @@ class RelayApp:
         up.run(enforcement.run(server.check_twin), server.end_revoked())
         if isinstance(lookup, CachedRegistry):
             lookup.listeners.append(server.revocations.changed)
-            lookup.on_record = server.revocations.check_account
+            lookup.record_listeners.append(server.revocations.check_account)
             if chain_nodes(self._config):
                 from relay.registry.chain_feed import reread_connected  # imports the chain's library
 

@@ -127,7 +127,7 @@ class CachedRegistry(Registry):
     Attributes:
         on_change: called with each record that the registry reports as changed, cached or not.
         listeners: further callbacks like `on_change`.
-        on_record: called with each record that enters the cache.
+        record_listeners: called with each record that enters the cache.
         exclusions: the deleted and suspended twins; see `load_exclusions` and `follow`.
     """
 
@@ -153,7 +153,7 @@ class CachedRegistry(Registry):
         """
         self.on_change: Callable[[Twin], None] = lambda twin: None
         self.listeners: list[Callable[[Twin], None]] = []
-        self.on_record: Callable[[Twin], None] = lambda twin: None
+        self.record_listeners: list[Callable[[Twin], None]] = []
         self.exclusions = Exclusions()
         self.exclusions.listeners.append(lambda twin_id: self.expire([twin_id]))
         self._inner = inner
@@ -544,6 +544,11 @@ class CachedRegistry(Registry):
         if self._kept is not None:
             self._kept.note(twin, self._scope(twin.id))
         self.on_record(twin)
+
+    def on_record(self, twin: Twin) -> None:
+        """Tell `record_listeners` that a record has entered the cache."""
+        for listener in self.record_listeners:
+            listener(twin)
 
     def _scope(self, twin_id: int) -> str:
         """Mark a guest's persisted record, or a run with an older directory would take it for that of an own site."""
