@@ -51,3 +51,18 @@ async def test_an_error_that_stays_is_raised() -> None:
     with pytest.raises(exceptions.ResponseError):
         await retrying.until_done(attempt)
     assert retrying.trouble is None
+
+
+async def test_a_server_that_rejects_every_other_command_is_waited_for(monkeypatch):
+    """Such a server also accepts some test writes, but it does not single out the call."""
+    monkeypatch.setattr(retrying_store, "RETRY_S_MAX", 0.001)
+    monkeypatch.setattr(retrying_store, "RETRY_S_FIRST", 0.001)
+    numbers = iter(range(100))
+
+    class Store:
+        async def call(self, command):
+            if next(numbers, 1) % 2 == 0:
+                raise exceptions.ResponseError("too many requests")
+            return "OK"
+
+    assert await RetryingStore(Store()).call(("GET", "a")) == "OK"

@@ -1,7 +1,7 @@
 """Retries of Redis commands with backoff, until they succeed or fail with a permanent error.
 
-Providers have error replies of their own, so an unknown reply is judged by a test write. While Redis rejects that too,
-it is an outage. If Redis keeps rejecting only the one call, waiting cannot help.
+Providers have error replies of their own, so an unknown reply is judged by test writes. While Redis rejects any of
+them, it is an outage. If Redis keeps rejecting only the one call, waiting cannot help.
 """
 
 import asyncio
@@ -31,7 +31,10 @@ RETRY_S_MAX = 2.0
 """Backoff range while Redis is unavailable; a local server restarts within a second or two."""
 
 REJECTIONS_MAX = 8
-"""How often a call may get an unknown error reply, while Redis accepts writes, before that counts as permanent."""
+"""How often in a row a call may get an unknown error reply, while Redis accepts writes, before that is permanent."""
+
+TEST_WRITES = 4
+"""How many writes must succeed after each such reply. A server that fails at random often accepts a single one."""
 
 _UNAVAILABLE = (exceptions.ConnectionError, exceptions.TimeoutError, TimeoutError)
 _TRANSIENT_CAUSES = (
@@ -132,7 +135,7 @@ class RetryingStore:
             while True:
                 if error is not None:
                     if not _is_transient(error):
-                        rejections += await self._rejections_for(error)
+                        rejections = await self._rejections_after(error, rejections)
                     if rejections >= REJECTIONS_MAX:
                         raise error
                     self._failed(error)
@@ -150,16 +153,17 @@ class RetryingStore:
         self._succeeded()
         return result
 
-    async def _rejections_for(self, error: Exception) -> int:
-        """Return how much an error of unknown duration counts towards `REJECTIONS_MAX`."""
+    async def _rejections_after(self, error: Exception, rejections: int) -> int:
+        """Return a call's new count towards `REJECTIONS_MAX`, after an error of unknown duration."""
         if not isinstance(error, exceptions.ResponseError) or store_cause(error) is StoreCause.MALFORMED:
             return REJECTIONS_MAX
         try:
             with suppress(exceptions.NoPermissionError, exceptions.OutOfMemoryError):  # a working server says so
-                await self._store.call(("SETRANGE", PROBE, 0, ""))
+                for _ in range(TEST_WRITES):
+                    await self._store.call(("SETRANGE", PROBE, 0, ""))
         except (exceptions.RedisError, TimeoutError):
             return 0
-        return 1
+        return rejections + 1
 
     def _failed(self, error: Exception) -> None:
         reason = reason_of(error)
