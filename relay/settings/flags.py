@@ -44,7 +44,7 @@ from rmb_peer.runtime.configuration.settings import (
     read_positive,
 )
 from rmb_peer.runtime.files.directory_owner import check_chosen_data
-from rmb_peer.store.facts import LIMIT_HELP, POLICIES, POLICY_HELP, StatedMemory
+from rmb_peer.store.facts import LIMIT_HELP, POLICIES, POLICY_HELP, StatedMemory, checked_limit
 from rmb_peer.store.replica_setting import NOT_EMBEDDED, REPLICAS_HELP, read_replicas, with_replicas
 from rmb_peer.store.url import normal_url
 
@@ -250,7 +250,8 @@ def build_parser(more_help: str = "") -> SettingsParser:
         metavar="N",
         help="memory limit of the embedded Redis (default: up to three quarters of the memory; 0: no limit)",
     )
-    store.add_argument("--redis-maxmemory", type=flag_type(read_size), metavar="N", help=LIMIT_HELP)
+    stated_limit = flag_type(lambda text: checked_limit(read_size(text)))
+    store.add_argument("--redis-maxmemory", type=stated_limit, metavar="N", help=LIMIT_HELP)
     store.add_argument("--redis-maxmemory-policy", type=keyword, choices=POLICIES, metavar="POLICY", help=POLICY_HELP)
     store.add_argument(
         "--redis-fsync",

@@ -32,9 +32,9 @@ class FactReader:
         """
         info = info_of(await self.ask(call, "INFO") or b"")
         if self._facts is not None and self._facts.info:
-            self._facts = self._facts._replace(info=info or self._facts.info)
+            self._facts = self._facts.after(info or self._facts.info)
             return self._facts
-        facts = ServerFacts(info).as_reported._replace(stated=self._stated)
+        facts = ServerFacts(info, self._stated).without_past
         if self._facts is None and facts.persistence is Safety.UNKNOWN:
             event(_LOG, logging.WARNING, PERSISTENCE_UNKNOWN, advice="ask its operator")
         self._facts = facts

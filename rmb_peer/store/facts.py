@@ -14,6 +14,8 @@ POLICIES = (
     "volatile-ttl",
 )
 
+LIMIT_BYTES_MIN = 1000 * 1000
+
 LIMIT_HELP = "memory limit of your own Redis, if it hides that; 0: it has none"
 POLICY_HELP = "eviction policy of your own Redis, if it hides that, such as noeviction"
 
@@ -34,6 +36,13 @@ class StatedMemory(NamedTuple):
 
 
 NOTHING_STATED = StatedMemory()
+
+
+def checked_limit(limit_bytes: int) -> int:
+    """Return a stated memory limit. Raise `ValueError` if no server runs in it, since the quotas would follow it."""
+    if 0 < limit_bytes < LIMIT_BYTES_MIN:
+        raise ValueError(f"no Redis runs in {limit_bytes} bytes: add a unit, as in 30MiB")
+    return limit_bytes
 
 
 class ServerFacts(NamedTuple):
@@ -76,7 +85,17 @@ class ServerFacts(NamedTuple):
     @property
     def as_reported(self) -> "ServerFacts":
         """The facts that the reply shows by itself, to a reader that knows neither the settings nor earlier replies."""
-        return ServerFacts(self.info, evicted_before=self.number("evicted_keys") or 0)
+        return self.without_past._replace(stated=NOTHING_STATED)
+
+    @property
+    def without_past(self) -> "ServerFacts":
+        """The same facts, in which all evictions so far count as old."""
+        return self._replace(evicted_before=self.number("evicted_keys") or 0)
+
+    def after(self, info: Mapping[str, Any]) -> "ServerFacts":
+        """Return the facts of a later reply. A restart of the server resets its count of evictions."""
+        evicted = ServerFacts(info).number("evicted_keys") or 0
+        return ServerFacts(info, self.stated, min(self.evicted_before, evicted))
 
     def number(self, field: str) -> int | None:
         """Return a field that holds a whole number; `None` if the server hides it, or has something else there."""

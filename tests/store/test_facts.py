@@ -2,6 +2,7 @@
 
 import pytest
 
+from rmb_peer.store.fact_reader import FactReader
 from rmb_peer.store.facts import NOTHING_STATED, Safety, ServerFacts, StatedMemory
 
 SAFE, UNSAFE, UNKNOWN = Safety
@@ -43,3 +44,13 @@ def test_evictions_before_the_first_reply_prove_nothing():
 )
 def test_persistence(info, safety):
     assert ServerFacts(info).persistence is safety
+
+
+async def test_evictions_count_again_after_a_restart_has_reset_their_counter():
+    counts = iter((500, 0, 1))
+
+    async def call(*command):
+        return b"evicted_keys:%d\r\n" % next(counts)
+
+    reader = FactReader(StatedMemory(5, "noeviction"))
+    assert [(await reader.read(call)).eviction for _ in range(3)] == [SAFE, SAFE, UNSAFE]

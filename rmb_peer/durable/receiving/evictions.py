@@ -47,12 +47,12 @@ class Evictions:
 
     async def _server_state(self) -> tuple[int | str, str, int]:
         """Return the last arguments of `evictions.lua`. Some providers allow no INFO in a script."""
-        count = (await self._facts("stats")).number("evicted_keys")
-        if not count:
-            return "" if count is None else 0, "", 0
-        policy = (await self._facts("memory")).policy or ""
-        run = (await self._facts("server")).info.get("run_id", "0")
-        return count, run, int(policy.startswith("volatile"))
+        facts = await self._facts("stats")
+        if facts.number("evicted_keys"):
+            facts = await self._facts("default")  # in one reply, so that a rejection does not look like a restart
+        count = facts.number("evicted_keys")
+        only_expiring = (facts.policy or "").startswith("volatile")
+        return "" if count is None else count, facts.info.get("run_id", "0"), int(only_expiring)
 
     async def _facts(self, section: str) -> ServerFacts:
         return ServerFacts(info_of(await self._store.call_if_allowed(("INFO", section)) or b""))

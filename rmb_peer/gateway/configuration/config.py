@@ -40,7 +40,7 @@ from rmb_peer.runtime.logs import LogFormat
 from rmb_peer.runtime.network.relay_trust import RelayTrust
 from rmb_peer.runtime.processes.memory import memory_bytes
 from rmb_peer.runtime.tunnel_reports import Outline
-from rmb_peer.store.facts import POLICIES, StatedMemory
+from rmb_peer.store.facts import POLICIES, StatedMemory, checked_limit
 from rmb_peer.store.replica_setting import split_replicas, with_replicas
 from rmb_peer.store.url import DATA_DEFAULT, FORMS, embedded_port, is_embedded, normal_url
 from rmb_peer.store.url import EMBEDDED_PORT as EMBEDDED_PORT
@@ -344,6 +344,10 @@ class GatewayConfig:
             )
         if self.redis_fsync not in ("always", "everysec"):
             raise WrongSetting("redis_fsync", f"redis-fsync must be always or everysec, not {self.redis_fsync!r}")
+        try:
+            checked_limit(self.redis_maxmemory or 0)
+        except ValueError as error:
+            raise WrongSetting("redis_maxmemory", f"redis-maxmemory: {error}") from None
         if (policy := self.redis_maxmemory_policy) is not None and policy not in POLICIES:
             text = f"redis-maxmemory-policy must be one of {', '.join(POLICIES)}, not {policy!r}"
             raise WrongSetting("redis_maxmemory_policy", text)
