@@ -8,6 +8,7 @@ from rmb_peer.store.facts import ServerFacts
 
 NOT_PERSISTENT = "has no append-only file, so durable messages are not durable: a crash of Redis can lose them"
 PERSISTENCE_UNKNOWN = "Redis does not report whether it persists data"
+UNKNOWN_REPLY_ADVICE = "look up this reply in the manual of your provider or server"
 PERSISTENCE_ADVICE = (
     "at a provider, choose a plan with an append-only file or replicas. "
     "On your own server, run `CONFIG SET appendonly yes`, and set the same in its configuration file"

@@ -38,6 +38,7 @@ _IN_SCRIPT = re.compile(
 )
 """Pattern for the prefix that Redis 6.2 and earlier add to errors raised in a Lua script. Later versions add none."""
 
+_IN_REPLY = "in reply to"
 _SCRIPT_CALL = re.compile(r"""redis\.p?call\(["'](\w+)["']""")
 
 _CLUSTER_CLASSES = {
@@ -130,7 +131,12 @@ def unwrapped(error: "exceptions.RedisError") -> "exceptions.RedisError":
 def name_command(error: BaseException, command: str) -> None:
     """Record which command got this error reply, unless that is known. `reason_of` shows it."""
     if not hasattr(error, "__notes__"):
-        error.add_note(f"in reply to {command}")
+        error.add_note(f"{_IN_REPLY} {command}")
+
+
+def is_unknown_reply(reason: str) -> bool:
+    """Return whether a text from `reason_of` is an error reply of unknown meaning, such as a provider's own."""
+    return f", {_IN_REPLY} " in reason
 
 
 def name_script_calls(error: BaseException, source: object) -> None:

@@ -225,6 +225,17 @@ class _Client(Redis):
         await self.connection_pool.retire(super().aclose(close_connection_pool=True))
 
 
+class _BlockingClient(synchronous.Redis):
+    """A blocking redis-py client whose errors name their command."""
+
+    def execute_command(self, *words: Any, **options: Any) -> Any:
+        try:
+            return super().execute_command(*words, **options)  # type: ignore[no-untyped-call]
+        except exceptions.ResponseError as error:
+            name_command(error, words[0])
+            raise
+
+
 def open_redis(url: str, *, single_connection_client: bool = False, repeats: int = 0, **options: Any) -> Redis:
     """Create an asyncio redis-py client that connects lazily. Commands wait if all pooled connections are in use.
 
@@ -285,7 +296,7 @@ def open_synchronous_redis(url: str, *, answer_s_max: float) -> "synchronous.Red
         ValueError: `url` is not a valid Redis URL.
     """
     url, primary = split_primary(url)
-    redis = synchronous.Redis.from_url(
+    redis = _BlockingClient.from_url(
         split_replicas(url)[0],
         socket_connect_timeout=_connect_s_max(primary),
         socket_timeout=answer_s_max,

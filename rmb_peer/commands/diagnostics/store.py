@@ -25,9 +25,9 @@ from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailabl
 from rmb_peer.runtime.status_causes import (
     rejects_writes,
 )
-from rmb_peer.store.advice import PERSISTENCE_ADVICE, PERSISTENCE_UNKNOWN, advice_if_full
+from rmb_peer.store.advice import PERSISTENCE_ADVICE, PERSISTENCE_UNKNOWN, UNKNOWN_REPLY_ADVICE, advice_if_full
 from rmb_peer.store.connection import ANSWER_S_MAX
-from rmb_peer.store.errors import reason_of
+from rmb_peer.store.errors import is_unknown_reply, reason_of
 from rmb_peer.store.facts import NOTHING_STATED, Safety, ServerFacts, StatedMemory
 from rmb_peer.store.fenced_lease import members_text
 from rmb_peer.store.handover import member_problems
@@ -110,6 +110,8 @@ def examine_store(config: GatewayConfig) -> Iterator[Finding]:
         except RedisError as error:
             if advice := advice_if_full(str(error)):
                 yield wrong("store", f"{public_url(url)}: {reason_of(error)}", advice)
+            elif is_unknown_reply(reason_of(error)):
+                yield wrong("store", f"{public_url(url)}: {reason_of(error)}", UNKNOWN_REPLY_ADVICE)
             elif embedded:
                 yield doubtful("store", "the embedded Redis runs only with the gateway, which is not running", START)
             else:
@@ -145,7 +147,7 @@ def examine_server(redis: Redis, shown: str, stated: StatedMemory = NOTHING_STAT
     if (problem := StoreReader(redis).problem()) is not None and rejects_writes(problem):
         yield wrong("store", f"it {problem}", _advice_for_writes(problem, facts))
     else:
-        yield _memory(facts)
+        yield _memory(facts if _gateway_complains(redis) else facts.without_past)
     yield _disk(facts)
 
 
@@ -153,6 +155,14 @@ def _advice_for_writes(problem: str, facts: ServerFacts) -> str:
     if facts.info.get("role") == "slave":
         return "it is a replica: give --redis the address of its primary"
     return advice_if_full(problem) or "free memory or disk, or grant this user write access"
+
+
+def _gateway_complains(redis: Redis) -> bool:
+    """Return whether a running gateway finds its Redis unsuitable. Only that gateway knows which evictions are new."""
+    with suppress(RedisError):
+        state = StoreReader(redis).gateway_state()
+        return state["running"] and any(one["code"] == "store_unsuitable" for one in state["live"].get("problems", ()))
+    return False
 
 
 def _memory(facts: ServerFacts) -> Finding:

@@ -17,8 +17,8 @@ from rmb_peer.runtime.configuration.settings import flag_type
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.runtime.display.tables import print_table as print_table
 from rmb_peer.runtime.processes.signal_copies import without_copies
-from rmb_peer.store.advice import advice_if_full
-from rmb_peer.store.errors import StoreCause, store_cause
+from rmb_peer.store.advice import UNKNOWN_REPLY_ADVICE, advice_if_full
+from rmb_peer.store.errors import StoreCause, is_unknown_reply, store_cause
 from rmb_peer.store.replica_setting import REPLICAS_HELP, read_replicas
 from rmb_peer.store.url import public_url
 
@@ -164,6 +164,8 @@ def redis_unreachable(url: str, reason: object) -> str:
             f"cannot use Redis at {public_url(url)}: {why}. This login lacks a right: run the command as the gateway's "
             "user, without an application's login in RMB_REDIS or --redis"
         )
+    if is_unknown_reply(why):
+        return f"cannot use Redis at {public_url(url)}: {why}. {UNKNOWN_REPLY_ADVICE.capitalize()}"
     if isinstance(url, EmbeddedUrl):
         return (
             f"cannot use the embedded Redis at {public_url(url)}: {why}. Is the gateway running? That Redis runs only "
