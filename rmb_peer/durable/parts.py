@@ -1,9 +1,12 @@
 """The transfer of durable messages in both directions, connected to a gateway's endpoint."""
 
 import asyncio
+import logging
 import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
+
+from redis.exceptions import ResponseError
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.accepting.readdressing import Readdressing
@@ -23,7 +26,7 @@ from rmb_peer.endpoint.answers import Answer
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT, REPLACED_TEXT
-from rmb_peer.protocol.errors import BadRequest, UnknownBuiltin
+from rmb_peer.protocol.errors import BadRequest, PeerSideFailure, UnknownBuiltin
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message
 from rmb_peer.protocol.pieces import CONCLUDED_S, Pieces
 from rmb_peer.queues.lists.service_lists import ServiceLists
@@ -31,11 +34,15 @@ from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within
 from rmb_peer.runtime.concurrency.ticks import next_tick, until_tick_s
+from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.store.errors import reason_of
 
 METERED = Timing(retry_max_s=600.0, full_max_s=600.0)
 """The timing on a metered link, which relies on hearing from a receiver that has come back or processed a request."""
 
 CONNECTED_POLL_S = 1.0
+
+_LOG = get_logger("durable")
 
 
 class Durable:
@@ -187,7 +194,13 @@ class Durable:
             raise BadRequest("only gateways can send durable messages")
         twin = request.source.twin
         self._sender.heard_from(twin)
-        ack = await self.receiver.receive(twin, request.payload, request.sealed, signers=Signers.of(request))
+        try:
+            ack = await self.receiver.receive(twin, request.payload, request.sealed, signers=Signers.of(request))
+        except ResponseError as error:
+            text = "Redis keeps rejecting durable messages, so they wait at their sender"
+            advice = "if one exceeds your provider's limit on requests, lower message-bytes-max"
+            event(_LOG, logging.ERROR, text, twin=twin, reason=reason_of(error), advice=advice)
+            raise PeerSideFailure("this site's Redis rejects the message; see its gateway's log") from None
         return Answer(ack, lifetime_s=wire.LIFETIME_S)
 
     async def _notify_senders(self) -> None:

@@ -21,6 +21,7 @@ from rmb_peer.queues.lists.list_room import ListRoom
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.address import Command, StoreAddress
+from rmb_peer.store.batches import in_batches
 from rmb_peer.store.capacity import Capacity
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.full import DESPITE_FULL, Reserve, call_of, pipeline_despite_full
@@ -226,7 +227,9 @@ class TopicStore:
         `entries` holds the encoded messages, by field of the outbox's Redis hash. `numbers` holds, by topic, the time
         at which numbering started and the last sequence number.
         """
-        await self._transaction(_publications(entries, numbers))
+        await self._transaction(_publications({}, numbers))
+        for batch in in_batches(list(entries.items()), lambda entry: len(entry[1])):
+            await self._transaction(_publications(dict(batch), {}))
 
     async def rewrite_subscribers(self, subscribers: Mapping[str, bytes]) -> None:
         """Replace all stored subscriptions."""

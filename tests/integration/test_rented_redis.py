@@ -12,14 +12,20 @@ import pytest
 
 from rmb_peer.commands import backup, doctor, status
 from rmb_peer.commands.diagnostics.store import examine_server
+from rmb_peer.durable.keys import EVICTIONS
+from rmb_peer.durable.receiving.evictions import Evictions
+from rmb_peer.gossip.store import TopicStore
 from rmb_peer.queues import keys
+from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.sdk import CallError, Client, Service
-from rmb_peer.store.library import open_synchronous_redis
+from rmb_peer.store.address import StoreAddress
+from rmb_peer.store.client import StoreClient
+from rmb_peer.store.library import open_redis, open_synchronous_redis
 from tests.support.gateways import request_json, response_json
 from tests.support.ports import CLOSED, server_port
 from tests.support.processes import run_here
 from tests.support.programs import GatewayProgram, Program, RelayProgram, Site, new_secret, running
-from tests.support.providers import MB, PLANS, Plan, rented
+from tests.support.providers import HIDDEN_MEMORY, MB, PLANS, Plan, rented
 from tests.support.shared_network import shared_network, tidy_network
 from tests.support.waiting import PATIENCE_S, until
 
@@ -40,6 +46,7 @@ async def tenant(folder, relay, plan, *flags):
             await gateway.connected()
             site = Site(gateway, SimpleNamespace(url=f"redis://127.0.0.1:{provider.target}"))
             site.provider = provider
+            site.secret = secret
             site.flags = "--redis", provider.url, "--relay", relay.url, "--mnemonic", secret, *ED25519, *flags
             try:
                 yield site
@@ -129,6 +136,47 @@ async def test_a_stated_policy_that_evicts_fails_the_check(tmp_path, net):
         await until(lambda: problems(site), equals=(6, {"store_unsuitable"}))
 
 
+async def evict_a_key(redis):
+    await redis.set("cache", os.urandom(20 * MB), px=100_000)
+    await redis.config_set("maxmemory-policy", "volatile-ttl", "maxmemory", "15mb")
+    await until(lambda: redis.exists("cache"), equals=0)
+    await redis.config_set("maxmemory-policy", "noeviction", "maxmemory", 0)
+
+
+async def test_the_doctor_reports_an_eviction_until_the_gateway_restarts(tmp_path, net):
+    stated = "--redis-maxmemory", "30MiB", "--redis-maxmemory-policy", "noeviction"
+    async with tenant(tmp_path, net.relay, Plan(hides=HIDDEN_MEMORY), *stated) as site:
+        await until(lambda: problems(site), equals=(0, set()))
+        await evict_a_key(site.provider.redis)
+        await until(lambda: problems(site), equals=(6, {"store_unsuitable"}))
+        assert "has evicted keys" in (await diagnosis(site, "memory"))["text"]
+        await site.gateway.stop()
+        await site.gateway.start()
+        await until(lambda: problems(site), equals=(0, set()))
+        assert (await diagnosis(site, "memory"))["result"] == "ok"
+
+
+async def test_a_rejected_info_is_no_new_eviction(tmp_path):
+    async with rented(tmp_path / "redis", Plan()) as provider, AsyncExitStack() as stack:
+        client = StoreClient(StoreAddress.of(open_redis(provider.url)))
+        stack.push_async_callback(client.close)
+        await evict_a_key(provider.redis)
+        evictions = Evictions(RetryingStore(client))
+        await evictions.refresh(now=True)
+        record = await provider.redis.hgetall(EVICTIONS)
+        provider.error_for = lambda words: "ERR busy" if words[0] == b"INFO" and words[1:] != [b"stats"] else None
+        await evictions.refresh(now=True)
+        assert await provider.redis.hgetall(EVICTIONS) == record
+
+
+@pytest.mark.parametrize("package", ["rmb_peer", "relay"])
+async def test_a_stated_limit_without_its_unit_is_rejected(package):
+    program = Program(package, "check-config", "--redis-maxmemory", "30")
+    await program.start()
+    assert await program.ended() == 2
+    assert "add a unit" in str(program.events)
+
+
 async def test_the_doctor_recognises_the_address_of_a_replica(tmp_path):
     async with rented(tmp_path / "replica", Plan()) as provider:
         await provider.redis.replicaof("127.0.0.1", CLOSED)
@@ -170,6 +218,8 @@ async def test_a_gateway_waits_and_says_so_while_its_provider_rejects_all_writes
         await until(lambda: len(probes) > 60 or not site.gateway.runs)  # far more than end a single rejected call
         assert not await is_ready()
         assert "\nrmb_gateway_store_up 0\n" in (await page("metrics"))[1]
+        assert "--redis URL" not in (await run_here(status.main, "--redis", site.provider.url)).err
+        assert "start Redis" not in str(await diagnosis(site, "store"))
 
         site.provider.error_for = lambda words: None
         await site.gateway.event("Redis is back")
@@ -230,3 +280,30 @@ async def test_a_backlog_of_large_messages_passes_a_limit_on_requests(tmp_path, 
             assert sum(len(reply.get("dat") or "") > 180_000 for reply in replies) == count
         await while_stopped(site, site.redis, keys.LOCAL_REQUESTS, [f"no JSON {large()}" for _ in range(count)])
         await until(lambda: site.redis.xlen(keys.DEAD), equals=count)
+
+
+async def test_publications_that_redis_has_lost_are_stored_again_within_the_limit(tmp_path):
+    async with rented(tmp_path / "redis", Plan(request_bytes_max=10 * MB)) as provider, AsyncExitStack() as stack:
+        store = TopicStore(StoreAddress.of(open_redis(provider.url)))
+        stack.push_async_callback(store.close)
+        await store.rewrite_publications({}, {"idle": (5, 1)})
+        await store.rewrite_publications({str(number): bytes(MB) for number in range(12)}, {"news": (5, 12)})
+        assert len(await store.outbox()) == 12
+        assert await store.numbers() == {"idle": (5, 1), "news": (5, 12)}
+
+
+async def test_a_received_durable_message_above_the_limit_is_logged_with_advice_that_works(tmp_path, net):
+    other, _ = net.sites
+    async with tenant(tmp_path, net.relay, Plan(request_bytes_max=MB)) as site:
+        for size_bytes in (2 * MB, 1):
+            payload = base64.b64encode(os.urandom(size_bytes)).decode()
+            await other.push(site.twin, cmd="order", dat=payload, keep=600, one_way=True)
+        error = await site.gateway.event("Redis keeps rejecting durable messages, so they wait at their sender")
+        assert "max request size exceeded" in error["reason"]
+        assert "message-bytes-max" in error["advice"]
+        assert "Traceback" not in str(site.gateway.events)
+        await site.gateway.stop()
+        lowered = GatewayProgram([net.relay.url], site.provider.url, site.secret, *ED25519, "--message-bytes-max=300kB")
+        async with running(lowered):
+            assert len((await site.pop("msgbus.order"))["dat"]) == 4
+            assert (await other.pop())["err"]["code"] == 413
