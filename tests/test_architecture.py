@@ -244,7 +244,7 @@ def _wrong(module: str, target: str) -> Iterator[str]:
         yield f"imports {target}: the gateway never imports the relay"
     if below(module, "relay") and below(target, "rmb_peer") and not below(target, *RELAY_MAY_USE):
         yield f"imports {target}: of the gateway's package the relay imports only {', '.join(RELAY_MAY_USE)}"
-    if ours and CONCRETE.fullmatch(target) and module not in APPS:
+    if ours and CONCRETE.fullmatch(target) and not below(module, *APPS, "rmb_peer.former"):
         yield f"imports {target}: only {' and '.join(APPS)} know concrete queues and mailboxes; take it as an argument"
     for way in WAYS:
         if below(module, *WAYS) and not below(module, way) and below(target, way):
@@ -458,12 +458,12 @@ OFFENDERS = {
     "relay-lazy": ("relay.cli", "def f():\n    from rmb_peer import cli", "line 2"),
     "concrete-peer": (
         "rmb_peer.gateway.sending.outbound",
-        "from rmb_peer.queues.redis_queues import Q",
+        "from rmb_peer.queues.database.redis_queues import Q",
         "take it as an argument",
     ),
     "concrete-command": (
         "rmb_peer.commands.call",
-        "from rmb_peer.queues import redis_queues",
+        "from rmb_peer.queues.database import redis_queues",
         "take it as an argument",
     ),
     "layer-up": ("relay.mailboxes.x", "import relay.delivery.feed", "relay.delivery is none"),

@@ -9,8 +9,8 @@ The path of one request and its response:
 **1. A program submits a request.** It pushes a JSON object to the list `msgbus.system.local`. The object names the
 command, the destination twins (`dst`) and the reply list (`ret`).
 
-**2. The gateway dequeues it** (`outbound.py`, `queues/dequeue.py`). One script moves a batch of items into a stream,
-the *outbox*. If the process crashes after this point, the next run finds the message in the outbox.
+**2. The gateway dequeues it** (`outbound.py`, `queues/lists/dequeue.py`). One script moves a batch of items into a
+stream, the *outbox*. If the process crashes after this point, the next run finds the message in the outbox.
 
 **3. The request is validated.** An error, such as invalid base64 or an expired lifetime, is pushed to the `ret` list
 immediately, and the message becomes a dead letter. The uid is derived from the outbox entry id, so a retransmission has

@@ -172,7 +172,7 @@ After a restart, the requests up to this entry count as already recorded.
 TAKES = "rmb:outbox:takes"
 """String. A counter of the script calls that moved messages from the input lists into the outbox.
 
-If the gateway sees it skip a number, Redis's reply to such a call was lost (`dequeue.py`).
+If the gateway sees it skip a number, Redis's reply to such a call was lost (`lists/dequeue.py`).
 """
 
 PROBE = "rmb:probe"

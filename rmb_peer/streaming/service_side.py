@@ -17,7 +17,7 @@ from rmb_peer.protocol.path_estimate import PathEstimate
 from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamPart
 from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.queues.codec.messages import OutgoingResponse
-from rmb_peer.queues.dequeue import entry_order
+from rmb_peer.queues.lists.dequeue import entry_order
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.concurrency.tasks import is_set_within

@@ -21,9 +21,10 @@ from redis.asyncio import Redis
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.queues.base import Delivery, PendingRequest
 from rmb_peer.queues.database.connection import connect
-from rmb_peer.queues.redis_queues import ANSWER_S_MAX, RedisQueues
+from rmb_peer.queues.database.redis_queues import ANSWER_S_MAX, RedisQueues
 from rmb_peer.store.address import Command
 from rmb_peer.store.script import Script
+from tests.support.queue_parts import new_queues
 
 VALUE = b"x" * 300
 """About what an answer with 100 bytes of payload has as JSON."""
@@ -80,9 +81,9 @@ async def cpu_us(call: Callable[[], Awaitable[None]], calls: int, at_once: int) 
 async def measure(rounds: int, calls: int, folder: Path) -> list[tuple[str, dict[str, float]]]:
     """Name of each case, and the figures of both ways."""
     server = await EmbeddedValkey.start(folder)
-    ours = RedisQueues(await connect(server.url), random_bytes=os.urandom)
+    ours = new_queues(await connect(server.url), random_bytes=os.urandom)
     redis = await connect(server.url)
-    theirs = RedisQueues(redis, random_bytes=os.urandom)
+    theirs = new_queues(redis, random_bytes=os.urandom)
     theirs._store = ThroughRedisPy(redis)  # type: ignore[assignment]  # of its methods only `run` is used here
     await ours.deliver([Delivery("list", b"", (), 1)])  # loads the scripts for both
     await ours.remember([PendingRequest("0", None, "ret", 60, (7,), 1500, "1-0")])

@@ -30,8 +30,8 @@ from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.gateway.sending.deadlines import Deadlines
 from rmb_peer.queues.base import Delivery, DeliveryResult, LocalQueues, PendingRequest, RequestEnding
 from rmb_peer.queues.database.connection import connect
-from rmb_peer.queues.redis_queues import RedisQueues
 from tests.support.memory_queues import MemoryQueues
+from tests.support.queue_parts import new_queues
 
 T = TypeVar("T")
 NO_ANSWER = re.compile(rb"no answer from twin ([0-9]+) within")
@@ -73,7 +73,7 @@ class InValkey(Store):
     def __init__(self, runner: asyncio.Runner, server: EmbeddedValkey) -> None:
         super().__init__(runner)
         self.redis: Any = Redis.from_url(server.url)
-        self.queues = RedisQueues(self.run(connect(server.url)), random_bytes=os.urandom)
+        self.queues = new_queues(self.run(connect(server.url)), random_bytes=os.urandom)
 
     def fresh(self) -> LocalQueues:
         self.run(self.redis.flushall())

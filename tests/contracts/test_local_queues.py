@@ -24,9 +24,10 @@ from rmb_peer.queues.base import (
     RequestEnding,
 )
 from rmb_peer.queues.database.connection import connect
-from rmb_peer.queues.redis_queues import MARKS_SPARE_S, RedisQueues
+from rmb_peer.queues.database.redis_queues import MARKS_SPARE_S
 from rmb_peer.store.full import UNMEASURED_STEPS
 from tests.support.memory_queues import MemoryQueues
+from tests.support.queue_parts import new_queues
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S, until
 
@@ -95,7 +96,7 @@ class MemoryPrograms:
 @asynccontextmanager
 async def redis_setup(folder: Path) -> AsyncIterator[tuple[LocalQueues, Programs]]:
     async with valkey(folder) as (server, client):
-        queues = RedisQueues(await connect(server.url), random_bytes=os.urandom)
+        queues = new_queues(await connect(server.url), random_bytes=os.urandom)
         try:
             yield queues, RedisPrograms(client)
         finally:
@@ -391,7 +392,7 @@ async def test_a_request_that_ends_during_a_sweep_is_not_damaged(
 ) -> None:
     """It ends between the reads of its deadline and of its record. A deadline without a record is still damage."""
     async with valkey(tmp_path) as (server, client):
-        queues = RedisQueues(await connect(server.url), random_bytes=os.urandom)
+        queues = new_queues(await connect(server.url), random_bytes=os.urandom)
         await queues.remember([ONE, ONE._replace(uid="lost")])
         await client.delete(keys.BACKLOG_PREFIX + "lost")
         read_records = type(queues.store).call_many
@@ -411,14 +412,14 @@ async def test_what_was_not_settled_comes_again(tmp_path: Path) -> None:
     """A gateway that died with items in its outbox finds them first, in order, marked as found, then new ones."""
     async with valkey(tmp_path) as (server, client):
         programs = RedisPrograms(client)
-        queues = RedisQueues(await connect(server.url), random_bytes=os.urandom)
+        queues = new_queues(await connect(server.url), random_bytes=os.urandom)
         await programs.lpush(keys.LOCAL_REQUESTS, *(b"%d" % n for n in range(5)))
         taken = await queues.take(10)
         await queues.remember([ONE._replace(uid=item.entry, entry=item.entry) for item in taken[:3]])
         await queues.settle([taken[0].entry, taken[3].entry])
         await queues.close()
         await programs.lpush(keys.LOCAL_REQUESTS, b"new")
-        again = RedisQueues(await connect(server.url), random_bytes=os.urandom)
+        again = new_queues(await connect(server.url), random_bytes=os.urandom)
         found = [item for _ in range(2) for item in await again.take(2)]
         assert [item.entry for item in found] == [taken[1].entry, taken[2].entry, taken[4].entry]
         assert [item.remembered for item in found] == [True, True, False]
@@ -432,7 +433,7 @@ async def test_an_item_that_a_waiting_move_fetched_is_not_lost(tmp_path: Path) -
     """Whatever instant a gateway dies at while waiting, the item is in a list that the next one empties first."""
     async with valkey(tmp_path) as (server, client):
         redis: Any = client
-        queues = RedisQueues(await connect(server.url), random_bytes=os.urandom)
+        queues = new_queues(await connect(server.url), random_bytes=os.urandom)
         await redis.lpush(keys.TAKING_REQUESTS, b"fetched")
         await redis.lpush(keys.LOCAL_REQUESTS, b"behind")
         assert [item.raw for item in await queues.take(10)] == [b"fetched", b"behind"]
@@ -443,7 +444,7 @@ async def test_an_item_that_a_waiting_move_fetched_is_not_lost(tmp_path: Path) -
 async def test_a_store_that_restarts_is_waited_for(tmp_path: Path) -> None:
     """Calls made while the store is away happen when it is back."""
     async with valkey(tmp_path, port=0) as (first, client):
-        queues = RedisQueues(await connect(first.url), random_bytes=os.urandom)
+        queues = new_queues(await connect(first.url), random_bytes=os.urandom)
         taking = asyncio.create_task(queues.take(10))
         await first.stop()
         await client.aclose()
@@ -586,7 +587,7 @@ async def test_a_store_that_refuses_for_now_is_waited_for(tmp_path: Path, monkey
     monkeypatch.setattr("rmb_peer.store.full.RESERVE_BYTES", 0)  # with a reserve, `take` and `deliver` need not wait
     async with valkey(tmp_path) as (server, client):
         redis: Any = client
-        queues = RedisQueues(await connect(server.url), random_bytes=os.urandom)
+        queues = new_queues(await connect(server.url), random_bytes=os.urandom)
         await redis.lpush(keys.LOCAL_REQUESTS, b"1")
         await redis.execute_command(*break_it)
         calls: dict[str, Callable[[], Awaitable[object]]] = {
@@ -678,7 +679,7 @@ async def test_a_full_store_that_cannot_be_measured_takes_a_bounded_number(tmp_p
     """The user may not run INFO. Responses still leave, and the other requests follow once there is room."""
     async with valkey(tmp_path) as (server, client):
         redis: Any = client
-        queues = RedisQueues(await connect(server.url), random_bytes=os.urandom)
+        queues = new_queues(await connect(server.url), random_bytes=os.urandom)
         await redis.lpush(keys.LOCAL_REQUESTS, *[b"request"] * (UNMEASURED_STEPS + 1))
         await redis.execute_command("ACL", "SETUSER", "default", "-info")
         await redis.config_set("maxmemory", 1)
@@ -697,7 +698,7 @@ async def test_a_store_that_cannot_write_its_file_takes_nothing(tmp_path: Path) 
     """A disk error of the store (MISCONF): nothing is taken or lost, the reason is told, and it recovers by itself."""
     async with valkey(tmp_path) as (server, client):
         redis: Any = client
-        queues = RedisQueues(await connect(server.url), random_bytes=os.urandom)
+        queues = new_queues(await connect(server.url), random_bytes=os.urandom)
         await redis.lpush(keys.LOCAL_REQUESTS, b"1")
         in_the_way = Path((await redis.config_get("dir"))["dir"]) / "dump.rdb"
         in_the_way.mkdir()
@@ -720,7 +721,7 @@ async def test_an_outbox_of_the_wrong_type_costs_no_item(tmp_path: Path) -> None
     """While a foreign key stands in the place of the outbox, items stay in their list."""
     async with valkey(tmp_path) as (server, client):
         redis: Any = client
-        queues = RedisQueues(await connect(server.url), random_bytes=os.urandom)
+        queues = new_queues(await connect(server.url), random_bytes=os.urandom)
         queues._taker._outbox_is_read = True  # the first look into the outbox went well
         await redis.set(keys.OUTBOX, "foreign")
         await redis.lpush(keys.LOCAL_REQUESTS, b"1", b"2")

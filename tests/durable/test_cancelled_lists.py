@@ -10,7 +10,7 @@ from rmb_peer.durable.ending.outcomes import CANCELLED_LIST_S
 from rmb_peer.queues.base import Delivery
 from rmb_peer.queues.codec.messages import local_error
 from rmb_peer.queues.database.connection import connect
-from rmb_peer.queues.redis_queues import RedisQueues
+from tests.support.queue_parts import new_queues
 from tests.support.stepped_sites import HUB, in_seconds, settle, stepped_sites
 
 
@@ -100,7 +100,7 @@ async def test_a_list_with_a_later_receipt_stays(sites):
 async def test_a_list_with_the_later_error_of_a_call_stays(sites):
     shop, _ = sites
     await cancel_after_reading(shop)
-    queues = RedisQueues(await connect(shop.url), random_bytes=os.urandom)
+    queues = new_queues(await connect(shop.url), random_bytes=os.urandom)
     try:
         await queues.conclude([Delivery("ret", local_error("call", 504, "no response"), (), 0)], (), ())
     finally:

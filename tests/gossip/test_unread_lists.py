@@ -19,7 +19,8 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.codec.topic_messages import Subscription
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.store.address import StoreAddress
-from rmb_peer.store.capacity import Capacity, DiskRoom
+from rmb_peer.store.capacity import DiskRoom
+from tests.support.queue_parts import new_capacity
 from tests.support.services import valkey
 
 pytestmark = pytest.mark.slow
@@ -74,7 +75,7 @@ async def test_unread_lists_leave_room_and_learn_what_they_missed(redis, store, 
 
 async def test_much_memory_does_not_let_a_list_fill_a_small_disk(redis):
     await redis.config_set("maxmemory", 16 << 30)
-    capacity = Capacity(redis.execute_command)
+    capacity = new_capacity(redis.execute_command)
     capacity.disk = lambda: DiskRoom(space_bytes=64 << 20, left_bytes=0)
     async with AsyncExitStack() as stack:
         store = TopicStore(StoreAddress.of(redis), capacity=capacity)

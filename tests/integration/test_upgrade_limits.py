@@ -15,12 +15,12 @@ from rmb_peer.queues.base import DeadLetter
 from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.leasing.janitor import Janitor
 from rmb_peer.queues.lists.quotas import WaitingLimits
-from rmb_peer.queues.redis_queues import RedisQueues
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
 from tests.queues import test_service_lists as lists
 from tests.queues.test_janitor import die, hold
 from tests.relay.registry.test_access import host as host
+from tests.support.queue_parts import new_queues
 from tests.support.relay import Directory, receive, request
 from tests.support.requests import entry
 from tests.support.services import valkey
@@ -31,7 +31,7 @@ async def open_queues(redis_url):
     opened = []
 
     async def open_one(**limits):
-        opened.append(RedisQueues(await connect(redis_url), random_bytes=os.urandom, **limits))
+        opened.append(new_queues(await connect(redis_url), random_bytes=os.urandom, **limits))
         return opened[-1]
 
     yield open_one

@@ -24,14 +24,14 @@ from rmb_peer.px.storage import history, sync
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.ordered_messages import OrderedEntry, write_entry
 from rmb_peer.queues.database.connection import connect
-from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.sdk import Client, GatewayError, NoAnswer, NotTaken, OrderGap
 from rmb_peer.store.address import StoreAddress
-from rmb_peer.store.capacity import Capacity, DiskRoom
+from rmb_peer.store.capacity import DiskRoom
 from rmb_peer.store.client import StoreClient
 from tests.support.processes import run_here
 from tests.support.px_members import cluster_files, history_is_cut, member
+from tests.support.queue_parts import new_capacity, new_queues
 from tests.support.schemas import faults
 from tests.support.services import emptied
 from tests.support.waiting import PATIENCE_S, until
@@ -50,7 +50,7 @@ class Place:
     @asynccontextmanager
     async def gateway(self, *groups: str, cluster: bool = True):
         redis = await connect(self.url)
-        queues = RedisQueues(redis, random_bytes=os.urandom)
+        queues = new_queues(redis, random_bytes=os.urandom)
         socket = read_settings(self.config).socket if cluster else None
         ordered = OrderedLists(socket, groups or ("g",), 7, StoreAddress.of(redis), queues)
         async with asyncio.TaskGroup() as tasks:
@@ -249,7 +249,7 @@ async def test_the_field_json_does_not_fill_a_list(place: Place, monkeypatch, ba
 async def test_an_unread_list_stops_when_the_disk_has_no_room_left(place: Place, monkeypatch) -> None:
     monkeypatch.setattr("rmb_peer.queues.lists.list_room.SHORT_BYTES_MIN", 0)
     monkeypatch.setattr("rmb_peer.queues.lists.list_room.SHORT_FRACTION", 0)
-    capacity = Capacity(None)
+    capacity = new_capacity(None)
     capacity.disk = lambda: DiskRoom(2**30, 0)
     values = [(n, write_entry(OrderedEntry(None, "g", "7", n, b"x", None))) for n in (1, 2, 3)]
     kept = store.OrderStore(StoreAddress.of(place.redis), capacity=capacity)

@@ -26,12 +26,13 @@ from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.leasing.janitor import Janitor
 from rmb_peer.queues.lists import cancel_input, cancel_search
 from rmb_peer.queues.lists.cancel_search import CancelSearch
-from rmb_peer.queues.lists.quotas import ENTRY_BYTES, SenderQuotas, WaitingLimits
+from rmb_peer.queues.lists.quotas import ENTRY_BYTES, WaitingLimits
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.library import open_redis
 from tests.support.durable_parts import new_cancel_command
+from tests.support.queue_parts import new_quotas
 
 LIST = "msgbus.work"
 
@@ -255,7 +256,7 @@ def test_a_twin_displaces_only_its_own_marks(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_cancelling_a_small_request_does_not_refund_a_large_one() -> None:
-    quotas = SenderQuotas(WaitingLimits())
+    quotas = new_quotas(WaitingLimits())
     for length, size_bytes in enumerate((1_000_000, 10), 1):
         quotas.add(LIST, 7, size_bytes, 60, 0)
         quotas.pushed(LIST, length)

@@ -10,7 +10,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter
 from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.dead.dead_letters import DeadLetterLimits
-from rmb_peer.queues.redis_queues import RedisQueues
+from tests.support.queue_parts import new_queues
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S
 
@@ -25,7 +25,7 @@ async def test_old_ones_and_too_many_bytes_go(tmp_path: Path) -> None:
         for age_days in (9, 8, 2):
             await redis.xadd(keys.DEAD, {"kind": "request", "raw": age_days}, id=f"{now_ms - age_days * DAY_MS}-0")
         limits = DeadLetterLimits(bytes_max=100_000, age_s_max=7 * 24 * 3600)
-        queues = RedisQueues(await connect(server.url), random_bytes=os.urandom, dead_letter_limits=limits)
+        queues = new_queues(await connect(server.url), random_bytes=os.urandom, dead_letter_limits=limits)
         trimming = asyncio.create_task(queues.dead_letters.run())
         async with asyncio.timeout(PATIENCE_S):
             while await redis.xlen(keys.DEAD) > 1:
@@ -49,7 +49,7 @@ async def test_without_limits_all_stay(tmp_path: Path) -> None:
     async with valkey(tmp_path) as (server, client):
         redis: Any = client
         await redis.xadd(keys.DEAD, {"kind": "request", "raw": os.urandom(100_000)}, id="1-0")
-        queues = RedisQueues(
+        queues = new_queues(
             await connect(server.url), random_bytes=os.urandom, dead_letter_limits=DeadLetterLimits(0, 0)
         )
         await queues.bury([DeadLetter("received", b"x", "why")])
@@ -63,7 +63,7 @@ async def test_age_is_no_limit_by_default(tmp_path: Path) -> None:
     async with valkey(tmp_path) as (server, client):
         redis: Any = client
         await redis.xadd(keys.DEAD, {"kind": "request", "raw": "old"}, id="1-0")
-        queues = RedisQueues(await connect(server.url), random_bytes=os.urandom)
+        queues = new_queues(await connect(server.url), random_bytes=os.urandom)
         await queues.dead_letters.trim()
         assert await redis.xlen(keys.DEAD) == 1
         await queues.close()

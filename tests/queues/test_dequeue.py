@@ -10,10 +10,12 @@ from typing import Any
 
 import pytest
 
-from rmb_peer.queues import dequeue, keys
+from rmb_peer.queues import keys
 from rmb_peer.queues.base import TakenItem
 from rmb_peer.queues.database.connection import connect
-from rmb_peer.queues.redis_queues import RedisQueues
+from rmb_peer.queues.database.redis_queues import RedisQueues
+from rmb_peer.queues.lists import dequeue
+from tests.support.queue_parts import new_queues
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S, until
 
@@ -24,7 +26,7 @@ pytestmark = pytest.mark.slow
 async def setup(folder: Path) -> AsyncIterator[tuple[RedisQueues, Any]]:
     """Queues, and a client of a program."""
     async with valkey(folder) as (server, client), asyncio.timeout(PATIENCE_S):
-        queues = RedisQueues(await connect(server.url, "taking"), random_bytes=os.urandom)
+        queues = new_queues(await connect(server.url, "taking"), random_bytes=os.urandom)
         try:
             yield queues, client
         finally:

@@ -15,8 +15,8 @@ from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.deliver_script import DELIVER, deliver_arguments
 from rmb_peer.queues.records.answered import PACK_RECORDS, AnsweredRecords
 from rmb_peer.queues.records.marks import were_delivered
-from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.store.data_format import COMPACT_FORMAT, DataUnfit, check_format
+from tests.support.queue_parts import new_queues
 from tests.support.services import valkey
 
 pytestmark = pytest.mark.slow
@@ -28,7 +28,7 @@ PACKS = keys.ANSWERED_PREFIX + "ab"
 @pytest.fixture
 async def site(tmp_path):
     async with valkey(tmp_path) as (server, redis):
-        queues = RedisQueues(await connect(server.url), random_bytes=os.urandom)
+        queues = new_queues(await connect(server.url), random_bytes=os.urandom)
         yield queues, redis
         await queues.close()
 

@@ -14,13 +14,15 @@ from redis import Redis, exceptions
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.inspection.search import uids_of
 from rmb_peer.inspection.store_reader import StoreReader
-from rmb_peer.queues import dequeue, keys
+from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, Delivery, DeliveryResult, PendingRequest, RequestEnding, TakenItem
 from rmb_peer.queues.database import large_values
 from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.database.large_values import LARGE_BYTES, PIECE_BYTES, LargeValues
-from rmb_peer.queues.redis_queues import ANSWER_S_MAX, RedisQueues
+from rmb_peer.queues.database.redis_queues import ANSWER_S_MAX, RedisQueues
+from rmb_peer.queues.lists import dequeue
 from rmb_peer.store.address import StoreAddress
+from tests.support.queue_parts import new_queues
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S
 
@@ -44,7 +46,7 @@ async def setup(folder: Path) -> AsyncIterator[tuple[RedisQueues, Any, str]]:
 
 async def queues_of(url: str) -> RedisQueues:
     """A gateway's side of the store, as after a start."""
-    return RedisQueues(await connect(url), random_bytes=os.urandom)
+    return new_queues(await connect(url), random_bytes=os.urandom)
 
 
 async def armed(queues: RedisQueues, program: Any) -> asyncio.Task[list[TakenItem]]:

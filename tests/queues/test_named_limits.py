@@ -14,11 +14,11 @@ from rmb_peer.queues.lists.quotas import (
     SHORT_SHARE,
     SMALL_SENDER_FRACTION,
     Retries,
-    SenderQuotas,
     WaitingLimits,
 )
 from rmb_peer.store.capacity import PARTY_BYTES_MIN
 from tests.support.processes import ROOT
+from tests.support.queue_parts import new_quotas
 
 
 def model(quotas, twin, size_bytes, fraction, name):
@@ -62,7 +62,7 @@ def random_quotas(chance):
     def place():
         return chance.choice([7, 8]), chance.choice("ab")
 
-    quotas = SenderQuotas(WaitingLimits(chance.choice([0, 2**30, 8 * size(chance)]), chance.choice([25, 100])))
+    quotas = new_quotas(WaitingLimits(chance.choice([0, 2**30, 8 * size(chance)]), chance.choice([25, 100])))
     quotas.redis_bytes_max, room_bytes = (chance.choice([math.inf, 4 * size(chance)]) for _ in range(2))
     quotas.sender_bytes_max = lambda: room_bytes
     for twin, name in (place() for _ in range(chance.randrange(2))):
@@ -92,7 +92,7 @@ def test_they_decide_as_the_model_does():
 
 
 def test_small_calls_pass_large_retries_until_they_pile_up_themselves():
-    quotas = SenderQuotas(WaitingLimits())
+    quotas = new_quotas(WaitingLimits())
     quotas.sender_bytes_max = lambda: 2**24
     quotas.charge_retries({(7, "a"): Retries(60, 2**25, 2**25)})
     assert quotas.exceeded(7, 4096, 1.0, "a") is None

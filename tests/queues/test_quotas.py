@@ -6,7 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rmb_peer.queues.base import DeliveryResult
-from rmb_peer.queues.lists.quotas import ENTRY_BYTES, MARKS_BYTES, SenderQuotas, WaitingLimits
+from rmb_peer.queues.lists.quotas import ENTRY_BYTES, MARKS_BYTES, WaitingLimits
+from tests.support.queue_parts import new_quotas
 
 LISTS, TWINS = st.sampled_from("abc"), st.integers(1, 3)
 STEPS = st.lists(
@@ -19,7 +20,7 @@ STEPS = st.lists(
 @given(STEPS)
 def test_the_count_is_right_once_lists_were_measured(steps: list[tuple[str | int, ...]]) -> None:
     """Whatever was pushed, refused by the store, taken or over; and without lists nothing is left."""
-    waiting, now_s = SenderQuotas(WaitingLimits()), 0
+    waiting, now_s = new_quotas(WaitingLimits()), 0
     lists: dict[str, list[tuple[int, int]]] = {}
     ends_s: dict[str, int] = {}
     for step in steps:
@@ -50,7 +51,7 @@ def test_the_count_is_right_once_lists_were_measured(steps: list[tuple[str | int
 
 def test_lists_that_nobody_serves_are_bounded_by_number() -> None:
     """Each has one tiny request: what the store needs for it counts."""
-    waiting = SenderQuotas(WaitingLimits(bytes_max=1024 * 1024))
+    waiting = new_quotas(WaitingLimits(bytes_max=1024 * 1024))
     for number in range(1024 * 1024 // 4 // ENTRY_BYTES + 1):
         refusal = waiting.refusal(f"list {number}", 7, 0)
         if refusal is None:
@@ -61,7 +62,7 @@ def test_lists_that_nobody_serves_are_bounded_by_number() -> None:
 
 def test_marks_of_requests_that_live_long_count_until_they_are_over() -> None:
     """Services may take each at once: what recognises repeats stays in the store for a day."""
-    waiting = SenderQuotas(WaitingLimits(bytes_max=4 * 1000 * MARKS_BYTES))
+    waiting = new_quotas(WaitingLimits(bytes_max=4 * 1000 * MARKS_BYTES))
     for _ in range(1000):
         waiting.add("a", 7, 0, 24 * 3600, 0)
         waiting.pushed("a", 1)
@@ -79,7 +80,7 @@ def test_marks_of_requests_that_live_long_count_until_they_are_over() -> None:
 
 @given(st.lists(st.tuples(st.integers(7, 9), st.lists(st.integers(0, 9000), min_size=1, max_size=4)), max_size=8))
 def test_messages_that_fit_together_fit_one_by_one(batches: list[tuple[int, list[int]]]) -> None:
-    together, singly = (SenderQuotas(WaitingLimits(60_000, 50)) for _ in range(2))
+    together, singly = (new_quotas(WaitingLimits(60_000, 50)) for _ in range(2))
     for twin, sizes in batches:
         if together.fit_together("a", twin, sizes):
             together.add_all("a", twin, sizes, 24 * 3600, 0, True)

@@ -27,12 +27,12 @@ from rmb_peer.queues.database.large_values import LARGE_BYTES
 from rmb_peer.queues.leasing.janitor import Janitor
 from rmb_peer.queues.leasing.lease_upkeep import publish_script
 from rmb_peer.queues.records.journal_chunks import pack
-from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.sdk import Client, RetryLater, Service
 from rmb_peer.sdk.errors import NotTaken
 from rmb_peer.store.library import open_synchronous_redis
 from tests.sdk.test_service import serving
 from tests.support.processes import ROOT
+from tests.support.queue_parts import new_queues
 from tests.support.requests import LIFE_S, answered, entry
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S, until
@@ -70,7 +70,7 @@ async def test_a_gateway(store: tuple[str, Any]) -> None:
     name = gateway_client_name(b"one")
     redis = await connect(url_for("gateway", url), name)
     await InstanceGuard(redis, name).wait_until_gone()
-    queues = RedisQueues(redis, random_bytes=os.urandom)
+    queues = new_queues(redis, random_bytes=os.urandom)
     await queues.uid_key()
     await admin.lpush(keys.LOCAL_REQUESTS, b"{}", b"x" * LARGE_BYTES)
     items = await queues.take(10)

@@ -13,8 +13,9 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.database.large_values import LARGE_BYTES
-from rmb_peer.queues.dequeue import entry_order
-from rmb_peer.queues.redis_queues import RedisQueues
+from rmb_peer.queues.database.redis_queues import RedisQueues
+from rmb_peer.queues.lists.dequeue import entry_order
+from tests.support.queue_parts import new_queues
 from tests.support.services import emptied, put_back, snapshot
 from tests.support.waiting import PATIENCE_S, until
 
@@ -36,7 +37,7 @@ async def start(redis, store_of_worker):
     async def start():
         for earlier in started:
             await earlier.close()
-        started[:] = [RedisQueues(await connect(store_of_worker), random_bytes=os.urandom)]
+        started[:] = [new_queues(await connect(store_of_worker), random_bytes=os.urandom)]
         return started[0]
 
     yield start
@@ -109,7 +110,7 @@ async def test_keys_that_are_written_once_return(redis, start, flushed, caplog):
 async def test_the_first_take_after_a_flush_restores_the_uid_key(redis, store_of_worker, kind, path):
     """Else a gateway that is killed before its next heartbeat gives the item another uid."""
     await redis.set(keys.UID_KEY, key := os.urandom(32))
-    queues = kind(await connect(store_of_worker), random_bytes=os.urandom)
+    queues = new_queues(await connect(store_of_worker), kind, random_bytes=os.urandom)
     async with AsyncExitStack() as stack:
         stack.push_async_callback(queues.close)
         await queues.uid_key()

@@ -14,10 +14,11 @@ import pytest
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, Delivery, DeliveryResult
 from rmb_peer.queues.database.connection import connect
+from rmb_peer.queues.database.redis_queues import RedisQueues
 from rmb_peer.queues.leasing.janitor import Janitor
 from rmb_peer.queues.lists import service_lists
 from rmb_peer.queues.lists.quotas import ENTRY_BYTES, WaitingLimits
-from rmb_peer.queues.redis_queues import RedisQueues
+from tests.support.queue_parts import new_queues
 from tests.support.requests import entry
 from tests.support.services import valkey
 from tests.support.waiting import until
@@ -46,7 +47,7 @@ async def setup(folder: Path, limits: WaitingLimits = WaitingLimits()) -> AsyncI
 
 
 async def queues_of(url: str, limits: WaitingLimits) -> RedisQueues:
-    return RedisQueues(await connect(url), random_bytes=os.urandom, waiting_limits=limits)
+    return new_queues(await connect(url), random_bytes=os.urandom, waiting_limits=limits)
 
 
 async def test_a_list_outlives_its_requests(tmp_path: Path) -> None:

@@ -20,9 +20,9 @@ from rmb_peer.queues.leasing.janitor import Janitor
 from rmb_peer.queues.leasing.lease_upkeep import await_workers, publish_script
 from rmb_peer.queues.leasing.leases import LeaseList
 from rmb_peer.queues.records.journal import Journal
-from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.sdk.leasing import LeaseHeartbeat, Slot
 from rmb_peer.store.heartbeats import FILE_END, RESTORED_S, Renewal
+from tests.support.queue_parts import new_queues
 from tests.support.services import put_back, snapshot, valkey
 from tests.support.waiting import until
 
@@ -76,7 +76,7 @@ async def disk(tmp_path):
 @pytest.fixture(params=["gateway", "relay"])
 async def alarms(request, disk):
     """A function that sends a heartbeat, and returns whether it has raised an alarm."""
-    queues = RedisQueues(await connect(disk.server.url), random_bytes=os.urandom)
+    queues = new_queues(await connect(disk.server.url), random_bytes=os.urandom)
     members = Members(disk.redis, "one", life_s=LONG_S)
 
     async def of_gateway():
@@ -126,7 +126,7 @@ async def test_a_restored_copy_of_an_idle_redis_raises_an_alarm(disk, alarms):
 
 
 async def test_a_new_state_of_the_gateway_is_saved(disk):
-    queues = RedisQueues(await connect(disk.server.url), random_bytes=os.urandom)
+    queues = new_queues(await connect(disk.server.url), random_bytes=os.urandom)
     collector = SiteStore(disk.server.url, queues, ANY, None).collector(Journal())
     await collector.publish()
     assert await disk.stays_idle(collector.publish)

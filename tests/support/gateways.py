@@ -32,9 +32,9 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import JournalLimits, TakenItem
 from rmb_peer.queues.database.instance_guard import InstanceGuard
+from rmb_peer.queues.database.redis_queues import RedisQueues
 from rmb_peer.queues.lists.quotas import WaitingLimits
 from rmb_peer.queues.records.journal import Journal
-from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.memory import MemoryRegistry
@@ -43,6 +43,7 @@ from rmb_peer.runtime.configuration.reloads import Reloads
 from rmb_peer.store.library import open_redis
 from rmb_peer.transport.relay_pool import RelayPool
 from tests.support.databases import Database, new_database
+from tests.support.queue_parts import new_queues
 from tests.support.waiting import PATIENCE_S, until
 
 
@@ -172,7 +173,7 @@ def _json(fields: dict[str, Any], changes: dict[str, Any]) -> bytes:
 async def _site_store(config: GatewayConfig) -> AsyncIterator[SiteStore]:
     """Like `open_store`, but without the search for other gateways: a test may run two on one database."""
     redis = open_redis(config.redis)
-    queues = RedisQueues(redis, random_bytes=os.urandom, waiting_limits=WaitingLimits(config.waiting_bytes_max))
+    queues = new_queues(redis, random_bytes=os.urandom, waiting_limits=WaitingLimits(config.waiting_bytes_max))
     try:
         yield SiteStore(config.redis, queues, InstanceGuard(redis, "node"), None)
     finally:

@@ -18,7 +18,8 @@ from rmb_peer.queues.base import (
     RequestEnding,
     TakenItem,
 )
-from rmb_peer.queues.lists.quotas import SenderQuotas, WaitingLimits
+from rmb_peer.queues.lists.quotas import WaitingLimits
+from tests.support.queue_parts import new_quotas
 
 
 class MemoryQueues(LocalQueues):
@@ -46,7 +47,7 @@ class MemoryQueues(LocalQueues):
         self._uid_key = random_bytes(32)
         self.gone: set[str] = set()
         self.commands: set[str] = set()
-        self.waiting = SenderQuotas(WaitingLimits())
+        self.waiting = new_quotas(WaitingLimits())
         self.live = b""
         self.journal: list[bytes] = []
         self._waiting: dict[str, tuple[PendingRequest, float]] = {}

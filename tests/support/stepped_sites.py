@@ -47,10 +47,10 @@ from rmb_peer.queues.lists.quotas import WaitingLimits
 from rmb_peer.queues.lists.service_lists import ServiceLists
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.store.address import StoreAddress
-from rmb_peer.store.capacity import Capacity
 from rmb_peer.store.client import StoreClient
 from tests.durable.test_local_programs import Names, OfflineRegistry
 from tests.support.durable_parts import NO, new_cancel_command, resolves
+from tests.support.queue_parts import new_capacity
 from tests.support.services import emptied
 
 SHOP, HUB = 1, 2
@@ -85,7 +85,8 @@ class Site:
         endpoint.gate.guests.sharing = lambda twin: ()
         endpoint.pool.confirms_clock = lambda: True
         queues = SimpleNamespace(
-            store=self.store, call=call, capacity=Capacity(call), dead_letters=self.trimmer, service_lists=self.lists,
+            store=self.store, call=call, capacity=new_capacity(call), dead_letters=self.trimmer,
+            service_lists=self.lists,
             rollbacks=SimpleNamespace(listeners=[]), backlog_filled_redis=bool, until_room=resolves(),
         )  # fmt: skip
         config = SimpleNamespace(

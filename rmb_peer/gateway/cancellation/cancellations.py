@@ -50,9 +50,9 @@ from rmb_peer.queues.codec.destinations import addressed
 from rmb_peer.queues.codec.messages import MalformedMessage, local_error
 from rmb_peer.queues.codec.program_side import JSON_SCHEMA, Answer, read_answer, request_json
 from rmb_peer.queues.database.retrying_store import RetryingStore
-from rmb_peer.queues.dequeue import entry_order
 from rmb_peer.queues.lists.cancel_input import remove_unsent
 from rmb_peer.queues.lists.cancel_search import pause_after
+from rmb_peer.queues.lists.dequeue import entry_order
 from rmb_peer.queues.lists.input_list import InputList
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.concurrency.tasks import TaskGroup

@@ -113,14 +113,16 @@ class Standby:
             async with AsyncExitStack() as stack:
                 fence = await stack.enter_async_context(self._term(stop, on_lost))
                 try:
-                    store = await stack.enter_async_context(open_store(config, stop, fence, check_owner=check_owner))
+                    opening = open_store(
+                        config, stop, fence, check_owner=check_owner, needs_format_1=self._expects_older
+                    )
+                    store = await stack.enter_async_context(opening)
                 except (RedisUnavailable, AnotherGateway) as error:
                     event(_LOG, logging.WARNING, "cannot take over; going back to standby", reason=str(error))
                 else:
                     if self.lease.rolled_back:
                         store.queues.rollbacks.suspect()
                     store.queues.rollbacks.listeners.append(self._rollback_reported)
-                    store.queues.needs_format_1 = self._expects_older
                     yield store
                     return
             await unless_stopped(asyncio.sleep(2 * POLL_S), stop)  # long enough for another standby to try

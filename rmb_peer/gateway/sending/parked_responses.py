@@ -3,7 +3,7 @@
 from heapq import heappop, heappush
 
 from rmb_peer.gateway.sending.outgoing import Outgoing
-from rmb_peer.queues.dequeue import entry_order
+from rmb_peer.queues.lists.dequeue import entry_order
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.transport.deferred import BATCH_ENTRY_BYTES
 

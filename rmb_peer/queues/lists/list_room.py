@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from rmb_peer.queues import keys
 from rmb_peer.store import exceptions
-from rmb_peer.store.capacity import Capacity
+from rmb_peer.store.capacity import Capacity, unknown_disk
 from rmb_peer.store.full import RESERVE_BYTES, Call, read_memory
 
 USABLE_FRACTION = 0.9
@@ -32,7 +32,7 @@ class ListRoom:
     """Measures the room that Redis has left for lists."""
 
     def __init__(self, call: Call, capacity: Capacity | None = None) -> None:
-        self._capacity = capacity or Capacity(call)
+        self._capacity = capacity or Capacity(call, unknown_disk)
         self._call = call
         self._memory = 0, 0
         self._read_at_s = -math.inf

@@ -14,10 +14,10 @@ from rmb_peer.protocol.pb.sealed_pb2 import FormatPin
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.keys import FORMAT_PINS, PREKEYS
-from rmb_peer.queues.redis_queues import RedisQueues
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.gateways import new_identity
 from tests.support.hosted_registry import prekey
+from tests.support.queue_parts import new_queues
 from tests.support.services import emptied
 from tests.support.waiting import PATIENCE_S, until
 
@@ -30,7 +30,7 @@ async def call(store_of_worker, monkeypatch):
     for name in ("_RETRY_S", "LOOK_S", "WRITE_AGAIN_S"):
         monkeypatch.setattr(prekey_store, name, 0.01)
     async with emptied(store_of_worker):
-        queues = RedisQueues(await connect(store_of_worker), random_bytes=bytes)
+        queues = new_queues(await connect(store_of_worker), random_bytes=bytes)
         yield queues.call
         await queues.close()
 

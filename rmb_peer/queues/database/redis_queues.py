@@ -36,7 +36,7 @@ from rmb_peer.queues.database.rollbacks import Rollbacks
 from rmb_peer.queues.dead.dead_letters import DeadLetterLimits, DeadLetterTrimmer
 from rmb_peer.queues.deliver_script import DELIVER, DELIVER_DESPITE_FULL, REJECTIONS, deliver_arguments
 from rmb_peer.queues.deliver_script import MARKS_SPARE_S as MARKS_SPARE_S
-from rmb_peer.queues.dequeue import Dequeuer
+from rmb_peer.queues.lists.dequeue import Dequeuer
 from rmb_peer.queues.lists.quotas import WaitingLimits
 from rmb_peer.queues.lists.service_lists import ServiceLists
 from rmb_peer.queues.records import backlog
@@ -45,7 +45,7 @@ from rmb_peer.queues.scripts import with_constants
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.batches import in_batches
-from rmb_peer.store.capacity import Capacity
+from rmb_peer.store.capacity import Capacity, DiskRoom
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES
 from rmb_peer.store.facts import NOTHING_STATED, StatedMemory
@@ -93,6 +93,8 @@ class RedisQueues(LocalQueues):
         redis: Redis,
         *,
         random_bytes: Callable[[int], bytes],
+        disk: Callable[[], DiskRoom | None],
+        needs_format_1: Callable[[], bool],
         dead_letter_limits: DeadLetterLimits = DeadLetterLimits(),  # noqa: B008  # immutable
         waiting_limits: WaitingLimits = WaitingLimits(),  # noqa: B008  # immutable
         stated_memory: StatedMemory = NOTHING_STATED,
@@ -102,6 +104,8 @@ class RedisQueues(LocalQueues):
         Args:
             redis: a client without response decoding; closed by `close`.
             random_bytes: generates the secret from which request ids (uids) are derived, and names of temporary keys.
+            disk: see `Capacity`.
+            needs_format_1: see the class.
             dead_letter_limits: the retention of dead letters.
             waiting_limits: the limits on requests queued for services.
             stated_memory: replaces a memory limit that Redis hides.
@@ -113,11 +117,17 @@ class RedisQueues(LocalQueues):
         self._retrying = RetryingStore(self._store)
         self._large_values = LargeValues(address, answer_s_max=ANSWER_S_MAX, random_bytes=random_bytes)
         self._answered = AnsweredRecords(self._retrying)
-        self.needs_format_1: Callable[[], bool] = lambda: False
-        self._taker = Dequeuer(address, self._store, self._large_values, self._bury_entry, answer_s_max=ANSWER_S_MAX)
+        self.needs_format_1 = needs_format_1
         self.rollbacks = Rollbacks(self._retrying)
-        self._taker.on_rollback = self.rollbacks.suspect
-        self.capacity = Capacity(call_of(self._store), stated_memory)
+        self._taker = Dequeuer(
+            address,
+            self._store,
+            self._large_values,
+            self._bury_entry,
+            answer_s_max=ANSWER_S_MAX,
+            on_rollback=self.rollbacks.suspect,
+        )
+        self.capacity = Capacity(call_of(self._store), disk, stated_memory)
         self.dead_letters = DeadLetterTrimmer(self._store, dead_letter_limits, capacity=self.capacity)
         self.service_lists = ServiceLists(self._store, waiting_limits, capacity=self.capacity)
         self._journal_bytes = 0

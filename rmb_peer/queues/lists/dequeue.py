@@ -134,6 +134,7 @@ class Dequeuer:
         bury: Callable[[str, DeadLetter], Awaitable[None]],
         *,
         answer_s_max: float,
+        on_rollback: Callable[[], None],
     ) -> None:
         """Create the consumer without connecting.
 
@@ -143,6 +144,7 @@ class Dequeuer:
             large_values: reads large items.
             bury: replaces the outbox entry with the given id by a dead letter.
             answer_s_max: timeout for a Redis reply.
+            on_rollback: see the class.
         """
         self._store = store
         self._large_values = large_values
@@ -157,7 +159,7 @@ class Dequeuer:
         self._must_poll = False
         self.large: set[str] = set()
         self.in_flight: set[str] = set()
-        self.on_rollback: Callable[[], None] = lambda: None
+        self.on_rollback = on_rollback
         self._highest = (0, 0)  # the highest outbox id seen
         self._found: list[TakenItem] = []  # in the outbox but not yet returned; large ones lack their content
         self._last_entry = b"0-0"  # the outbox has been read up to this id

@@ -1,0 +1,32 @@
+"""The released constructors of the parts of a gateway's queues, with their defaults."""
+
+import math
+from typing import Any
+
+from rmb_peer.former.durable_parts import ignore, never
+from rmb_peer.queues.database import redis_queues
+from rmb_peer.queues.lists import dequeue, quotas
+from rmb_peer.store.capacity import unknown_disk
+
+
+class RedisQueues(redis_queues.RedisQueues):
+    """The released constructor."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        defaults: dict[str, Any] = {"disk": unknown_disk, "needs_format_1": never}
+        super().__init__(*arguments, **defaults | options)
+
+
+class Dequeuer(dequeue.Dequeuer):
+    """The released constructor."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        defaults: dict[str, Any] = {"on_rollback": ignore}
+        super().__init__(*arguments, **defaults | options)
+
+
+class SenderQuotas(quotas.SenderQuotas):
+    """The released constructor."""
+
+    def __init__(self, limits: quotas.WaitingLimits) -> None:
+        super().__init__(limits, lambda: math.inf)
