@@ -5,7 +5,7 @@ A site that may have a message is told before the message ends here, so a crash 
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from rmb_peer.durable import keys
@@ -110,11 +110,7 @@ class Canceller:
             async with TaskGroup() as tasks:
                 for key, its_jobs in by_key.items():
                     tasks.create_task(self._run_in_order(its_jobs, aliases, candidates[key]))
-        await self._letters.refresh()  # the search above can outlast a message
-        async with TaskGroup() as tasks:
-            for by_key in by_site.values():
-                for its_jobs in by_key.values():
-                    tasks.create_task(self._cancel_ended([job for job in its_jobs if not job.entry.accepted]))
+        await self._cancel_ended([job for job in jobs if not job.entry.accepted])
         results = defaultdict(list)
         for job in jobs:
             results[job.at].append(job.result)
@@ -164,31 +160,49 @@ class Canceller:
             job.result = await self._cancel(job.site, one.record, job.entry.confirm if one is earlier[0] else None)
             job.has_result = True
 
-    async def _cancel_ended(self, jobs: Sequence[_Job]) -> None:
-        """Cancel the messages of a key that have already ended. A job without a result takes it from them.
+    async def _cancel_ended(self, jobs: Iterable[_Job]) -> None:
+        """Cancel the messages that have ended, also during the search. The jobs of one key keep their order."""
+        await self._letters.refresh()
+        same_key: defaultdict[tuple[int | str, bytes], list[_Job]] = defaultdict(list)
+        for job in jobs:
+            same_key[job.site, job.key].append(job)
 
-        Only a cancellation in order also reads the stored outcome. To a plain one, `finished` means a deleted letter.
-        """
-        async with self._slots:
-            for job in jobs:
-                for letter in await self._letters_of(job):
-                    await self._cancel_letter(job, letter)
-                wants_result = job.entry.is_exact and job.entry.confirm and job.result.outcome == "unknown"
-                if wants_result and (uid := await uid_that_ran(self._queue.call, job.site, job.key)):
-                    job.result = CancelResult(uid, job.site, "finished", HAS_RUN)
+        async def in_turn(its_jobs: Sequence[_Job]) -> None:
+            async with self._slots:
+                for job in its_jobs:
+                    await self._delete_letters(job)
+                    await self._look_for_outcome(job)
 
-    async def _cancel_letter(self, job: _Job, letter: KeyedLetter) -> None:
-        """Delete a dead letter. The message of an `unconfirmed` one may still wait at its site, which is told first."""
+        async with TaskGroup() as tasks:
+            for its_jobs in same_key.values():
+                tasks.create_task(in_turn(its_jobs))
+
+    async def _delete_letters(self, job: _Job) -> None:
+        """Delete a key's dead letters. One whose work may be done decides the result of a job that has none yet."""
+        for letter in await self._letters_of(job):
+            result = await self._withdraw(letter, job)
+            is_deleted = await self._letters.delete(letter, CANCELLED_TEXT)
+            if is_deleted and not job.has_result:
+                job.result = result
+                job.has_result = result.outcome != "removed"
+
+    async def _withdraw(self, letter: KeyedLetter, job: _Job) -> CancelResult:
+        """Return the result for a letter. If its message may still wait at its site, first cancel it there."""
         ending = ending_named(letter.ending)
-        was_in_time = ending.value.work == "not run"
-        result = CancelResult(letter.uid, job.site, "removed" if was_in_time else "finished", _LETTER)
-        if ending is Ending.UNCONFIRMED and await self._letters.exists(letter):
-            confirm = None if job.has_result else job.entry.confirm
-            await self._tell(CancelRequest(letter.uid, letter.command), job.site, KEEP_S_MAX, confirm)
-            result = CancelResult(letter.uid, job.site, "sent")
-        if await self._letters.delete(letter, CANCELLED_TEXT) and not job.has_result:
-            job.result = result
-            job.has_result = not was_in_time
+        if ending is not Ending.UNCONFIRMED or not await self._letters.exists(letter):
+            return CancelResult(
+                letter.uid, job.site, "removed" if ending.value.work == "not run" else "finished", _LETTER
+            )
+        request = CancelRequest(letter.uid, letter.command)
+        await self._tell(request, job.site, KEEP_S_MAX, None if job.has_result else job.entry.confirm)
+        return CancelResult(letter.uid, job.site, "sent")
+
+    async def _look_for_outcome(self, job: _Job) -> None:
+        """Tell a cancellation in order that its key has run. To a plain one, `finished` means a deleted letter."""
+        if not (job.entry.is_exact and job.entry.confirm) or job.result.outcome != "unknown":
+            return
+        if uid := await uid_that_ran(self._queue.call, job.site, job.key):
+            job.result = CancelResult(uid, job.site, "finished", HAS_RUN)
 
     async def _letters_of(self, job: _Job) -> list[KeyedLetter]:
         """Return the dead letters that had the job's key when it was made."""
