@@ -126,18 +126,20 @@ def main(argv: list[str]) -> int:
     from rmb_peer.runtime.configuration.reloads import ReloadResult
     from rmb_peer.runtime.processes.server import run_until_signalled
 
+    def read_settings() -> "GatewayConfig":
+        return with_tables(config_of(layers_of(flags)), flags["config"])
+
     def make() -> Gateway:
-        gateway = Gateway(config, identity)
+        gateway = Gateway(config, identity, read_settings=read_settings)
         gateway.selection = Selection("rmb-peer", flags["config"], flags.get("redis"))
         gateway.relay_file = flags["config"] and relay_file(flags["config"])
         gateway.own_file = flags["config"] and own_file(flags["config"])
         gateway.pin_file = flags["config"] and pin_file(flags["config"])
         gateway.reloads.on_changes(("debug", "log_format"), lambda new: setup_logging(new.debug, new.log_format))
-        gateway.tunnels.read = lambda: with_tables(config_of(layers_of(flags)), flags["config"])
         return gateway
 
     def reload(gateway: Gateway) -> ReloadResult:
-        if result := gateway.reloads.reload(gateway.tunnels.read):
+        if result := gateway.reloads.reload(read_settings):
             gateway.tunnels.reloaded()
         return result or gateway.reloads.rejection()
 

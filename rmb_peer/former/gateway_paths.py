@@ -1,6 +1,7 @@
 """The released constructors of the parts that carry a gateway's messages, with their defaults."""
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -13,17 +14,22 @@ from rmb_peer.gateway.cancellation.cancel_marks import CancelMarks
 from rmb_peer.gateway.cancellation.cancelled import Cancelled
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.features import durable_setup
+from rmb_peer.gateway.monitoring import status
+from rmb_peer.gateway.monitoring.command_calls import CommandCalls
 from rmb_peer.gateway.receiving import inbound
 from rmb_peer.gateway.receiving.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gateway.receiving.incoming_openings import IncomingOpenings
-from rmb_peer.gateway.sending import outbound
+from rmb_peer.gateway.sending import name_routing, outbound
 from rmb_peer.gateway.sending.outbox_writer import OutboxWriter
 from rmb_peer.gateway.sending.pending import PendingRequests
+from rmb_peer.protocol.groups import Groups
 from rmb_peer.queues.base import LocalQueues
 from rmb_peer.queues.dead.dead_letters import DeadLetterLimits
 from rmb_peer.queues.lists.cancel_search import CancelSearch
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.base import Registry
+from rmb_peer.registry.group_members import GroupMembers
+from rmb_peer.registry.live_groups import groups_without_pins
 from rmb_peer.registry.site_names import SiteNames
 
 
@@ -102,7 +108,7 @@ class Inbound(inbound.Inbound):
         defaults: dict[str, Any] = {
             "name_of": ignore if names is None else names.peek_name,
             "streams": None,
-            "openings": IncomingOpenings(endpoint, journal),
+            "openings": IncomingOpenings(endpoint, journal, CommandCalls(time.time, never)),
             "is_cancelled": never,
             "takes_frame": never,
             "on_queued": ignore,
@@ -127,5 +133,26 @@ class Outbound(outbound.Outbound):
         tasks: asyncio.TaskGroup | None = None,
         **options: Any,
     ) -> None:
-        options = {"streams": None, "durable": None, "groups": None, "on_response": ignore} | options
+        groups = None if names is None else _without_groups(names)
+        options = {"streams": None, "durable": None, "groups": groups, "on_response": ignore} | options
         super().__init__(endpoint, queues, remembered, writer, uid_key, journal, names, tasks, **options)
+
+
+class StatusCollector(status.StatusCollector):
+    """The released constructor."""
+
+    def __init__(self, **options: Any) -> None:
+        absent: dict[str, Any] = dict.fromkeys(("store_clock", "call", "app_problems"))
+        super().__init__(**absent | {"rollbacks": int, "doubtful_leases": dict, "save_next": ignore} | options)
+
+
+class NameRouting(name_routing.NameRouting):
+    """The released constructor."""
+
+    def __init__(self, names: SiteNames, *arguments: Any, **options: Any) -> None:
+        defaults: dict[str, Any] = {"groups": _without_groups(names)}
+        super().__init__(names, *arguments, **defaults | options)
+
+
+def _without_groups(names: SiteNames) -> GroupMembers:
+    return GroupMembers(Groups, groups_without_pins(), names)

@@ -44,11 +44,17 @@ class LiveGroups:
         is_trusted: returns whether a full name may stand for a guest, as far as the pins are concerned.
     """
 
-    def __init__(self) -> None:
+    def __init__(
+        self,
+        *,
+        on_name: Callable[[str], None],
+        on_directory: Callable[[], None],
+        is_trusted: Callable[[str, int], bool],
+    ) -> None:
         self.on_change: Callable[[AbstractSet[int]], None] = lambda twins: None
-        self.on_name: Callable[[str], None] = lambda name: None
-        self.on_directory: Callable[[], None] = lambda: None
-        self.is_trusted: Callable[[str, int], bool] = lambda name, twin: True
+        self.on_name = on_name
+        self.on_directory = on_directory
+        self.is_trusted = is_trusted
         self._is_accepted: Callable[[str, int], bool] = lambda name, twin: True
         self._view: NetworkView | None = None
         self._used: frozenset[str] = frozenset()
@@ -263,3 +269,8 @@ class LiveGroups:
     def _has_member(self, name: str) -> bool:
         view = self._view
         return view is not None and any(twin not in view.directory.removed for twin in self._members(name) or ())
+
+
+def groups_without_pins(on_name: Callable[[str], None] = lambda _: None) -> LiveGroups:
+    """Return the groups of a program that caches no access decisions, and pins names only through `accept_by`."""
+    return LiveGroups(on_name=on_name, on_directory=lambda: None, is_trusted=lambda _name, _twin: True)

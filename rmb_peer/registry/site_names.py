@@ -47,9 +47,9 @@ class SiteNames:
 
     Attributes:
         changes: the names that have got another holder.
-        on_change: called when the result of `table` has changed.
-        on_guest: called when a full name may have begun to stand for another twin.
-        on_holder: called when `peek_id` or `holders` may have a new result.
+        table_changed: set when the result of `table` has changed.
+        guest_listeners: called when a full name may have begun to stand for another twin.
+        holder_listeners: called when `peek_id` or `holders` may have a new result.
     """
 
     def __init__(
@@ -70,9 +70,9 @@ class SiteNames:
         """
         self._excluded = excluded
         self._recheck_s = METERED_RECHECK_S if metered else RECHECK_S
-        self.on_change: Callable[[], None] = lambda: None
-        self.on_guest: Callable[[], None] = lambda: None
-        self.on_holder: Callable[[], None] = lambda: None
+        self.table_changed = asyncio.Event()
+        self.guest_listeners: set[Callable[[], None]] = set()
+        self.holder_listeners: set[Callable[[], None]] = set()
         self._registry = registry
         self._view = view = network_of(registry)
         self._guests: Collection[int] = () if view is None else view.guests.known
@@ -323,7 +323,7 @@ class SiteNames:
             self._name_changed(name)
             if self._ids.get(name) != twin_id:
                 self._unresolve(name)
-                self.on_guest()
+                _tell(self.guest_listeners)
         if twin_id in self._labels.by_twin:
             self._label_guest(twin_id)
 
@@ -363,7 +363,7 @@ class SiteNames:
             self._unresolve(name)
             return
         self._ids[name] = twin_id
-        self.on_holder()
+        _tell(self.holder_listeners)
         if is_listed:
             self._label(twin_id, name)
         if was_disputed or before not in (None, twin_id):
@@ -449,11 +449,11 @@ class SiteNames:
             self._holders.pop(name, None)
         if stored.pin is not None and stored.is_confirmed:
             self._pinned[name] = stored.pin.twin_id
-        self.on_holder()
+        _tell(self.holder_listeners)
 
     def _unresolve(self, name: str) -> None:
         if self._ids.pop(name, None) is not None:
-            self.on_holder()
+            _tell(self.holder_listeners)
 
     def _label(self, twin_id: int, name: str) -> None:
         if twin_id in self._guests:
@@ -466,7 +466,7 @@ class SiteNames:
             self._last_labelled.put(name, twin_id)
 
     def _changed(self) -> None:
-        self.on_change()
+        self.table_changed.set()
 
 
 async def _try(lookup: Awaitable[T], wait_s: float = HURRY_S) -> tuple[bool, T | None]:
@@ -475,3 +475,8 @@ async def _try(lookup: Awaitable[T], wait_s: float = HURRY_S) -> tuple[bool, T |
         async with asyncio.timeout(wait_s):
             return True, await lookup
     return False, None
+
+
+def _tell(listeners: Collection[Callable[[], None]]) -> None:
+    for listener in tuple(listeners):
+        listener()

@@ -1,6 +1,7 @@
 """What one local program can tell its gateway about the services of another."""
 
 import json
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -9,8 +10,6 @@ from rmb_peer.connections.core import frames
 from rmb_peer.connections.core.frames import NO_END, Kind
 from rmb_peer.gateway.configuration import tunnels
 from rmb_peer.gateway.configuration.config import GatewayConfig
-from rmb_peer.gateway.configuration.live_rules import LiveRules
-from rmb_peer.gateway.monitoring.command_calls import CommandCalls
 from rmb_peer.gateway.receiving import incoming_openings
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.queues.leasing.leases import LeaseList
@@ -18,13 +17,14 @@ from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.runtime.configuration.reloads import Reloads, reload_problems
 from rmb_peer.runtime.tunnel_reports import Report
 from tests.support.endpoints import running_endpoint
+from tests.support.gateway_parts import new_calls, new_rules
 from tests.support.scripted_relay import scripted_relay
 
 
 @pytest.fixture
 async def openings():
     async with scripted_relay() as relay, running_endpoint(MemoryRegistry(), relay.url) as endpoint:
-        yield incoming_openings.IncomingOpenings(endpoint, None)
+        yield incoming_openings.IncomingOpenings(endpoint, None, new_calls(time.time))
 
 
 def is_believed(openings, kind, secret):
@@ -45,7 +45,7 @@ async def test_applications_leave_room_for_the_services_of_the_gateways_login(op
 
 
 def test_applications_leave_room_for_the_reports_of_the_gateways_login():
-    side = LiveRules(Reloads(GatewayConfig()), lambda: None).tunnels
+    side = new_rules(Reloads(GatewayConfig()), lambda: None).tunnels
     side.is_trusted = lambda program: program == "own"
     programs = [*map(str, range(tunnels.PROCESSES_MAX + 1)), "own"]
     for program in programs:
@@ -59,7 +59,7 @@ def test_applications_leave_room_for_the_reports_of_the_gateways_login():
 @pytest.mark.parametrize(("code", "is_failing"), [(None, False), (400, True), (429, True), (501, True), (504, True)])
 async def test_failed_openings_are_reported_until_one_is_accepted(code, is_failing):
     now_s = 1000.0
-    calls = CommandCalls(lambda: now_s)
+    calls = new_calls(lambda: now_s)
     end = NO_END._replace(uid=frames.worker_id(b"own"), command="db")
     async with scripted_relay() as relay, running_endpoint(MemoryRegistry(), relay.url) as endpoint:
         openings = incoming_openings.IncomingOpenings(endpoint, SimpleNamespace(note=lambda *_, **__: None), calls)
@@ -83,7 +83,7 @@ async def test_failed_openings_are_reported_until_one_is_accepted(code, is_faili
 
 
 def test_a_rejected_reload_warns_of_the_next_start():
-    side = LiveRules(Reloads(GatewayConfig()), lambda: None).tunnels
+    side = new_rules(Reloads(GatewayConfig()), lambda: None).tunnels
     side.on_report("own", Report("own", "", "unknown key", {}).encode())
     advice = [side.status()["problems"][0]["advice"], reload_problems("unknown key")[0][1]]
     assert all("fails the start" in one for one in advice)

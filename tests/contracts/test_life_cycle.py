@@ -127,7 +127,7 @@ class Machine:
         if self.chance.random() < 0.7:
             await self.shop.fail_queue(403)
             await self.shop.local.outcomes.abandon(HUB, list(self.open), 403, "not shared")
-        await self.hub.durable.fail_withheld(SHOP, lambda _: True)
+        await self.hub.local.reports.fail_withheld(SHOP, lambda _: True)
 
     async def restart(self):
         self.pick([self.shop, self.hub]).restart()

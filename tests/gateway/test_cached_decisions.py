@@ -10,7 +10,6 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.gateway.access_control.access import Access
-from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.protocol.envelope import Envelope
@@ -25,6 +24,7 @@ from rmb_peer.runtime.tunnel_reports import Outline
 from tests.gateway.test_network_groups import OWN, config
 from tests.gateway.test_partner_rules import DEPOT, SHOP, WAREHOUSE, Site
 from tests.support.endpoints import lone_gate
+from tests.support.gateway_parts import new_rules
 from tests.support.guests import guest
 
 
@@ -86,7 +86,7 @@ async def test_a_name_that_moves_or_ends(setting):
             return holder and Twin(holder, bytes(32), frozenset(), None)
 
     names, gate = SiteNames(Registry(), {}), lone_gate(NOBODY)  # as a gateway starts
-    LiveRules(Reloads(config(**{setting: ["porto:*"]}), "gateway"), lambda: names).enforce_at(gate, OWN)
+    new_rules(Reloads(config(**{setting: ["porto:*"]}), "gateway"), lambda: names).enforce_at(gate, OWN)
     for holder in 7, 8:
         assert await names.resolve("porto") == holder
         assert [decisions(gate, twin) for twin in (7, 8)] == [

@@ -7,10 +7,11 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from rmb_peer.gateway.message_path import _count_denied
-from rmb_peer.gateway.monitoring.command_calls import COMMANDS_MAX, NOT_TAKEN, OTHER, CommandCalls, failure_of
+from rmb_peer.gateway.monitoring.command_calls import COMMANDS_MAX, NOT_TAKEN, OTHER, failure_of
 from rmb_peer.monitoring.failure_run import REPORTED_S, SPAN_S_MIN
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.runtime.problems import is_healthy
+from tests.support.gateway_parts import new_calls
 
 _MARKS = map(str, count())
 
@@ -18,7 +19,7 @@ _MARKS = map(str, count())
 class Site:
     def __init__(self):
         self.now_s = 1000.0
-        self.calls = CommandCalls(lambda: self.now_s)
+        self.calls = new_calls(lambda: self.now_s)
 
     def begin(self, command="stock", life_s=20):
         self.now_s += 1
@@ -77,7 +78,7 @@ def test_a_burst_of_failures_is_reported_only_if_it_continues_even_after_a_resta
     site.wait(SPAN_S_MIN)
     assert site.failing() == []
     dumped = site.calls.dump()
-    site.calls = CommandCalls(lambda: site.now_s)
+    site.calls = new_calls(lambda: site.now_s)
     site.calls.restore(dumped)
     assert site.failing() == []
     site.respond(500, pause_s=0)

@@ -16,7 +16,6 @@ from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.policy import ALL_OWN_SITES
 from rmb_peer.gateway.access_control.exposure import UNSTATED, exposure, restricting_rule
-from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
@@ -26,6 +25,7 @@ from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.configuration.reloads import Reloads
 from tests.gateway.test_network_groups import OWN, REGISTRY, config
 from tests.gateway.test_partner_rules import GUESTS
+from tests.support.gateway_parts import new_rules
 from tests.support.guests import PartnerView
 
 TWINS, COMMANDS = (7, 8, 9, 21, 22, 31), ("status", "stock.set", "payroll", "rmb.commands")
@@ -50,7 +50,7 @@ class Gateway:
             guests=Guests(self.view, OWN),
         )
         self.view.listeners.clear()
-        self.rules = LiveRules(self.reloads, lambda: names)
+        self.rules = new_rules(self.reloads, lambda: names)
         self.rules.groups.attach(self.view)
         self.rules.recall(self.stored)
         self.rules.enforce_at(self.gate, OWN)

@@ -16,7 +16,7 @@ from rmb_peer.endpoint.outsiders import BURST, Outsiders
 from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.gateway.configuration import live_rules
 from rmb_peer.gateway.configuration.config import config_of
-from rmb_peer.gateway.configuration.live_rules import PEERS_PER_GROUP, LiveRules
+from rmb_peer.gateway.configuration.live_rules import PEERS_PER_GROUP
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.protocol.directory.facts import Membership, Removal
 from rmb_peer.protocol.errors import BadRequest
@@ -27,6 +27,7 @@ from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.configuration.reloads import Reloads
 from tests.support.directory import NETWORK, entry, key_of
+from tests.support.gateway_parts import new_rules
 
 REGISTRY = f"network:{NETWORK.account.hex()}"
 OWN = 1
@@ -54,7 +55,7 @@ class Site(Feed):
             exclusions=Exclusions(),
             guests=Guests(),
         )
-        self.rules = LiveRules(self.reloads, lambda: names)
+        self.rules = new_rules(self.reloads, lambda: names)
         self.rules.groups.attach(self.view)
         self.rules.enforce_at(self.gate, OWN)
 

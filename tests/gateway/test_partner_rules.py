@@ -12,7 +12,6 @@ from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import REJECTED_MAX, Guests
 from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.policy import NOBODY
-from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.exclusions import Exclusions
@@ -21,6 +20,7 @@ from rmb_peer.registry.name_pins import NamePin, StoredName
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.configuration.reloads import Reloads
 from tests.gateway.test_network_groups import OWN, REGISTRY, config
+from tests.support.gateway_parts import new_rules
 from tests.support.guests import ACME, INITECH, PartnerView, export, guest
 
 SHOP, WAREHOUSE, DEPOT, OTHER = TWINS = 7, 21, 22, 31
@@ -40,7 +40,7 @@ class Site:
             exclusions=Exclusions(),
             guests=Guests(self.view, OWN),
         )
-        self.rules = LiveRules(self.reloads, lambda: names)
+        self.rules = new_rules(self.reloads, lambda: names)
         self.rules.groups.attach(self.view)
         self.rules.enforce_at(self.gate, OWN)
         self.view.tell(*GUESTS, Membership(WAREHOUSE, "shops"), Membership(SHOP, "shops"))

@@ -78,7 +78,11 @@ def dialled(site):
 async def test_a_rewritten_record_is_reported_and_not_written_back(site):
     twin = site.write(OURS, OTHER)
     async with running(site) as config:
-        assert site.collector.access()["text"] == access_line(config) == "every twin on tfchain may call every command"
+        assert (
+            site.collector.live()["access"]["text"]
+            == access_line(config)
+            == "every twin on tfchain may call every command"
+        )
         assert (len(dialled(site)), causes(site)) == (2, "")
         site.write(OURS)
         await until(lambda: dialled(site), equals=set(config.relay))

@@ -11,12 +11,12 @@ from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.gateway.configuration import name_refresher
-from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.name_pins import NamePins
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.configuration.reloads import Reloads
 from tests.gateway.test_network_groups import OWN, config
+from tests.support.gateway_parts import new_rules
 from tests.support.guests import Directory, guest
 from tests.support.waiting import until
 
@@ -39,7 +39,7 @@ def registry(monkeypatch):
 async def gateway(registry, *, follow=False, **settings):
     names = SiteNames(registry, {}, follow=follow)
     await names.load()
-    rules = LiveRules(Reloads(config(**settings), "gateway"), lambda: names)
+    rules = new_rules(Reloads(config(**settings), "gateway"), lambda: names)
     rules.groups.attach(registry.view)
     outsiders = Outsiders(lambda block: None, lambda: 0.0)
     guests = Guests(registry.view, OWN)

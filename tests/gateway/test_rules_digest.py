@@ -3,12 +3,12 @@
 import pytest
 
 from rmb_peer.gateway.configuration.config import GatewayConfig
-from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.runtime.configuration.reloads import Reloads
+from tests.support.gateway_parts import new_rules
 
 
 def digest(**settings):
-    return LiveRules(Reloads(GatewayConfig(**settings)), lambda: None).digest()
+    return new_rules(Reloads(GatewayConfig(**settings)), lambda: None).digest()
 
 
 @pytest.mark.parametrize(

@@ -6,10 +6,10 @@ from typing import Any, cast
 import orjson
 
 from rmb_peer.gateway.monitoring import status
-from rmb_peer.gateway.monitoring.status import StatusCollector
 from rmb_peer.queues.base import JournalLimits, LocalQueues
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
+from tests.support.gateway_parts import new_collector
 from tests.support.waiting import PATIENCE_S
 
 
@@ -35,7 +35,7 @@ async def test_a_link_that_changes_is_published_at_once(monkeypatch: Any) -> Non
     """`rmb-peer status` is asked right after a start, for example by systemd."""
     monkeypatch.setattr(status, "PUBLISH_EVERY_S", 3600.0)
     store, changed = Store(), SingleWaiterEvent()
-    observation = StatusCollector(
+    observation = new_collector(
         queues=cast(LocalQueues, store),
         journal=Journal(JournalLimits(bytes_max=0, age_s_max=0)),
         why_refused=none,
@@ -61,7 +61,7 @@ async def test_a_wrong_clock_is_named_until_it_is_corrected(caplog: Any) -> None
     async def store_clock() -> float:
         return 1000.0
 
-    observation = StatusCollector(
+    observation = new_collector(
         queues=cast(LocalQueues, store),
         journal=Journal(),
         why_refused=none,

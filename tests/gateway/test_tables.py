@@ -12,7 +12,6 @@ from rmb_peer.gateway.access_control.access import Access
 from rmb_peer.gateway.access_control.exposure import exposure, restricting_rule
 from rmb_peer.gateway.configuration import tunnels
 from rmb_peer.gateway.configuration.config import GatewayConfig, config_of, read_config_file
-from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.live_sets import LiveSet
@@ -24,6 +23,7 @@ from rmb_peer.store.library import open_redis
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
 from tests.gateway.test_less_access import Gateway
+from tests.support.gateway_parts import new_rules
 from tests.support.waiting import until
 
 TABLE = '[[serve]]\ncommand = "pg"\ntcp = 5432\nallow = {}\n'
@@ -72,7 +72,7 @@ def test_an_unusable_word_is_reported_with_its_line(tmp_path, word):
 @pytest.mark.parametrize(("deny", "wanted"), [((), {7}), (("9:*",), {7, 8, 20, 21})])
 def test_a_report_loads_a_file_without_tables_only_if_it_has_lost_nothing_else(tmp_path, deny, wanted):
     (file := tmp_path / "gateway.toml").write_text(TABLE.format([7]))
-    rules = LiveRules(Reloads(with_tables(GatewayConfig(deny=("9:*",)), file)), lambda: None)
+    rules = new_rules(Reloads(with_tables(GatewayConfig(deny=("9:*",)), file)), lambda: None)
     rules.tunnels.read = lambda: GatewayConfig(deny=deny)
     rules.tunnels.on_report("any", Report("1", "", "", {}).encode())
     rules.tunnels._follow()
@@ -86,7 +86,7 @@ async def test_a_report_loads_only_the_same_tables_and_lasts_as_long_as_its_conn
         monkeypatch.setattr(tunnels, name, value)
     (file := tmp_path / "gateway.toml").write_text(TABLE.format([7]))
     config = with_tables(replace(GatewayConfig(), deny=("9:*",)), file)
-    rules, published = LiveRules(Reloads(config), lambda: None), asyncio.Queue()
+    rules, published = new_rules(Reloads(config), lambda: None), asyncio.Queue()
     side = rules.tunnels
     side.read = lambda: with_tables(config, file)
     task = asyncio.create_task(side.run(open_redis(redis_url), lambda: published.put_nowait(side.status())))
@@ -117,7 +117,7 @@ def rules_of(file):
         return with_tables(config_of([("file", read_config_file(file))]), file)
 
     file.write_text(TABLE.format([7, "prto"]))
-    rules = LiveRules(Reloads(read()), lambda: None)
+    rules = new_rules(Reloads(read()), lambda: None)
     rules.tunnels.read = read
     return rules
 

@@ -8,7 +8,7 @@ from rmb_peer.gossip.core import messages as m
 from rmb_peer.gossip.core.publication import topic_id
 from rmb_peer.gossip.partner_topics import TopicBorder
 from rmb_peer.protocol.groups import Groups
-from rmb_peer.registry.live_groups import LiveGroups
+from rmb_peer.registry.live_groups import groups_without_pins
 from tests.support.guests import INITECH, PartnerView, export, guest
 
 ME, SHARED, PRIVATE, WAREHOUSE, OTHER = 1, 2, 3, 21, 31
@@ -16,7 +16,7 @@ NEWS = topic_id("news")
 
 
 def closed_by(*lists):
-    view, live = PartnerView(ME), LiveGroups()
+    view, live = PartnerView(ME), groups_without_pins()
     view.tell(export(SHARED), guest(WAREHOUSE, "warehouse"), guest(OTHER, "depot", INITECH))
     live.attach(view)
     closed = ClosedTopics((), topic_twins(lists, Groups(live=live.set_of), lambda name: None))

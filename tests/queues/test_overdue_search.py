@@ -11,7 +11,6 @@ from rmb_peer.apps.rights import acl_rules
 from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.gateway import site_store
 from rmb_peer.gateway.configuration.config import GatewayConfig
-from rmb_peer.gateway.configuration.tunnels import Tunnels
 from rmb_peer.gateway.receiving.waiting_requests import OVERRUN_S, WaitingRequests
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys
@@ -29,6 +28,8 @@ from rmb_peer.runtime.tunnel_reports import Outline, Report
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.library import open_redis
+from tests.support.durable_parts import NO
+from tests.support.gateway_parts import new_rules
 from tests.support.waiting import until
 
 LIST, LEASE = "msgbus.work", keys.lease_list("w", "1", "work")
@@ -50,7 +51,13 @@ async def site(store_of_worker):
 
 async def restart(site, keep_overdue=False):
     site.waiting = WaitingRequests(
-        site.store, site.lists, site.journal, wall_clock=lambda: site.now_s, keep_overdue=keep_overdue
+        site.store,
+        site.lists,
+        site.journal,
+        has_stopped=NO,
+        is_entry_down=NO,
+        wall_clock=lambda: site.now_s,
+        keep_overdue=keep_overdue,
     )
     site.search = site.waiting.search
     await site.waiting.load()
@@ -327,7 +334,7 @@ async def test_a_command_is_reported_while_its_requests_keep_expiring(site):
 
 @pytest.mark.parametrize("state", [None, "", "its port is in use"])
 async def test_a_stopped_tunnel_entry_is_the_only_problem_of_its_command(site, state):
-    tunnels = Tunnels(Reloads(GatewayConfig(tables=Outline(("serve work",)))), dict)
+    tunnels = new_rules(Reloads(GatewayConfig(tables=Outline(("serve work",)))), lambda: None).tunnels
     if state is not None:
         tunnels.on_report("program", Report("load", "", "", {"serve work": state}).encode())
     calls = site.waiting.calls

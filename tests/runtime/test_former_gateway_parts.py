@@ -19,7 +19,7 @@ CLASSES = """
     durable.reports:Reports durable.local_programs:LocalPrograms durable.receiver:Receiver durable.sender:Sender
     durable.engine:Durable gateway.cancel_command:CancelCommand gateway.durable_setup:DurableMessages
     gateway.inbound:Inbound gateway.outbound:Outbound queues.redis_queues:RedisQueues queues.dequeue:Dequeuer
-    queues.quotas:SenderQuotas
+    queues.quotas:SenderQuotas gateway.name_routing:NameRouting gateway.status:StatusCollector
 """.split()  # noqa: SIM905
 
 

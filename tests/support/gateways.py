@@ -16,7 +16,6 @@ from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.endpoint.workers.pool import Workers
 from rmb_peer.gateway.access_control.known_commands import KnownCommands
 from rmb_peer.gateway.configuration.config import GatewayConfig
-from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.gateway.configuration.name_refresher import site_names
 from rmb_peer.gateway.features.feature import launch_features
 from rmb_peer.gateway.identity.local_twin import local_twin
@@ -43,6 +42,7 @@ from rmb_peer.runtime.configuration.reloads import Reloads
 from rmb_peer.store.library import open_redis
 from rmb_peer.transport.relay_pool import RelayPool
 from tests.support.databases import Database, new_database
+from tests.support.gateway_parts import new_rules
 from tests.support.queue_parts import new_queues
 from tests.support.waiting import PATIENCE_S, until
 
@@ -199,7 +199,7 @@ async def running_node(
     twin = await registry.put(identity.signer, frozenset(relay_names), identity.public_key)
     cache = CachedRegistry(registry, absent_s=0.05, refresh_s=0.0)
     names = site_names(config, cache)
-    rules = LiveRules(Reloads(config), lambda: names)
+    rules = new_rules(Reloads(config), lambda: names)
     journal = Journal(JournalLimits(10**6, 3600))
     who = local_twin(config, identity, twin)
     relays = Relays(relay_urls, message_bytes_max=config.message_bytes_max)
@@ -216,6 +216,7 @@ async def running_node(
             names=names,
             journal=journal,
             uid_key=await queues.uid_key(),
+            is_entry_down=rules.tunnels.is_down,
             known=KnownCommands(queues, rules.access.names) if config.known_commands_only else None,
             groups=rules.destinations(names),
         )

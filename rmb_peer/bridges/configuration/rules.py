@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from rmb_peer.protocol.groups import Groups
-from rmb_peer.registry.live_groups import LiveGroups
+from rmb_peer.registry.live_groups import LiveGroups, groups_without_pins
 
 VERSION = "rmb.version"
 
@@ -54,7 +54,7 @@ class Rules:
     allow: RuleList | None = None
     deny: RuleList | None = None
     groups: Groups = field(default_factory=Groups, compare=False, repr=False)
-    live: LiveGroups = field(default_factory=LiveGroups, compare=False, repr=False)
+    live: LiveGroups = field(default_factory=groups_without_pins, compare=False, repr=False)
 
     def allow_for(self, twin: int) -> RuleList | None:
         """Return the `allow` rules that concern a twin. Those for partners change nothing for own sites."""

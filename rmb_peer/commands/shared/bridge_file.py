@@ -20,7 +20,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import Groups, is_in_network
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.site_names import IdOf, is_site_name
-from rmb_peer.registry.live_groups import LiveGroups
+from rmb_peer.registry.live_groups import groups_without_pins
 from rmb_peer.runtime.configuration.settings import read_toml
 from rmb_peer.runtime.configuration.site_files import with_resolved_paths, with_service_data
 from rmb_peer.runtime.files.directory_owner import reading_settings
@@ -45,9 +45,8 @@ class BridgeFile:
         drop_application_url(path)
         self._path = path
         self._flags = {name: value for name, value in (flags or {}).items() if value is not None and value is not False}
-        self._live = LiveGroups()
+        self._live = groups_without_pins(lambda name: self.named.name_changed(name))
         self.named = NamedSettings(self._parse, self.local_names, self.identity, groups=self._groups)
-        self._live.on_name = self.named.name_changed
 
     def local_names(self) -> dict[str, int]:
         """Return the table `[names]`."""

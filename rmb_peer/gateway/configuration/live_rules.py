@@ -64,17 +64,25 @@ class LiveRules:
         tunnels: follows the reloads of `rmb-peer tunnels`. The caller runs it.
     """
 
-    def __init__(self, reloads: Reloads[GatewayConfig], names: Callable[[], SiteNames | None]) -> None:
+    def __init__(
+        self, reloads: Reloads[GatewayConfig], names: Callable[[], SiteNames | None], read: Callable[[], GatewayConfig]
+    ) -> None:
         """Follow the settings in `reloads`. `names` returns `None` until the gateway knows its twin.
+
+        For `read`, see `Tunnels`.
 
         Raises:
             BadRequest: the file of topic tickets cannot be used.
         """
         config = reloads.config
-        self.groups = LiveGroups()
+        self._enforced_at: tuple[Gate, int] | None = None
+        self.groups = LiveGroups(
+            on_name=lambda _: None,
+            on_directory=self._forget_decisions,
+            is_trusted=lambda name, twin: (known := names()) is None or known.is_trusted(name, twin),
+        )
         self.groups.use(config.used_groups())
         self.groups.on_change = self._regrouped
-        self.groups.is_trusted = lambda name, twin: (known := names()) is None or known.is_trusted(name, twin)
         self.access = config.access
         self._policy = NOBODY
         self._draining: dict[str, list[str]] = {}
@@ -97,10 +105,9 @@ class LiveRules:
         self._reloads = reloads
         self._names = names
         self._digest: tuple[GatewayConfig, ClosedTopics, str] | None = None
-        self._enforced_at: tuple[Gate, int] | None = None
-        self.tunnels = Tunnels(reloads, self.refresher.failures)
-        self.tunnels.on_change = self._end_drains
-        self.tunnels.allowed_as = self._allowed_as
+        self.tunnels = Tunnels(
+            reloads, self.refresher.failures, read=read, on_change=self._end_drains, allowed_as=self._allowed_as
+        )
         self._are_names_checked = False
         self._unasked: set[str] = set()
         reloads.on_changes(
@@ -154,7 +161,6 @@ class LiveRules:
     def enforce_at(self, gate: Gate, own_twin: int) -> None:
         """Make `gate` enforce the access rules, including those of later reloads."""
         self._enforced_at = gate, own_twin
-        self.groups.on_directory = gate.forget
         self._apply_access(self._reloads.config)
 
     def problems(self) -> Iterator[Problem]:
@@ -253,13 +259,17 @@ class LiveRules:
             lambda name: names.peek_id(name) or names.changes.announced(name), holders_of=self._holders_of
         )
 
+    def _forget_decisions(self) -> None:
+        if self._enforced_at is not None:
+            self._enforced_at[0].forget()
+
     def _regrouped(self, twins: AbstractSet[int]) -> None:
         """Apply that `twins` have joined or left a group, or that a group has been loaded."""
         for twin in twins:
             self._denied_at_s.drop(twin)
         if self._enforced_at is not None and (names := self._names()) is not None:
             self._enforced_at[0].outsiders.review()
-            names.on_change()
+            names.table_changed.set()
         if self._enforced_at is not None:
             self._enforced_at[0].rules_changed()
         if self.topics is not None:
@@ -317,11 +327,11 @@ class LiveRules:
         self.refresher.wake()
         if self._enforced_at is not None and names is not None:
             gate, own_twin = self._enforced_at
-            names.on_holder = gate.forget
+            names.holder_listeners.add(self._forget_decisions)
             self._policy = self.access.policy(own_twin, draining, self._is_undecided)
             gate.enforce(self._while_names_are_unasked(gate.policy))
             self._exposure = exposure(access, on_tfchain=config.is_on_tfchain)
-            names.on_change()  # the mirror leaves out denied twins
+            names.table_changed.set()  # the mirror leaves out denied twins
 
     def _close_topics(self, config: GatewayConfig) -> None:
         self.closed_topics = config.closed_topics()

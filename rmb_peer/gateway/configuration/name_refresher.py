@@ -90,7 +90,7 @@ class NameRefresher:
 
         `on_current` is called whenever all names in the current settings have been looked up.
         """
-        names.on_guest = self.wake
+        names.guest_listeners.add(self.wake)
         names.changes.listeners.append(lambda _: self.wake())
         while True:
             await self._until_due(names)

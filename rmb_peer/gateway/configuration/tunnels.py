@@ -42,12 +42,20 @@ class Tunnels:
         allowed_as: returns the words of a command's table that let a twin call it; `None` while that is unknown.
     """
 
-    def __init__(self, reloads: Reloads[GatewayConfig], unresolved: Callable[[], dict[str, str]]) -> None:
+    def __init__(
+        self,
+        reloads: Reloads[GatewayConfig],
+        unresolved: Callable[[], dict[str, str]],
+        *,
+        read: Callable[[], GatewayConfig],
+        on_change: Callable[[], None],
+        allowed_as: Callable[[int, str], list[str] | None],
+    ) -> None:
         """`unresolved` returns the reason for each site name in the settings that has no twin id."""
-        self.read: Callable[[], GatewayConfig] = lambda: reloads.config
-        self.on_change: Callable[[], None] = lambda: None
+        self.read = read
+        self.on_change = on_change
         self.is_trusted: Callable[[Hashable], bool] = lambda _: False
-        self.allowed_as: Callable[[int, str], list[str] | None] = lambda _twin, _command: None
+        self.allowed_as = allowed_as
         self._compared: set[str] = set()
         """The reported digests that have been compared with the file."""
         self._last_unresolved: dict[str, str] = {}

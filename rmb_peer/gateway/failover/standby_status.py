@@ -29,6 +29,12 @@ class StandbyStatus:
             depths=_no_depths,
             wall_clock=time.time,
             clock=time.monotonic,
+            store_clock=None,
+            rollbacks=lambda: 0,
+            call=None,
+            app_problems=None,
+            doubtful_leases=dict,
+            save_next=lambda: None,
         )
         self._waiting.state = "standby"
         self._waiting.problem_sources.append(self._waiting_problems)

@@ -29,8 +29,7 @@ class NameMirror:
         self._names = names
         self._call = call
         self._written: dict[int, str] | None = None
-        self._changed = asyncio.Event()
-        names.on_change = self._changed.set
+        self._changed = names.table_changed
 
     def write_all(self) -> None:
         """Write all names again, because Redis has lost data."""

@@ -54,10 +54,10 @@ class CommandCalls:
             then no second problem.
     """
 
-    def __init__(self, wall_clock: Callable[[], float]) -> None:
+    def __init__(self, wall_clock: Callable[[], float], is_entry_down: Callable[[str], bool]) -> None:
         self.unknown: Lru[str, bool] = Lru(COMMANDS_MAX)
         self.failing_http: list[str] = []
-        self.is_entry_down: Callable[[str], bool] = lambda _: False
+        self.is_entry_down = is_entry_down
         self._wall_clock = wall_clock
         self._served: Lru[str, _Figures] = Lru(COMMANDS_MAX)
         self._other = _Figures()

@@ -117,16 +117,11 @@ class StatusCollector:
     Attributes:
         parts: the gateway's components; `None` until `set_running` is called.
         name: the gateway's own site name, if it has one.
-        exclusion: returns why the registry has excluded this site, if it has.
         problem_sources: the components' functions that yield their problems. Every output shows those.
+        field_sources: return fields of the status, for the parts that must show while the gateway is still starting.
         refreshers: read from Redis, before each write of the status, what those functions need.
-        access: returns who may call what; see `LiveRules.exposure`.
-        tunnels: returns the state of `rmb-peer tunnels`; see `Tunnels.status`.
-        relays_problem: returns why the site cannot follow the relays of its network, if so.
-        doubtful_leases: returns the lease lists whose request may be stranded, with its id.
         pins_problem: says that the pinned keys have started again at a new address.
         lacks_seccomp: whether the embedded Redis runs without its seccomp filter, which `doctor` reports.
-        save_next: has the next status survive a restart of Redis.
         state: "starting", "running", "stopping" or "stopped".
     """
 
@@ -140,10 +135,12 @@ class StatusCollector:
         depths: Callable[[], Awaitable[dict[str, int]]],
         wall_clock: Callable[[], float],
         clock: Callable[[], float],
-        store_clock: Callable[[], Awaitable[float]] | None = None,
-        rollbacks: Callable[[], int] = int,
-        call: Call | None = None,
-        app_problems: dict[str, str] | None = None,
+        store_clock: Callable[[], Awaitable[float]] | None,
+        rollbacks: Callable[[], int],
+        call: Call | None,
+        app_problems: dict[str, str] | None,
+        doubtful_leases: Callable[[], dict[str, str]],
+        save_next: Callable[[], None],
     ) -> None:
         """Create the collector of the gateway's status, metrics and readiness.
 
@@ -159,19 +156,18 @@ class StatusCollector:
             rollbacks: returns how often Redis has lost data since startup.
             call: runs a Redis command, to read the waiting durable messages.
             app_problems: by address, why the gateway does not listen there for applications now.
+            doubtful_leases: returns the lease lists whose request may be stranded, with its id.
+            save_next: has the next status survive a restart of Redis.
         """
         self._app_problems = app_problems
         self.parts: GatewayComponents | None = None
         self.name: OwnName | None = None
-        self.exclusion: Callable[[], str | None] = lambda: None
         self.problem_sources: list[ProblemSource] = []
         self.refreshers: list[Callable[[], Awaitable[None]]] = []
-        self.access: Callable[[], dict[str, Any] | None] = lambda: None
-        self.tunnels: Callable[[], dict[str, Any] | None] = lambda: None
-        self.relays_problem: Callable[[], str | None] = lambda: None
-        self.doubtful_leases: Callable[[], dict[str, str]] = dict
+        self.field_sources: list[Callable[[], dict[str, Any]]] = []
+        self._doubtful_leases = doubtful_leases
         self.pins_problem: str | None = None
-        self.save_next: Callable[[], None] = lambda: None
+        self._save_next = save_next
         self.lacks_seccomp = False
         self.state = "starting"
         self._saved: object = None
@@ -233,7 +229,7 @@ class StatusCollector:
         saved = self.state, live["access"], (live["tunnels"] or {}) | {"heard": None}, period
         if saved != self._saved:
             self._saved = saved
-            self.save_next()
+            self._save_next()
         await self._queues.publish(orjson.dumps(live))
         if self._rollbacks() != rollbacks:  # publishing has detected one
             await self._queues.publish(orjson.dumps(self.live()))
@@ -278,6 +274,7 @@ class StatusCollector:
 
     def live(self) -> dict[str, Any]:
         """Return the gateway's current state and counters as a JSON-serialisable dict."""
+        early = {name: value for source in self.field_sources for name, value in source().items()}
         error = self._journal.last_error
         problems = [problem for source in self.problem_sources for problem in source()]
         fields: dict[str, Any] = {
@@ -295,7 +292,7 @@ class StatusCollector:
             "network": self.name.network() if self.name else None,
             "name_problem": self.name.problem if self.name else None,
             "registry_problem": self._registry_problem,
-            "exclusion": self.exclusion(),
+            "exclusion": early.get("exclusion"),
             "problems": [problem.to_json() for problem in problems],
             # Commands up to 0.5.0 read this field instead, and fail for each entry.
             "group_problems": [
@@ -303,11 +300,11 @@ class StatusCollector:
                 for problem in problems
                 if problem.severity is not Severity.WARNING
             ],
-            "access": self.access(),
-            "tunnels": self.tunnels(),
-            "relays_problem": self.relays_problem(),
+            "access": early.get("access"),
+            "tunnels": early.get("tunnels"),
+            "relays_problem": early.get("relays_problem"),
             "app_problems": dict(self._app_problems or {}),
-            "doubtful_leases": self.doubtful_leases(),
+            "doubtful_leases": self._doubtful_leases(),
             "pins_problem": self.pins_problem,
             "pin_conflicts": self._pin_conflicts,
             "bao_engine": chosen_engine_name() or "none yet",  # chosen when a bridge first needs it

@@ -74,9 +74,9 @@ def _mark(request: Envelope) -> str:
 class IncomingOpenings:
     """The services on the socket, by their worker id and command. `Inbound` has checked what it passes here."""
 
-    def __init__(self, endpoint: Endpoint, journal: Journal, calls: CommandCalls | None = None) -> None:
+    def __init__(self, endpoint: Endpoint, journal: Journal, calls: CommandCalls) -> None:
         """`calls` gets the result of each opening."""
-        self._calls = calls or CommandCalls(time.time)
+        self._calls = calls
         self._endpoint = endpoint
         self._journal = journal
         self._services: dict[tuple[str, str], _Service] = {}

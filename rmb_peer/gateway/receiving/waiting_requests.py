@@ -59,7 +59,8 @@ class WaitingRequests:
         journal: Journal,
         *,
         keep_overdue: bool,
-        has_stopped: Callable[[LeaseList], bool] = lambda _: False,
+        has_stopped: Callable[[LeaseList], bool],
+        is_entry_down: Callable[[str], bool],
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
         self._store = store
@@ -68,7 +69,7 @@ class WaitingRequests:
         self._wall_clock = wall_clock
         self.search = OverdueSearch(store, self._removed, self._need_worker, wall_clock, keep_overdue=keep_overdue)
         self.unanswered = Unanswered()
-        self.calls = CommandCalls(wall_clock)
+        self.calls = CommandCalls(wall_clock, is_entry_down)
         self._stored_calls = self.calls.dump()
         self._has_stopped = has_stopped
         """Returns whether a worker is known to have stopped, whatever its heartbeat says."""

@@ -17,13 +17,11 @@ from rmb_peer.gateway.sending.outbox_writer import OutboxEntryTracker, OutboxWri
 from rmb_peer.gateway.sending.outgoing import Outgoing, note_taken
 from rmb_peer.gateway.sending.pending import PendingRequests
 from rmb_peer.protocol.errors import OtherError, RmbError
-from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.queues.base import UNRESOLVED, LocalQueues, PendingRequest
 from rmb_peer.queues.codec.destinations import BESIDE_NAMES
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.group_members import MEMBERS_MAX, GroupMembers
-from rmb_peer.registry.live_groups import LiveGroups
 from rmb_peer.registry.name_queue import NameQueue
 from rmb_peer.registry.site_names import SiteNames
 
@@ -41,7 +39,7 @@ class NameRouting:
         uid_key: bytes,
         journal: Journal,
         release: Callable[[Outgoing, OutboxEntryTracker, RmbError | None], None],
-        groups: GroupMembers | None = None,
+        groups: GroupMembers,
     ) -> None:
         """Create the router. `release` is called for each held part, with the lookup's error if it has no twin id.
 
@@ -49,7 +47,7 @@ class NameRouting:
         """
         self._unresolved = NameQueue(names, self._resolved, tasks.create_task)
         self._held = HeldRequests(names, self._release_open, tasks.create_task)
-        self._groups = groups or GroupMembers(Groups, LiveGroups(), names)
+        self._groups = groups
         self._queues = queues
         self._pending = pending
         self._writer = writer

@@ -7,7 +7,7 @@ import pytest
 from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.registry import live_groups
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.registry.live_groups import LiveGroups
+from rmb_peer.registry.live_groups import groups_without_pins
 from tests.registry.network.test_network_registry import named_relay, network_key, site
 
 pytestmark = pytest.mark.slow
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 async def program(*place, metered=False):
     """Run a site that reads the directory at its start and its end. Yield a function that lists a group."""
     async with site(*place, follows=False, metered=metered) as cache:
-        live = LiveGroups()
+        live = groups_without_pins()
         live.attach(cache.network())
         yield lambda word: live.destinations(live.set_of(word))
         await cache.load_exclusions()
