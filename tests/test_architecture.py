@@ -352,9 +352,8 @@ def test_every_module_of_the_protocol_has_its_tests() -> None:
 def test_the_rules_are_about_rooms_that_exist() -> None:
     """A renamed room does not leave its rule behind without anything to hold."""
     present = {module_name(path) for path in FILES}
-    planned = {"rmb_peer.px"}
     named = {f"{package}.{room}" for package, text in LAYERS.items() for room in text.split()}
-    assert named - planned <= present
+    assert named <= present
     assert {PROTOCOL, *SHARED, *APPS, *COMPUTED_IMPORTS, *CLASSIFIERS, *SINGLE_SEARCHES} <= present
 
 

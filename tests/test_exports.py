@@ -4,7 +4,6 @@ import importlib
 import subprocess
 import sys
 import tomllib
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -32,13 +31,8 @@ def test_type_information_is_shipped(package: str) -> None:
 
 @pytest.mark.parametrize(("command", "target"), PROJECT["project"]["scripts"].items())
 def test_console_scripts_resolve(command: str, target: str) -> None:
-    """The function behind each command exists. Only a program that nobody has put together yet is excused."""
+    """The function behind each command exists."""
     module, _, function = target.partition(":")
-    if find_spec(module) is None:
-        package = ROOT / module.split(".")[0]
-        begun = [name for name in ("app.py", "cli.py", "__main__.py") if (package / name).exists()]
-        assert begun == [], f"{command} points to a missing {module}, although {package.name} has {begun}"
-        pytest.skip(f"package {package.name} holds no program yet")
     assert callable(getattr(importlib.import_module(module), function))
 
 

@@ -93,13 +93,14 @@ def network(**fields):
     return returns("collector.name.network", {"name": "acme", "site": "hq", "groups": [], "overdue": False} | fields)
 
 
-def method_returns(owner, name, value):
-    return lambda site: site.patch(owner, name, lambda _: value)
+def listener_reports(**fields):
+    status = Listener.status
+    return lambda site: site.patch(Listener, "status", lambda listener: status(listener) | fields)
 
 
 PATCHED = {
-    "connections_dropping": method_returns(Listener, "status", {"is_dropping": True}),
-    "connections_without_socket": method_returns(Listener, "status", {"socket_problem": "denied"}),
+    "connections_dropping": listener_reports(is_dropping=True),
+    "connections_without_socket": listener_reports(socket_problem="denied"),
     "directory_key_replaced": network(replacing_key=True),
     "recovery_key_contested": network(other_recovery_key=True),
     "session_unsafe": returns("endpoint.gate.session_problems", TEXTS),
