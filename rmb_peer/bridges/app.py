@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer import __version__
+from rmb_peer.bridges.configuration.named_settings import NamedSettings
 from rmb_peer.bridges.configuration.preflight import check_settings
 from rmb_peer.bridges.configuration.settings import BridgeSettings
 from rmb_peer.bridges.configuration.waiting_entries import check_new_names
@@ -45,6 +46,7 @@ from rmb_peer.registry.persistent_cache import encode_twin
 from rmb_peer.runtime.concurrency.tasks import Stopped, end_tasks, first_error, in_own_task, until_stopped
 from rmb_peer.runtime.configuration.reloads import reload_problems
 from rmb_peer.runtime.configuration.setting_values import listen_address
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.runtime.processes.service_manager import report_running, waiting_for_registry
@@ -53,7 +55,9 @@ from rmb_peer.store.library import AWAY, open_redis
 from rmb_peer.store.server import ask_server
 
 if TYPE_CHECKING:
-    from rmb_peer.bridges.objects.buckets import Buckets
+    from rmb_peer.bridges.objects.buckets import BucketManager
+
+keep_former_names(__name__)
 
 RESPONSES_S_MAX = 1.0
 """Seconds that a stopping bridge has for its last responses."""
@@ -82,21 +86,26 @@ async def _check_replicas(url: str) -> None:
         await ask_server(open_redis(url))
 
 
-class Bridge:
+class BridgeProcess:
     """A bridge that serves publications and replicates subscriptions until it is stopped.
 
     Attributes:
         settings: the current settings.
         reload_failure: why the last changed settings were rejected, if they were.
-        name_problems: returns a sentence for each site name that still stands for its former holder.
-        unknown_names: returns the problems with site names for which no entry waits, as those in rules.
-        why_unresolved: returns why a site name in `settings.waiting` has no twin.
         author: this bridge's public key, which subscribers name in their subscriptions.
     """
 
-    def __init__(self, settings: BridgeSettings, identity: Identity, *, health_is_liveness: bool = False) -> None:
+    def __init__(
+        self,
+        settings: BridgeSettings,
+        identity: Identity,
+        *,
+        names: NamedSettings | None,
+        health_is_liveness: bool = False,
+    ) -> None:
         """Create the bridge and validate its settings.
 
+        `names` reports the problems with the site names in the settings; `None` if they are not looked up again.
         With `health_is_liveness`, `/health` fails only if the NATS or relay connection is lost, as in rhio, another
         NATS and S3 bridge.
 
@@ -105,9 +114,7 @@ class Bridge:
         """
         self.settings = settings
         self.reload_failure = ""
-        self.name_problems: Callable[[], list[str]] = list
-        self.why_unresolved: Callable[[str], str] = lambda name: "it has no twin"
-        self.unknown_names: Callable[[BridgeSettings], list[Problem]] = lambda settings: []
+        self._names = names
         self._identity = identity
         self._health_is_liveness = health_is_liveness
         self._key = author_key(identity)
@@ -137,7 +144,7 @@ class Bridge:
         self._streams: Streams | None = None
         self._carrier: BridgeTransport | None = None
         self._nats: NatsConnection | None = None
-        self._buckets: Buckets | None = None
+        self._buckets: BucketManager | None = None
 
     @property
     def twin(self) -> Twin | None:
@@ -380,7 +387,7 @@ class Bridge:
         if settings is None:
             return
         # A bridge without buckets does not load the S3 client.
-        from rmb_peer.bridges.objects.buckets import Buckets
+        from rmb_peer.bridges.objects.buckets import BucketManager
 
         assert self._streams is not None
         if self._buckets is None:
@@ -389,7 +396,7 @@ class Bridge:
                 links = None if self._carrier is None else self._carrier.links
                 return links is not None and links.state(peer).is_open
 
-            self._buckets = buckets = Buckets(
+            self._buckets = buckets = BucketManager(
                 self.settings.network,
                 self._key,
                 settings,
@@ -398,11 +405,11 @@ class Bridge:
                 is_direct,
                 authors,
                 self._streams.carried,
+                is_guest=self._groups.is_guest,
                 compression=self.settings.compression,
                 metered=self.settings.metered,
                 is_held=None if self._term is None else self._term.is_held,
             )
-            buckets.server.is_guest = self._groups.is_guest
             if settings.events is not None:
                 assert self._nats is not None
                 tasks.create_task(
@@ -469,15 +476,19 @@ class Bridge:
         if not is_waiting:  # a standby loads no groups, and gets no requests
             for texts in self._groups.problems():
                 yield Problem("group_unusable", Severity.WARNING, *texts)
-            yield from self.unknown_names(self.settings)
+            if self._names is not None:
+                yield from self._names.unknown_names(self.settings)
             for texts in self._new_holders:
                 yield Problem("name_conflict", Severity.ERROR, *texts)
-            for texts in self._admission.guest_problems():
+            for texts in [] if self._carrier is None else self._carrier.guest_problems():
                 yield Problem("partner_call_denied", Severity.WARNING, *texts)
             for texts in self._admission.closed.problems():
                 yield Problem("access_held_closed", Severity.ERROR, *texts)
         for texts in reload_problems(self.reload_failure):
             yield Problem("reload_rejected", Severity.ERROR, *texts)
+
+    def _why_unresolved(self, name: str) -> str:
+        return "it has no twin" if self._names is None else self._names.why_unresolved(name)
 
     def _status(self, clock: Callable[[], float], positions_error: str) -> dict[str, Any]:
         nats = self._nats
@@ -504,9 +515,9 @@ class Bridge:
             "rules_differ": differing_rules(members) is not None,
             "role_problems": [f"{problem.cause}; {problem.remedy}" for problem in of_roles],
             "group_problems": [f"{problem.cause}: {problem.remedy}" for problem in of_settings],
-            "name_problems": self.name_problems(),
+            "name_problems": [] if self._names is None else self._names.problems(),
             "waiting_entries": [
-                {"entry": one.label, "name": one.name, "reason": self.why_unresolved(one.name)}
+                {"entry": one.label, "name": one.name, "reason": self._why_unresolved(one.name)}
                 for one in self.settings.waiting
             ],
             "twin": None if self.twin is None else self.twin.id,

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
-from rmb_peer.bridges.app import Bridge
+from rmb_peer.bridges.app import BridgeProcess
 from rmb_peer.bridges.configuration.fields import BadSetting
 from rmb_peer.bridges.configuration.named_settings import NamedSettings
 from rmb_peer.bridges.configuration.settings import BridgeSettings
@@ -30,7 +30,7 @@ class WatchedBridge:
     The coroutine may, for example, poll the configuration file for changes.
     """
 
-    def __init__(self, bridge: Bridge, watch: Callable[[Bridge], Coroutine[Any, Any, None]]) -> None:
+    def __init__(self, bridge: BridgeProcess, watch: Callable[[BridgeProcess], Coroutine[Any, Any, None]]) -> None:
         self._bridge = bridge
         self._watch = watch
 
@@ -64,16 +64,13 @@ class RunningBridge(WatchedBridge):
         With `health_is_liveness`, the HTTP endpoint `/health` fails only if the NATS or relay connection is lost.
         `names` resolves the site names in the settings before `read` is called again.
         """
-        super().__init__(Bridge(read(), identity, health_is_liveness=health_is_liveness), self._watch_file)
+        bridge = BridgeProcess(read(), identity, names=names, health_is_liveness=health_is_liveness)
+        super().__init__(bridge, self._watch_file)
         self._read = read
         self._file = file
         self._names = names
-        if names is not None:
-            self._bridge.name_problems = names.problems
-            self._bridge.why_unresolved = names.why_unresolved
-            self._bridge.unknown_names = names.unknown_names
 
-    async def _watch_file(self, _bridge: Bridge) -> None:
+    async def _watch_file(self, _bridge: BridgeProcess) -> None:
         seen = self._file_signature()
         resolved_s = time.monotonic()
         while True:

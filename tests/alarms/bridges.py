@@ -8,7 +8,7 @@ import secrets
 from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 
-from rmb_peer.bridges.app import Bridge
+from rmb_peer.bridges.app import BridgeProcess
 from rmb_peer.bridges.configuration.bucket_settings import BucketPublication, BucketSettings, BucketSubscription
 from rmb_peer.bridges.configuration.settings import SubscriptionSettings
 from rmb_peer.bridges.configuration.subscription import Publication
@@ -96,7 +96,7 @@ class Bridges(Company):
         self.scrape(name, settings.http)
 
         def running():
-            self.bridges[name] = Bridge(settings, site.identity)
+            self.bridges[name] = BridgeProcess(settings, site.identity, names=None)
             return task_of(self.bridges[name].run())
 
         return await self.program(running)

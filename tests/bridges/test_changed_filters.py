@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import time
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
@@ -27,7 +26,7 @@ from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.bridges.nats.test_durable import until_left
-from tests.support.bridges import NETWORK, sides
+from tests.support.bridges import new_follower, sides
 from tests.support.nats import make_stream
 from tests.support.scripted_streams import SavedPositions
 from tests.support.waiting import until
@@ -67,7 +66,7 @@ class Sites:
         for one, left, others in (_Entry.of(one, wanted) for one in wanted):
             subscription = Subscription(self.there.author, (1,), one.subject, None, left, one.options, others)
             target = Target(self.here.connection)
-            self.followers.append(subscriber.Follower(NETWORK, subscription, self.ask, target, self.saved, time.time))
+            self.followers.append(new_follower(subscription, self.ask, target, self.saved))
         self.taken = 0
         async with running(*self.followers):
             await until(lambda: not any(one.last_error for one in self.followers))

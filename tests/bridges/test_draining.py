@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from rmb_peer.bridges.app import Bridge
+from rmb_peer.bridges.app import BridgeProcess
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.failover.standby import Standby
@@ -108,7 +108,7 @@ async def test_a_standby_does_not_drain_with_less_than_it_has_saved(full):
 
 async def test_a_draining_bridge_runs_no_subscription_and_no_bucket():
     wanted = SubscriptionSettings(subject="s.>", stream="S", twin=2)
-    bridge = Bridge(BridgeSettings(publish=(QUEUE,), subscribe=(wanted,)), IDENTITY)
+    bridge = BridgeProcess(BridgeSettings(publish=(QUEUE,), subscribe=(wanted,)), IDENTITY, names=None)
     bridge._term = SimpleNamespace(is_draining=True)
     bridge._nats = Mock()
     bridge._streams = AsyncMock()

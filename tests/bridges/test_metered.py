@@ -1,8 +1,8 @@
 """Subscriptions on a link that is paid by volume: few, long polls, and timeouts that allow for them."""
 
 import asyncio
-import time
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -15,7 +15,7 @@ from rmb_peer.bridges.objects import change_feed
 from rmb_peer.bridges.objects.sources import Sources
 from rmb_peer.bridges.state.positions import FilePositions
 from rmb_peer.runtime.concurrency.tasks import end_tasks
-from tests.support.bridges import NETWORK, sides
+from tests.support.bridges import NETWORK, new_follower, sides
 from tests.support.nats import make_stream
 from tests.support.waiting import until
 
@@ -35,9 +35,7 @@ async def test_the_open_requests_of_an_idle_stream(tmp_path, metered, waits_s):
             await make_stream(side.connection, "S", "s.>", storage="memory")
         a.publish(Publication("s.>", "S", None))
         wanted, positions = Subscription(a.author, (a.twin,), "s.>"), FilePositions(tmp_path / "positions.json")
-        follower = subscriber.Follower(
-            NETWORK, wanted, ask, Target(b.connection), positions, time.time, metered=metered
-        )
+        follower = new_follower(wanted, ask, Target(b.connection), positions, metered=metered)
         running = asyncio.create_task(follower.run())
         try:
             await until(lambda: polls and not follower.last_error)
@@ -58,5 +56,8 @@ async def test_a_longer_poll_of_a_bucket_does_not_count_as_a_stall(metered, time
 
     sources = Sources(NETWORK, bytes(32), "files", (1,), ask, lambda twin: False)
     notes = SimpleNamespace(number=0, incarnation_ns=0, run=0)
+    feed = change_feed.BucketChangeFeed(
+        sources, notes, lambda: None, before_recording=AsyncMock(), deletions=None, metered=metered
+    )
     with pytest.raises(TimeoutError):
-        await change_feed.ChangeFeed(sources, notes, lambda: None, metered=metered).ask_author(wait=True)
+        await feed.ask_author(wait=True)

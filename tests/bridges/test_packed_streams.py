@@ -10,10 +10,10 @@ from rmb_peer.bridges.core.records import SIGNATURE, block_at_target
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.signatures import Signing
 from rmb_peer.bridges.messages import subscriber
-from rmb_peer.bridges.messages.message_server import MessageServer, Publication
+from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.messages.sources import LOOPS, SMALL_RECORD_BYTES, UNSIGNED
 from rmb_peer.protocol.errors import NoAnswer
-from tests.support.bridges import NETWORK, sides
+from tests.support.bridges import NETWORK, new_server, sides
 from tests.support.nats import make_stream
 from tests.support.waiting import until
 
@@ -45,7 +45,7 @@ async def test_only_what_both_sides_allow_is_used(pair):
     assert (len(older.records), older.packed) == (20, None)
     assert not (await response(a.server, a.author, packed=True)).packed.plain_bytes
     assert (await response(a.server, a.author, packed=True, zstd=True)).packed.plain_bytes
-    off = MessageServer(NETWORK, a.key, a.connection, [PUBLICATION], compression=False)
+    off = new_server(a.key, a.connection, [PUBLICATION], compression=False)
     assert not (await response(off, a.author, packed=True, zstd=True)).packed.plain_bytes
 
 

@@ -162,7 +162,8 @@ def standby_unreliable(bridge, patch):
 
 
 def name_conflict(bridge, patch):
-    patch.setattr(bridge, "name_problems", lambda: ["the bridge still uses twin 2 as hq"])
+    names = SimpleNamespace(problems=lambda: ["the bridge still uses twin 2 as hq"], unknown_names=lambda _: [])
+    patch.setattr(bridge, "_names", names)
 
 
 def group_unusable(bridge, patch):
@@ -170,7 +171,7 @@ def group_unusable(bridge, patch):
 
 
 def partner_call_denied(bridge, patch):
-    patch.setattr(bridge._admission, "guest_problems", lambda: [("hq@acme called bridge.bytes", "allow it")])
+    patch.setattr(bridge._carrier, "guest_problems", lambda: [("hq@acme called bridge.bytes", "allow it")])
 
 
 def access_held_closed(bridge, patch):

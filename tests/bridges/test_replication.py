@@ -15,7 +15,7 @@ from rmb_peer.bridges.messages.publications import PublicationChecks
 from rmb_peer.bridges.messages.sources import LOOPS
 from rmb_peer.bridges.messages.stream_commands import rewind, skip
 from rmb_peer.bridges.nats.cursor import Cursor, StreamGone
-from rmb_peer.bridges.nats.peeker import Peeker
+from rmb_peer.bridges.nats.peeker import PeekingCursor
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.bridges import NETWORK, sides
@@ -147,7 +147,7 @@ async def test_a_restore_is_noticed_after_reading_a_holder(tmp_path, knows_bookm
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("retention", "reader", "step"),
-    [("limits", Cursor, "open"), ("workqueue", Peeker, "open"), ("workqueue", Peeker, "_next")],
+    [("limits", Cursor, "open"), ("workqueue", PeekingCursor, "open"), ("workqueue", PeekingCursor, "_next")],
 )
 async def test_a_stream_that_is_recreated_between_two_requests_is_read_from_its_beginning(
     pair, monkeypatch, retention, reader, step

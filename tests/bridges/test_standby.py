@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from rmb_peer.bridges.app import Bridge
+from rmb_peer.bridges.app import BridgeProcess
 from rmb_peer.bridges.configuration.bucket_settings import BucketSettings
 from rmb_peer.bridges.configuration.fields import BadSetting
 from rmb_peer.bridges.configuration.preflight import check_configuration
@@ -52,7 +52,7 @@ IDENTITY = Identity.from_mini(b"1" * 32, "ed25519", bytes)
 
 
 def test_without_a_shared_server_the_error_says_what_to_set():
-    for check in (check_configuration, lambda settings: Bridge(settings, IDENTITY)):
+    for check in (check_configuration, lambda settings: BridgeProcess(settings, IDENTITY, names=None)):
         with pytest.raises(BadSetting, match=r"set `redis`.*or `server` in \[bridge.nats\]"):
             check(BridgeSettings(standby=True))
 
@@ -63,7 +63,7 @@ async def test_a_standby_without_its_redis_is_not_ready_and_keeps_its_directory(
         await until(lambda: "cannot check the lease" in bridge.status()["lease_error"])
         assert (readiness(bridge.status())[0], health(bridge.status())[0]) == (503, 500)
         with pytest.raises(OtherError, match="give each process its own"):
-            await Bridge(settings, IDENTITY).run()
+            await BridgeProcess(settings, IDENTITY, names=None).run()
 
 
 @pytest.mark.slow
@@ -163,14 +163,16 @@ async def test_redis_rejects_the_pins_of_a_former_holder(tmp_path, monkeypatch):
 
 
 async def test_a_request_for_a_bucket_during_startup_is_not_an_unknown_command():
-    bridge = Bridge(BridgeSettings(buckets=BucketSettings(S3Login(f"http://127.0.0.1:{CLOSED}"))), IDENTITY)
+    bridge = BridgeProcess(
+        BridgeSettings(buckets=BucketSettings(S3Login(f"http://127.0.0.1:{CLOSED}"))), IDENTITY, names=None
+    )
     with pytest.raises(ErrorAnswer, match="is starting"):
         await bridge._handle_request(2, BYTES, b"")
 
 
 async def test_a_request_for_a_bucket_during_shutdown_is_told_so():
     bridge, store = (
-        Bridge(BridgeSettings(), IDENTITY),
+        BridgeProcess(BridgeSettings(), IDENTITY, names=None),
         S3Store(S3Login(f"http://127.0.0.1:{CLOSED}", access_key="a", secret_key="b")),
     )
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import pytest
 
-from rmb_peer.bridges.app import Bridge
+from rmb_peer.bridges.app import BridgeProcess
 from rmb_peer.bridges.configuration.settings import BridgeSettings
 from rmb_peer.gateway import app
 from rmb_peer.runtime.concurrency.tasks import Stopped, TaskGroup, in_own_task, is_set_within, unless_stopped
@@ -50,7 +50,7 @@ async def test_a_gateway_stops_although_its_drain_times_out(tmp_path, monkeypatc
 async def test_a_standby_bridge_keeps_polling(tmp_path):
     closed = f"127.0.0.1:{CLOSED}"
     settings = BridgeSettings(standby=True, redis=f"redis://{closed}", relays=(f"ws://{closed}",), data=tmp_path)
-    bridge = Bridge(settings, new_identity())
+    bridge = BridgeProcess(settings, new_identity(), names=None)
     running = asyncio.create_task(after_a_failed_group(bridge.run))
     await until(lambda: running.done() or "cannot check the lease" in bridge.status()["lease_error"])
     bridge.stop()

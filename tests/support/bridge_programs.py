@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from types import SimpleNamespace
 
-from rmb_peer.bridges.app import Bridge
+from rmb_peer.bridges.app import BridgeProcess
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.commands import keys
 from rmb_peer.protocol.identity import Identity
@@ -56,7 +56,7 @@ async def running(settings, seed):
         identity = Identity.from_secret(seed, "sr25519", os.urandom)
     else:
         identity = Identity.from_mini(bytes([seed]) * 32, "ed25519", lambda count: bytes(count))
-    bridge = Bridge(settings, identity)
+    bridge = BridgeProcess(settings, identity, names=None)
     task = asyncio.create_task(bridge.run())
     try:
         yield bridge

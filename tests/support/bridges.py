@@ -10,6 +10,7 @@ from pathlib import Path
 from nacl.signing import SigningKey
 
 from rmb_peer.bridges.configuration.subscription import CopyOptions
+from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import Record, from_stored
 from rmb_peer.bridges.core.requests import MessagesRequest
 from rmb_peer.bridges.messages.message_server import MessageServer, Publication
@@ -27,6 +28,19 @@ from tests.support.waiting import PATIENCE_S
 NETWORK = "tests"
 
 
+def new_follower(subscription, ask, target, positions, **options) -> Follower:
+    """The only subscription to its author, who has had no other key."""
+    alone = {"progress_of": lambda *_: Progress(), "accepts_key": lambda _: asyncio.sleep(0, False)}
+    return Follower(NETWORK, subscription, ask, target, positions, time.time, {}, **alone, **options)
+
+
+def new_server(key, connection, publications, followers=(), **options) -> MessageServer:
+    """A server without guests, which stores nothing."""
+    return MessageServer(
+        NETWORK, key, connection, publications, followers, is_guest=lambda _: False, positions=None, **options
+    )
+
+
 class Side:
     """One cluster: a NATS server, what it publishes, what it follows."""
 
@@ -40,7 +54,7 @@ class Side:
         self.asked = 0
 
     def publish(self, *publications: Publication, followers=()) -> MessageServer:
-        self.server = MessageServer(NETWORK, self.key, self.connection, publications, followers)
+        self.server = new_server(self.key, self.connection, publications, followers)
         return self.server
 
     def ignore_bookmarks(self) -> None:
@@ -67,13 +81,11 @@ class Side:
         self, other: "Side", subject: str, also: tuple[int, ...] = (), readers=frozenset(), **options
     ) -> AsyncIterator[Follower]:
         """Follow another side's subjects; leaving is a crash: nothing is said or saved."""
-        follower = Follower(
-            NETWORK,
+        follower = new_follower(
             Subscription(other.author, (other.twin, *also), subject, readers, options=CopyOptions(**options)),
             self.ask,
             Target(self.connection),
             FilePositions(self.folder / "positions.json"),
-            time.time,
         )
         running = asyncio.create_task(follower.run())
         try:

@@ -14,7 +14,7 @@ from rmb_peer.bridges.core.object_requests import BYTES
 from rmb_peer.bridges.objects.publisher import Publisher
 from rmb_peer.bridges.objects.publisher_db import PublishedBucket, open_published
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
-from rmb_peer.bridges.objects.server import ObjectServer, Offer
+from rmb_peer.bridges.objects.server import BucketServer, Offer
 from rmb_peer.bridges.objects.subscriber import BucketFollower
 from rmb_peer.bridges.objects.subscriber_db import open_subscribed
 from rmb_peer.bridges.s3.store import S3Store
@@ -32,7 +32,7 @@ class Side:
         self.twin, self.store, self.folder = twin, store, folder
         self.key = SigningKey(bytes([twin]) * 32)
         self.author = bytes(self.key.verify_key)
-        self.server = ObjectServer(NETWORK, self.key, store)
+        self.server = BucketServer(NETWORK, self.key, store, None, is_guest=lambda twin: False)
         self.earlier_keys: list[bytes] = []
         self.has_standbys = False
         self.sides: dict[int, Side] = {}

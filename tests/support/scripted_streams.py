@@ -1,17 +1,17 @@
 """A real subscription on a real NATS server, whose author and holders are scripted."""
 
 import asyncio
-import time
 from contextlib import asynccontextmanager
 
 from nacl.signing import SigningKey
 
 from rmb_peer.bridges.core.records import Record, encode
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
-from rmb_peer.bridges.messages.subscriber import Follower, Subscription
+from rmb_peer.bridges.messages.subscriber import Subscription
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.protocol.errors import RefusedByRelay
 from rmb_peer.runtime.concurrency.tasks import end_tasks
+from tests.support.bridges import new_follower
 
 NETWORK = "tests"
 
@@ -73,7 +73,7 @@ async def subscribed(connection, author, subject, peers=None, positions=None):
 
     subscription = Subscription(author.public_key, tuple(range(1, len(peers) + 1)), subject)
     positions = SavedPositions() if positions is None else positions
-    follower = Follower(NETWORK, subscription, ask, Target(connection), positions, time.time)
+    follower = new_follower(subscription, ask, Target(connection), positions)
     owner = asyncio.current_task()
     running = asyncio.create_task(follower.run())
     running.add_done_callback(lambda task: task.cancelled() or owner.cancel())  # a crash ends the test at once

@@ -32,7 +32,7 @@ from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, N
 from rmb_peer.bridges.nats.cursor import Cursor, StreamGone, StreamMessage
 from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.history import History
-from rmb_peer.bridges.nats.peeker import Peeker, reader
+from rmb_peer.bridges.nats.peeker import PeekingCursor, kept_reader, reader
 from rmb_peer.bridges.nats.stream import Holes, StreamFacts, check_not_recreated, stream_facts, streams_with
 from rmb_peer.bridges.state.positions import Positions
 from rmb_peer.direct.core.peers import peer_name
@@ -80,7 +80,7 @@ class _Reading(NamedTuple):
     """A converter and its unopened reader. `facts` describes the stream in which their position was looked up."""
 
     source: Source
-    cursor: Cursor | Peeker
+    cursor: Cursor | PeekingCursor
     facts: StreamFacts
 
 
@@ -98,7 +98,7 @@ class _Flow:
     """
 
     filters: tuple[str, ...]
-    cursor: Cursor | Peeker | None = None
+    cursor: Cursor | PeekingCursor | None = None
     source: Source | None = None
     through: int = 0
     turn: int = 0
@@ -136,8 +136,9 @@ class MessageServer:
         publications: Sequence[Publication],
         followers: Sequence[Follower] = (),
         *,
+        is_guest: Callable[[int], bool],
+        positions: Positions | None,
         compression: bool = True,
-        positions: Positions | None = None,
     ) -> None:
         """Serve `publications`, and also the messages of other authors that the subscriptions in `followers` stored.
 
@@ -155,7 +156,7 @@ class MessageServer:
         self.counts: Counter[str] = Counter()
         self.last_errors: dict[str, str] = {}
         self.durables: dict[Publication, Durable] = {}
-        self.is_guest: Callable[[int], bool] = lambda twin: False
+        self.is_guest = is_guest
         self._listing = defaultdict[int, asyncio.Lock](asyncio.Lock)  # one consumer for each twin's lists of keys
         self._failed_s: dict[str, float] = {}
         self._read_s: dict[str, float] = {}
@@ -302,7 +303,7 @@ class MessageServer:
                     raise StreamGone("evicted")
                 if not flow.turn:  # a request that has waited may confirm what a rewind has since taken back
                     self._confirm(twin, question, flow)
-                if not flow.turn and isinstance(cursor, Peeker) and question.author == self.author:
+                if not flow.turn and isinstance(cursor, PeekingCursor) and question.author == self.author:
                     await self._record_delivery(twin, question, flow)
                 after = flow.through
                 records, packed = await self._gather(cursor, source, flow, question, arrived_s)
@@ -379,7 +380,7 @@ class MessageServer:
             flow.unproven = None if is_added else span
 
     async def _gather(
-        self, cursor: Cursor | Peeker, source: Source, flow: _Flow, question: MessagesRequest, arrived_s: float
+        self, cursor: Cursor | PeekingCursor, source: Source, flow: _Flow, question: MessagesRequest, arrived_s: float
     ) -> tuple[list[tuple[bytes, bytes]], Packed | None]:
         """Wait for the stream's next messages, and return them as signed records for the response to `question`.
 
@@ -470,13 +471,15 @@ class MessageServer:
             evicted.append(self._flows.pop(next(one for one in self._flows if one[0] == largest)))
         return flow, evicted
 
-    async def _ensure_open(self, twin: int, flow: _Flow, question: MessagesRequest) -> tuple[Cursor | Peeker, Source]:
+    async def _ensure_open(
+        self, twin: int, flow: _Flow, question: MessagesRequest
+    ) -> tuple[Cursor | PeekingCursor, Source]:
         if isinstance(flow.source, MirroredStream) and flow.source.is_outdated:
             await flow.close()
         if flow.cursor is None or flow.source is None:
-            flow.source, cursor, facts = await (
-                self._open_published if question.author == self.author else self._open_mirrored
-            )(flow, question)
+            is_own = question.author == self.author
+            opening = self._open_published(twin, flow, question) if is_own else self._open_mirrored(flow, question)
+            flow.source, cursor, facts = await opening
             try:
                 await cursor.open()
                 await check_not_recreated(self._connection, facts)
@@ -484,11 +487,9 @@ class MessageServer:
                 await cursor.close()
                 raise
             flow.cursor = cursor
-            if isinstance(cursor, Peeker) and question.author == self.author:
-                cursor.keepers = self._keepers(twin, question.stream, flow.filters)
-                # In a queue, the messages before the first may have been finished, or meant for other readers.
-                if not cursor.may_have_missed(flow.source.first):
-                    flow.source.first = 0
+            # In a queue, the messages before the first may have been finished, or meant for other readers.
+            if is_own and isinstance(cursor, PeekingCursor) and not cursor.may_have_missed(flow.source.first):
+                flow.source.first = 0
         return flow.cursor, flow.source
 
     def _keepers(self, twin: int, stream: str, filters: Sequence[str]) -> Callable[[], list[Durable]]:
@@ -507,7 +508,7 @@ class MessageServer:
 
         return current
 
-    async def _open_published(self, flow: _Flow, question: MessagesRequest) -> _Reading:
+    async def _open_published(self, twin: int, flow: _Flow, question: MessagesRequest) -> _Reading:
         """Open a stream that this bridge publishes, at the position that a subscriber requested.
 
         Return an object that turns the stream's messages into signed records, and a cursor that reads them. Raise
@@ -527,8 +528,9 @@ class MessageServer:
         flow.through = position.sequence
         transforms = await self._transforms(facts.name)
         source = OwnStream(self._network, self._key, facts, position, transforms, question.signing)
-        cursor = reader(self._connection, facts, flow.filters, flow.through)
-        if isinstance(cursor, Peeker):
+        keepers = self._keepers(twin, question.stream, flow.filters)
+        cursor = kept_reader(self._connection, facts, flow.filters, flow.through, keepers)
+        if isinstance(cursor, PeekingCursor):
             cursor.caught_up_ns = position.time_ns or facts.incarnation_ns
             cursor.has_begun = bool(question.incarnation_ns)
         return _Reading(source, cursor, facts)

@@ -29,7 +29,7 @@ from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream
 from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
-from rmb_peer.bridges.nats.peeker import Peeker
+from rmb_peer.bridges.nats.peeker import PeekingCursor
 from rmb_peer.bridges.nats.stamps import message_at
 from rmb_peer.bridges.nats.stream import Holes, StreamFacts, dated_facts, nanoseconds
 
@@ -68,7 +68,7 @@ class Source(Protocol):
         """Return (encoded message, signature) for each of these NATS messages that a subscriber is to get."""
         ...
 
-    def through(self, cursor: Cursor | Peeker) -> int:
+    def through(self, cursor: Cursor | PeekingCursor) -> int:
         """Return how far the method `records` has processed the messages, as a sequence number in the publisher's
         stream.
 
@@ -155,13 +155,13 @@ class OwnStream:
             self._verifier = found[0].author, Verifier(found[0].author)
         return is_unchanged(*found, self._verifier[1])
 
-    def through(self, cursor: Cursor | Peeker) -> int:
+    def through(self, cursor: Cursor | PeekingCursor) -> int:
         """Return the sequence number up to which the local NATS stream has been converted for sending to a subscriber.
 
-        Normally that is the sequence of the last message passed to the method `records`. A `Peeker` (a reader without a
-        consumer) may have moved beyond that message. In that case, return `cursor.position`.
+        Normally that is the sequence of the last message passed to the method `records`. A `PeekingCursor` (a reader
+        without a consumer) may have moved beyond that message. In that case, return `cursor.position`.
         """
-        if isinstance(cursor, Peeker) and cursor.position > self._last:  # it has passed the end of the stream
+        if isinstance(cursor, PeekingCursor) and cursor.position > self._last:  # it has passed the end of the stream
             self._last = cursor.position
             self.time_ns = cursor.newest_ns
         return self._last
@@ -262,9 +262,9 @@ class BookmarkedStream:
             self.unsigned += 1
         return is_genuine
 
-    def through(self, cursor: Cursor | Peeker) -> int:
+    def through(self, cursor: Cursor | PeekingCursor) -> int:
         """Return the replica's sequence up to which messages have been passed on."""
-        if isinstance(cursor, Peeker) and not self.rest and cursor.position > self.place.sequence:
+        if isinstance(cursor, PeekingCursor) and not self.rest and cursor.position > self.place.sequence:
             self.gaps += cursor.position - self.place.sequence
             self.place = Position(self.place.incarnation_ns, cursor.position, cursor.newest_ns)
         return self.place.sequence
@@ -342,7 +342,7 @@ class MirroredStream:
         self._known = self._position()
         return found
 
-    def through(self, cursor: Cursor | Peeker) -> int:
+    def through(self, cursor: Cursor | PeekingCursor) -> int:
         """Return the sequence number, in the original publisher's stream, up to which messages have been passed on.
 
         `cursor` is not used.

@@ -101,9 +101,14 @@ class Streams:
         if not self._has_nats_lease:
             self._copied = TakingOver(positions, LeftInNats(nats, bytes(key.verify_key)))
         self._server = MessageServer(
-            settings.network, key, nats, settings.publish, compression=settings.compression, positions=positions
+            settings.network,
+            key,
+            nats,
+            settings.publish,
+            is_guest=settings.rules.live.is_guest,
+            positions=positions,
+            compression=settings.compression,
         )
-        self._server.is_guest = settings.rules.live.is_guest
         self._windows: dict[int, ReceiveWindow] = {}
         self._running: dict[_Entry, _RunningSubscription] = {}
         self._checks = PublicationChecks(nats, self._server.is_being_read)
@@ -263,11 +268,11 @@ class Streams:
                 self._copied,
                 time.time,
                 self._windows,
+                progress_of=partial(self._progress_of, author),
+                accepts_key=partial(self._authors.is_still_valid, peers[0]),
                 compression=self._settings.compression,
                 metered=self._settings.metered,
             )
-            running.follower.progress_of = partial(self._progress_of, author)
-            running.follower.accepts_key = partial(self._authors.is_still_valid, peers[0])
             self._serve()
             await running.follower.run()
 

@@ -22,7 +22,6 @@ from rmb_peer.bridges.absence import Absence, error_text, summary_of
 from rmb_peer.bridges.configuration.subscription import Subscription
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step
-from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.reply_checks import action_for, checked_step
 from rmb_peer.bridges.core.requests import FILTERS_MAX, MESSAGES, WAIT_S_MAX, MessagesRequest, Reply, share_digest
 from rmb_peer.bridges.core.start import ALL, NEW
@@ -173,8 +172,10 @@ class Follower:
         target: Target,
         positions: Positions,
         wall_clock: Callable[[], float],
-        windows: dict[int, ReceiveWindow] | None = None,
+        windows: dict[int, ReceiveWindow],
         *,
+        progress_of: ProgressOf,
+        accepts_key: Callable[[bytes], Awaitable[bool]],
         compression: bool = True,
         metered: bool = False,
     ) -> None:
@@ -202,7 +203,8 @@ class Follower:
         self.only_mirrored: list[str] = []
         self.targets: list[str] = []
         self.waiting: dict[str, str] = {}
-        self.progress_of: ProgressOf = lambda subject, stream: Progress()
+        self.progress_of = progress_of
+        self.accepts_key = accepts_key
         self.key_checks: dict[str, KeyChecks] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._renames = Renames(subscription, positions, lambda name: name in self._tasks, self._ask_author)
@@ -210,10 +212,9 @@ class Follower:
         self._is_listing_stale = asyncio.Event()
         self._checked: dict[str, tuple[object, float]] = {}
         self._gave_up: set[str] = set()
-        self._windows = {} if windows is None else windows
+        self._windows = windows
         self._response_bytes: dict[str, int] = {}
         self._timeouts: Counter[str] = Counter()
-        self.accepts_key: Callable[[bytes], Awaitable[bool]] = lambda key: asyncio.sleep(0, False)
 
     @property
     def streams(self) -> dict[str, Position]:

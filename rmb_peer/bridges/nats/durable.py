@@ -1,7 +1,7 @@
 """A durable NATS consumer that keeps messages in a work queue or interest stream until subscribers have stored them.
 
 The consumer receives only the headers, and delays its acknowledgements. Subscribers get the messages from a separate
-reader (`Peeker`) that can read from any position, so a lost response or a restart needs no redelivery.
+reader (`PeekingCursor`) that can read from any position, so a lost response or a restart needs no redelivery.
 
 A message that a reader has passed over, as with `start = "new"`, is never acknowledged. A work queue's consumer cannot
 begin after it, so the consumer's `max_ack_pending` grows by one for each.
@@ -29,7 +29,7 @@ from rmb_peer.bridges.nats.connection import (
 )
 from rmb_peer.bridges.nats.cursor import AckMetadata, Cursor, place_of
 from rmb_peer.bridges.nats.durable_names import DurableNames
-from rmb_peer.bridges.nats.peeker import Peeker
+from rmb_peer.bridges.nats.peeker import PeekingCursor
 from rmb_peer.bridges.nats.pulls import Pulls, StreamGone
 from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.restarts import unexpected
@@ -146,7 +146,7 @@ class Durable:
         twin: int,
         filters: tuple[str, ...],
         sequence: int,
-        cursor: Cursor | Peeker,
+        cursor: Cursor | PeekingCursor,
         question: MessagesRequest | None = None,
     ) -> None:
         """Record that the subscriber `twin` has stored the stream's messages matching `filters`, up to `sequence`.
@@ -154,7 +154,7 @@ class Durable:
         `cursor` is the stream reader that serves this subscriber; nothing beyond its position counts. `question`
         says which of the twin's subscriptions this is.
         """
-        if twin in self._readers and isinstance(cursor, Peeker):
+        if twin in self._readers and isinstance(cursor, PeekingCursor):
             now_s = asyncio.get_running_loop().time()
             subscriptions = ((), ()) if question is None else (question.filters, question.overlapping)
             self._confirmations.add(

@@ -15,7 +15,10 @@ from rmb_peer.bridges.core.subjects import covers
 from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, StreamGone, StreamMessage
 from rmb_peer.bridges.nats.stream import StreamFacts, nanoseconds
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.transport.nats_client import INVALID_BYTE, Client
+
+keep_former_names(__name__)
 
 LOOK_EVERY_S = 0.25
 """Polling interval while the stream has no new messages; without a consumer the server sends no notification."""
@@ -47,7 +50,10 @@ class Keeper(Protocol):
         ...
 
 
-class Peeker:
+Keepers = Callable[[], Sequence[Keeper]]
+
+
+class PeekingCursor:
     """Reader of a NATS stream that fetches messages by sequence. It uses no consumer, so it removes no message.
 
     It has the interface of `Cursor`, the consumer-based reader.
@@ -62,7 +68,9 @@ class Peeker:
         has_begun: the subscriber has had a response before. `position` is still 0 if the stream was empty or recreated.
     """
 
-    def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:
+    def __init__(
+        self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int, keepers: Keepers
+    ) -> None:
         """Set up a reader for the messages in `stream` whose subjects match `filters`, after the sequence number
         `after`.
         """
@@ -75,7 +83,7 @@ class Peeker:
         self._created = ""
         self._last = self._missed = self._counted_through = self._probes_left = 0
         self._reads_all_subjects = False
-        self.keepers: Callable[[], Sequence[Keeper]] = tuple
+        self.keepers = keepers
         self.caught_up_ns = self._looked_ns = self._dropped_before = 0
         self.has_begun = False
 
@@ -254,10 +262,21 @@ def _may_have_dropped(info: dict[str, Any], age_ns: int) -> bool:
     return bool(0 < config["max_age"] <= age_ns or (is_crowded and config["discard"] == "old"))
 
 
-def reader(connection: NatsConnection, facts: StreamFacts, filters: Sequence[str], after: int) -> Cursor | Peeker:
+def reader(
+    connection: NatsConnection, facts: StreamFacts, filters: Sequence[str], after: int
+) -> Cursor | PeekingCursor:
+    """Return a `kept_reader` for which no durable consumer keeps messages."""
+    return kept_reader(connection, facts, filters, after, keepers=tuple)
+
+
+def kept_reader(
+    connection: NatsConnection, facts: StreamFacts, filters: Sequence[str], after: int, keepers: Keepers
+) -> Cursor | PeekingCursor:
     """Return an unopened reader that reads a NATS stream after sequence `after` without removing its messages.
 
-    That is a `Cursor` (which uses a consumer) for limits retention, otherwise a `Peeker` (which fetches by sequence).
+    That is a `Cursor` (which uses a consumer) for limits retention, otherwise a `PeekingCursor` (which fetches by
+    sequence, and relies on `keepers`).
     """
-    kind = Cursor if facts.retention == _LIMITS else Peeker
-    return kind(connection, facts.name, filters, after)
+    if facts.retention == _LIMITS:
+        return Cursor(connection, facts.name, filters, after)
+    return PeekingCursor(connection, facts.name, filters, after, keepers)

@@ -21,6 +21,9 @@ from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.s3.headers import lacks_headers
 from rmb_peer.bridges.s3.store import BucketMissing, ObjectArchived, ObjectChanged, ObjectGone, StoreError, Version
 from rmb_peer.runtime.concurrency.tasks import is_set_within
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 EVERY_S = 15.0
 RETRY_S = 3.0
@@ -94,7 +97,7 @@ class KeyFilter:
         return bool(self._bits[byte] >> bit & 1)
 
 
-class Comparison:
+class BucketComparison:
     """An on-demand check that the objects recorded as replicated are still in the local S3 bucket and not overwritten.
 
     Attributes:
@@ -104,7 +107,15 @@ class Comparison:
         on_occupied: called by it with the ids of the rows whose key holds an object that they do not record.
     """
 
-    def __init__(self, local: LocalObjects, notes: SubscribedBucket, lost: Callable[[int], None]) -> None:
+    def __init__(
+        self,
+        local: LocalObjects,
+        notes: SubscribedBucket,
+        lost: Callable[[int], None],
+        *,
+        on_returned: Callable[[Sequence[str]], Awaitable[None]] | None,
+        on_occupied: Callable[[Container[int]], Awaitable[None]] | None,
+    ) -> None:
         """Compare the bucket `local` with the database `notes`.
 
         `lost` is called with the number of missing or replaced objects whenever some are queued to be fetched again.
@@ -116,8 +127,8 @@ class Comparison:
         self._intact: WeakSet[_RowSet] = WeakSet()  # one for each comparison in progress
         self._unknown: KeyFilter | None = None
         self.listed = 0
-        self.on_returned: Callable[[Sequence[str]], Awaitable[None]] | None = None
-        self.on_occupied: Callable[[Container[int]], Awaitable[None]] | None = None
+        self.on_returned = on_returned
+        self.on_occupied = on_occupied
         self.may_inspect = asyncio.Event()
         self.may_inspect.set()
 
@@ -251,7 +262,7 @@ class Audit:
         may_store: an event that allows writing objects; set unless the bucket is missing or has not been listed yet.
     """
 
-    def __init__(self, comparison: Comparison, wanted: BucketSubscription) -> None:
+    def __init__(self, comparison: BucketComparison, wanted: BucketSubscription) -> None:
         self._comparison = comparison
         self._wanted = wanted
         self.error = "the local bucket has not been listed yet"

@@ -22,7 +22,7 @@ from rmb_peer.bridges.objects.publisher import Publisher
 from rmb_peer.bridges.objects.publisher_db import PublishedBucket, open_published
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 from rmb_peer.bridges.objects.repair_default import EARLIER_RELEASE
-from rmb_peer.bridges.objects.server import ObjectServer, Offer
+from rmb_peer.bridges.objects.server import BucketServer, Offer
 from rmb_peer.bridges.objects.sources import Ask
 from rmb_peer.bridges.objects.status import of_follower, of_publisher, of_stopped, of_unknown
 from rmb_peer.bridges.objects.subscriber import BucketFollower
@@ -34,15 +34,18 @@ from rmb_peer.direct.core.path_choice import Route
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.files.git_ignore import make_ignored_directory
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 
 if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
+keep_former_names(__name__)
+
 _LOG = get_logger("bridge")
 
 
-class Buckets:
+class BucketManager:
     """Manager of all bucket publications and subscriptions of a bridge, on one S3 server.
 
     Attributes:
@@ -54,8 +57,9 @@ class Buckets:
 
     def __init__(
         self, network: str, key: "SigningKey", settings: BucketSettings, data: Path, ask: Ask,
-        is_direct: Callable[[int], bool], authors: Authors, messages: Callable[[], int] = int,
-        *, compression: bool = True, metered: bool = False, is_held: Callable[[], bool] | None = None,
+        is_direct: Callable[[int], bool], authors: Authors, messages: Callable[[], int],
+        *, is_guest: Callable[[int], bool], is_held: Callable[[], bool] | None,
+        compression: bool = True, metered: bool = False,
     ) -> None:  # fmt: skip
         """Create the manager of a bridge's published and subscribed S3 buckets, and open its databases in `data`.
 
@@ -63,6 +67,7 @@ class Buckets:
         `messages` returns the number of NATS messages replicated so far; object transfers are throttled in their
         favour. `compression` allows object data to be compressed, in both directions. `metered` makes subscriptions
         ask for changes less often while there are none. `is_held` checks the lease of a bridge with standbys.
+        `is_guest` returns whether a twin is a partner's site.
 
         Raises:
             OtherError: a database cannot be opened.
@@ -87,7 +92,9 @@ class Buckets:
         self._subscribed = open_subscribed(self._folder)
         self._operations = Operations(self._subscribed, self._store, self._folder)
         self._common_pace = AdaptiveThrottle(messages) if settings.messages_first else None
-        self.server = ObjectServer(network, key, self._store, self._common_pace, compression=compression)
+        self.server = BucketServer(
+            network, key, self._store, self._common_pace, is_guest=is_guest, compression=compression
+        )
         self._pace = ByteRateLimiter(settings.hash_bytes_per_s, self._common_pace)
         self._publishers: dict[Publication, Publisher] = {}
         self._followers: dict[BucketSubscription, BucketFollower] = {}

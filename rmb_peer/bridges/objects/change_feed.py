@@ -47,7 +47,7 @@ After that, the publisher is tried again.
 """
 
 
-class ChangeFeed:
+class BucketChangeFeed:
     """Fetches the list of a remote S3 bucket's changed objects from its publisher into a local database.
 
     Attributes:
@@ -60,7 +60,8 @@ class ChangeFeed:
 
     def __init__(
         self, sources: Sources, notes: SubscribedBucket, news: Callable[[], None], *,
-        deletions: Deletions | None = None, needs_fresh: bool = False, metered: bool = False,
+        before_recording: Callable[[Sequence[tuple[Change, bytes]], bool], Awaitable[None]],
+        deletions: Deletions | None, needs_fresh: bool = False, metered: bool = False,
     ) -> None:  # fmt: skip
         """Create a reader of a remote bucket's changes.
 
@@ -68,6 +69,7 @@ class ChangeFeed:
             sources: the bridges to ask: the bucket's publisher, and others that replicate the bucket.
             notes: the local database in which changes are recorded.
             news: called after changes were recorded.
+            before_recording: gets the signed changes first, and whether they are all that the publisher has.
             deletions: enforces the subscription's `max-delete` limit, if it has one.
             needs_fresh: count as caught up only after the publisher has scanned its bucket again.
             metered: make each long poll as long as publishers allow, to save traffic.
@@ -82,7 +84,7 @@ class ChangeFeed:
         self._fresh_since_s = time.monotonic() if needs_fresh else None
         self._needs_review = True
         self.has_caught_up = self.has_all_so_far = self.has_reached_end = False
-        self.before_recording: Callable[[Sequence[tuple[Change, bytes]], bool], Awaitable[None]] | None = None
+        self.before_recording = before_recording
         self.mirror_errors: dict[int, str] = {}
         self._began_at = 0
         self._mirror_positions: dict[int, int] = {}  # the last change number received from each mirror
@@ -122,8 +124,7 @@ class ChangeFeed:
         if reply.after == 0:
             self._began_at = reply.last
         is_all = reply.is_whole and reply.through >= reply.last
-        if self.before_recording is not None:
-            await self.before_recording(changes, is_all)
+        await self.before_recording(changes, is_all)
         if changes and self._deletions is not None:
             self.has_caught_up = False  # until the deletions among them are reviewed
         self._needs_review |= notes.is_comparing

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from rmb_peer.bridges.configuration.bucket_settings import BucketSettings, BucketSubscription
-from rmb_peer.bridges.objects.audit import MISSING, REPLACED, Comparison
+from rmb_peer.bridges.objects.audit import MISSING, REPLACED, BucketComparison
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.local import LocalObjects
@@ -31,7 +31,7 @@ class Subscription(Protocol):
     """The interface of a bucket subscription that `bridge check` and `bridge confirm` use."""
 
     notes: SubscribedBucket
-    comparison: Comparison
+    comparison: BucketComparison
     deletions: Deletions
 
     def refresh(self) -> None:
@@ -47,7 +47,7 @@ class StoppedSubscription:
 
     def __init__(self, database: Database, author: bytes, local: LocalObjects) -> None:
         self.notes = SubscribedBucket(database, author, local.wanted, reconsider=False)
-        self.comparison = Comparison(local, self.notes, lambda _: None)
+        self.comparison = BucketComparison(local, self.notes, lambda _: None, on_returned=None, on_occupied=None)
         self.deletions = Deletions(database, self.notes.id, local.wanted)
 
     def refresh(self) -> None:

@@ -39,9 +39,12 @@ from rmb_peer.bridges.s3.store import AccessDenied, ObjectArchived, ObjectChange
 from rmb_peer.protocol.errors import PeerError
 from rmb_peer.protocol.live_sets import includes
 from rmb_peer.runtime.concurrency.tasks import is_set_within
+from rmb_peer.runtime.former_names import keep_former_names
 
 if TYPE_CHECKING:
     from nacl.signing import SigningKey
+
+keep_former_names(__name__)
 
 READING = 6
 """Maximum number of requests for object data (`bridge.bytes`) that are served at once; further requests wait."""
@@ -103,7 +106,7 @@ class Holder(Protocol):
         ...
 
 
-class ObjectServer:
+class BucketServer:
     """Server that answers other bridges' requests for a bucket's list of changed objects and for object data.
 
     Attributes:
@@ -118,8 +121,9 @@ class ObjectServer:
         network: str,
         key: "SigningKey",
         store: S3Store,
-        pace: ByteRateLimiter | None = None,
+        pace: ByteRateLimiter | None,
         *,
+        is_guest: Callable[[int], bool],
         compression: bool = True,
     ) -> None:
         """Serve objects from `store` within the rate limit `pace`, and sign change log entries with `key`.
@@ -135,7 +139,7 @@ class ObjectServer:
         self.author = bytes(key.verify_key)
         self.offers: Mapping[str, Offer] = {}
         self.holders: Sequence[Holder] = ()
-        self.is_guest: Callable[[int], bool] = lambda twin: False
+        self.is_guest = is_guest
         self.counts: Counter[str] = Counter()
         self._reading = asyncio.Semaphore(READING)
         self._turns: WeakValueDictionary[int, asyncio.Semaphore] = WeakValueDictionary()

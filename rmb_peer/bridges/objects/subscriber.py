@@ -28,8 +28,8 @@ from rmb_peer.bridges.core.object_safety import unsafe_headers, unsafe_key
 from rmb_peer.bridges.core.parts import COPY_BYTES_MAX, GROUP_BYTES, PUT_BYTES_MAX, SMALL_BYTES
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.errors import Readers
-from rmb_peer.bridges.objects.audit import REPLACED, Audit, Comparison
-from rmb_peer.bridges.objects.change_feed import ChangeFeed
+from rmb_peer.bridges.objects.audit import REPLACED, Audit, BucketComparison
+from rmb_peer.bridges.objects.change_feed import BucketChangeFeed
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.engine import small_engine
@@ -155,24 +155,24 @@ class BucketFollower:
         )
         self.deletions = Deletions(database, notes.id, wanted, self.failures.stuck)
         self._last_copies = LastCopies(database, notes.id)
-        self.feed = ChangeFeed(
-            self.sources, notes, self._wake, deletions=self.deletions, needs_fresh=single_run is not None,
-            metered=metered and single_run is None,
+        self.feed = BucketChangeFeed(
+            self.sources, notes, self._wake, before_recording=self._adopt_changes, deletions=self.deletions,
+            needs_fresh=single_run is not None, metered=metered and single_run is None,
         )  # fmt: skip
         self._has_author = asyncio.Event()
         self._interrupted = InterruptedDownloads(folder, INTERRUPTED_MAX)
         self._fetches: dict[PendingObject, LargeFetch] = {}
         self._busy: set[int] = set()
         self.local = LocalObjects(store, wanted, folder, pace)
-        self.comparison = Comparison(self.local, notes, self._lost)
+        on_occupied = None if wanted.overwrite else self._fill_freed_keys
+        self.comparison = BucketComparison(
+            self.local, notes, self._lost, on_returned=self._keep_returned, on_occupied=on_occupied
+        )
         self.audit = Audit(self.comparison, replace(wanted, repair=notes.repairs))
         self._ownership = Ownership(
             (author, *earlier_keys), self.local, database, notes, self.comparison.may_be_unknown, self.counts,
             may_write=single_run is None or single_run.planned is None, has_standbys=has_standbys,
         )  # fmt: skip
-        self.feed.before_recording = self._adopt_changes
-        self.comparison.on_returned = self._keep_returned
-        self.comparison.on_occupied = None if wanted.overwrite else self._fill_freed_keys
         self._is_current = False  # whether the database has caught up with what happened before this start
         self._has_asked = asyncio.Event()
         small, medium, large = lane_sizes()

@@ -37,8 +37,8 @@ class Admission:
     Attributes:
         closed: what earlier rules have closed. The caller stores it.
         counts: rejected requests, by reason.
-        on_regrouped: called with the twins that have joined or left a network's group.
-        guest_problems: returns a text and advice for each recently rejected request of a partner's site (a guest).
+        on_regrouped: called with the twins that have joined or left a network's group. A transport subscribes
+            once it has connections that it may have to close.
     """
 
     def __init__(self, settings: Callable[[], BridgeSettings]) -> None:
@@ -52,7 +52,6 @@ class Admission:
         self._open = Quota(OPEN_MAX, OPEN_BYTES_MAX, SHARES)
         self.counts: Counter[str] = Counter()
         self.on_regrouped: Callable[[AbstractSet[int]], None] = lambda twins: None
-        self.guest_problems: Callable[[], list[tuple[str, str]]] = list
         self._reading: dict[object, int] = {}
 
     def check(self, peer: int, command: str, size_bytes: int) -> None:
@@ -68,9 +67,8 @@ class Admission:
             raise self._counted(NotAllowed(peer, command[:80]))
 
     def use_guests(self, guests: Guests) -> None:
-        """Take the partners' shares of the quota, and their rejected requests, from an endpoint's `guests`."""
+        """Take the partners' shares of the quota from an endpoint's `guests`."""
         self._share = guests.share
-        self.guest_problems = guests.problems
 
     def policy(self, own_twin: int, check: Callable[[Arrival], None], is_awaited: Callable[[int], bool]) -> Policy:
         """Return the policy of a bridge's endpoint, whose requests must pass `check`.

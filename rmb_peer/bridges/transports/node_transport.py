@@ -70,6 +70,10 @@ class NodeBridgeTransport:
         """Return false: without a registry, keys cannot be revoked."""
         return False
 
+    def guest_problems(self) -> list[tuple[str, str]]:
+        """Return nothing: without a registry, there are no guests."""
+        return []
+
     async def new_holders(self) -> list[tuple[str, str]]:
         """Return nothing: without a registry, there are no partners."""
         return []

@@ -198,6 +198,10 @@ class RelayBridgeTransport:
         """Whether a connected relay still lacks the response to an acknowledged request."""
         return self.has_relay and bool(self._running_requests or self._unsent_bytes())
 
+    def guest_problems(self) -> list[tuple[str, str]]:
+        """Return a text and advice for each recently rejected request of a partner's site (a guest)."""
+        return [] if self._endpoint is None else self._endpoint.gate.guests.problems()
+
     async def new_holders(self) -> list[tuple[str, str]]:
         """Return a text and advice for each partner's site name in the rules whose holder has not been accepted."""
         if (pins := self._registry.name_pins()) is not None:

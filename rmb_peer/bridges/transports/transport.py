@@ -89,6 +89,10 @@ class BridgeTransport(Protocol):
         """Return whether the registry shows that `key` is no longer one of the peer's valid signing keys."""
         ...
 
+    def guest_problems(self) -> list[tuple[str, str]]:
+        """Return a text and advice for each recently rejected request of a partner's site (a guest)."""
+        ...
+
     async def new_holders(self) -> list[tuple[str, str]]:
         """Return a text and advice for each partner's site name in the rules whose holder has not been accepted."""
         ...

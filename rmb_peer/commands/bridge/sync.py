@@ -103,7 +103,7 @@ def run_once(
     Raises:
         LocalError: the bridge cannot start.
     """
-    from rmb_peer.bridges.app import Bridge
+    from rmb_peer.bridges.app import BridgeProcess
     from rmb_peer.bridges.configuration.bucket_settings import SingleRun
     from rmb_peer.bridges.objects.operations import select
     from rmb_peer.bridges.runner import WatchedBridge
@@ -116,7 +116,7 @@ def run_once(
     wanted = replace(settings, publish=(), subscribe=(), buckets=buckets, standby=False)
     subscribed: list[dict[str, Any]] = []
 
-    async def stop_when_over(bridge: Bridge) -> None:
+    async def stop_when_over(bridge: BridgeProcess) -> None:
         nonlocal subscribed
         waiting = SyncProgress()
         try:
@@ -129,7 +129,7 @@ def run_once(
             bridge.stop()
 
     give_memory_back()
-    run_until_signalled(lambda: WatchedBridge(Bridge(wanted, identity), stop_when_over), "bridge")
+    run_until_signalled(lambda: WatchedBridge(BridgeProcess(wanted, identity, names=None), stop_when_over), "bridge")
     return subscribed
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from rmb_peer.bridges.nats import target
 from rmb_peer.bridges.nats.connection import JetStreamRefused
-from rmb_peer.bridges.nats.peeker import Peeker
+from rmb_peer.bridges.nats.peeker import PeekingCursor
 from rmb_peer.bridges.nats.stream import streams_with
 from rmb_peer.bridges.nats.target import NotStored, Target
 from tests.bridges.nats import test_target
@@ -84,6 +84,6 @@ async def test_jobs_that_arrive_between_the_lookups_of_two_filters(nats, monkeyp
     late = ["jobs.a", "jobs.b"]
     api = nats.api
     monkeypatch.setattr(nats, "api", publishing_first)
-    peeker = Peeker(nats, "JOBS", tuple(late), 0)
+    peeker = PeekingCursor(nats, "JOBS", tuple(late), 0, keepers=tuple)
     await peeker.open()
     assert [one.subject for _ in range(2) for one in await peeker.read(1024, 0)] == ["jobs.a", "jobs.b"]

@@ -18,7 +18,7 @@ from rmb_peer.bridges.core.changes import GONE, Change, encode
 from rmb_peer.bridges.core.object_requests import OBJECTS, BytesQuestion, ObjectsQuestion, ObjectsReply, bytes_answer
 from rmb_peer.bridges.identity.authors import Authors
 from rmb_peer.bridges.objects import publisher_db, subscriber_db
-from rmb_peer.bridges.objects.buckets import Buckets
+from rmb_peer.bridges.objects.buckets import BucketManager
 from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.store import CONNECTIONS
@@ -98,7 +98,9 @@ async def subscriber(store, directory, respond, publish=()):
     settings = BucketSettings(store.login, subscribe=wanted, publish=publish, messages_first=False)
     own = SigningKey(bytes(32))
     authors = Authors(Directory(), FilePositions(directory / "positions.json"))
-    buckets = Buckets(NETWORK, own, settings, directory, ask, lambda _: True, authors)
+    buckets = BucketManager(
+        NETWORK, own, settings, directory, ask, lambda _: True, authors, int, is_guest=lambda _: False, is_held=None
+    )
     async with asyncio.TaskGroup() as tasks:
         try:
             await buckets.apply(settings, tasks)

@@ -61,13 +61,13 @@ def problems(follower):
 async def test_a_lost_bucket_is_reported_and_filled_again(pair, monkeypatch):
     """SeaweedFS deletes a bucket object by object, and a repair in the middle of that would create it again."""
     a, b = pair
-    comparing, compare = asyncio.Lock(), audit.Comparison.run
+    comparing, compare = asyncio.Lock(), audit.BucketComparison.run
 
     async def compare_alone(*arguments, **options):
         async with comparing:
             return await compare(*arguments, **options)
 
-    monkeypatch.setattr(audit.Comparison, "run", compare_alone)
+    monkeypatch.setattr(audit.BucketComparison, "run", compare_alone)
     async with a.publishing("out"), b.following(a, "out", "into") as follower:
         await until(lambda: follower.is_complete)
         async with comparing:
@@ -117,13 +117,13 @@ async def test_a_replaced_object_is_reported_and_kept_unless_only_its_etag_diffe
 async def test_identical_objects_are_adopted_and_others_fetched(pair, monkeypatch):
     """Also if they are all queued before the first listing of the local bucket."""
     a, b = pair
-    run = audit.Comparison.run
+    run = audit.BucketComparison.run
 
     async def late(self, *arguments, **more):
         await until(lambda: self.listed or self._notes.totals().wanted == 5)
         return await run(self, *arguments, **more)
 
-    monkeypatch.setattr(audit.Comparison, "run", late)
+    monkeypatch.setattr(audit.BucketComparison, "run", late)
     large, headers = random.Random(1).randbytes(400_000), (("content-type", "text/csv"),)
     await a.store.put("out", "large", large, headers)
     for key, content in (OBJECTS | {"large": large, "b": b"xx"}).items():

@@ -1,0 +1,67 @@
+"""The released constructors of a bridge and its parts for streams, with their defaults."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Any, cast
+
+from rmb_peer.bridges.app import BridgeProcess
+from rmb_peer.bridges.configuration.named_settings import NamedSettings
+from rmb_peer.bridges.configuration.settings import BridgeSettings
+from rmb_peer.bridges.configuration.subscription import Subscription
+from rmb_peer.bridges.core.progress import Progress
+from rmb_peer.bridges.messages import message_server, subscriber
+from rmb_peer.bridges.messages.receive_window import ReceiveWindow
+from rmb_peer.bridges.nats.connection import NatsConnection
+from rmb_peer.bridges.nats.peeker import PeekingCursor
+from rmb_peer.bridges.nats.target import Target
+from rmb_peer.bridges.state.positions import Positions
+from rmb_peer.protocol.identity import Identity
+from rmb_peer.runtime.problems import Problem
+
+
+class Bridge(BridgeProcess):
+    """A `BridgeProcess` whose questions about site names are assigned later."""
+
+    def __init__(self, settings: BridgeSettings, identity: Identity, *, health_is_liveness: bool = False) -> None:
+        self.name_problems: Callable[[], list[str]] = list
+        self.why_unresolved: Callable[[str], str] = lambda name: "it has no twin"
+        self.unknown_names: Callable[[BridgeSettings], list[Problem]] = lambda settings: []
+        super().__init__(settings, identity, names=cast(NamedSettings, self), health_is_liveness=health_is_liveness)
+
+    def problems(self) -> list[str]:
+        """Stand in for `NamedSettings.problems`."""
+        return self.name_problems()
+
+
+class Follower(subscriber.Follower):
+    """The released constructor."""
+
+    def __init__(
+        self,
+        network: str,
+        subscription: Subscription,
+        ask: subscriber.Ask,
+        target: Target,
+        positions: Positions,
+        wall_clock: Callable[[], float],
+        windows: dict[int, ReceiveWindow] | None = None,
+        **options: Any,
+    ) -> None:
+        windows = {} if windows is None else windows
+        options = {"progress_of": lambda *_: Progress(), "accepts_key": lambda _: asyncio.sleep(0, False)} | options
+        super().__init__(network, subscription, ask, target, positions, wall_clock, windows, **options)
+
+
+class MessageServer(message_server.MessageServer):
+    """The released constructor."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        defaults: dict[str, Any] = {"is_guest": lambda twin: False, "positions": None}
+        super().__init__(*arguments, **defaults | options)
+
+
+class Peeker(PeekingCursor):
+    """The released constructor."""
+
+    def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:
+        super().__init__(connection, stream, filters, after, keepers=tuple)
