@@ -13,7 +13,7 @@ import random
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import zip_longest
 from typing import Any
@@ -148,6 +148,32 @@ class _Held(NotStored):
         self.count = count
 
 
+@dataclass
+class _Reading:
+    """What a subscription remembers of one source stream, until the publisher withdraws it.
+
+    Attributes:
+        task: copies the stream; `None` once the subscription has ended.
+        pending: the number of messages not stored yet; `None` before the first response.
+        waiting: why a queue cannot take the next job.
+        key_checks: compares the keys of a KV bucket or object store.
+        checked_client, checked_s: the NATS client and the time of the latest check of the target.
+        response_bytes: the size of the latest response.
+        timeouts: the number of consecutive responses that did not come in time.
+        gave_up: the latest response counted as lost.
+    """
+
+    task: asyncio.Task[None] | None = None
+    pending: int | None = None
+    waiting: str | None = None
+    key_checks: KeyChecks | None = None
+    checked_client: object = None
+    checked_s: float = 0.0
+    response_bytes: int = UNKNOWN_BYTES
+    timeouts: int = 0
+    gave_up: bool = False
+
+
 class Follower:
     """Copies the NATS streams that match one subscription from a remote bridge into the local JetStream.
 
@@ -156,10 +182,8 @@ class Follower:
     Attributes:
         counts: messages stored and responses rejected, by reason.
         copies: the replication state of each of the author's streams.
-        pending: the number of messages not stored yet, for each stream.
         only_mirrored: the subjects that mirrors offer, but that are not copied: the publisher serves others directly.
         targets: the local streams that capture its subjects.
-        waiting: why a queue cannot take the next job, by source stream.
         progress_of: returns the progress of another subscription to this author.
         accepts_key: returns whether an earlier key of the author is still valid for what mirrors have stored.
     """
@@ -197,24 +221,36 @@ class Follower:
         self._wall_clock = wall_clock
         self.counts: Counter[str] = Counter()
         self.copies: dict[str, StreamCopy] = {}
-        self.pending: dict[str, int] = {}
+        self._readings: dict[str, _Reading] = {}
         self._errors = {_LISTING: "not asked yet"}
         self._target_error = ""
         self.only_mirrored: list[str] = []
         self.targets: list[str] = []
-        self.waiting: dict[str, str] = {}
         self.progress_of = progress_of
         self.accepts_key = accepts_key
-        self.key_checks: dict[str, KeyChecks] = {}
-        self._tasks: dict[str, asyncio.Task[None]] = {}
         self._renames = Renames(subscription, positions, lambda name: name in self._tasks, self._ask_author)
         self._changing = asyncio.Lock()
         self._is_listing_stale = asyncio.Event()
-        self._checked: dict[str, tuple[object, float]] = {}
-        self._gave_up: set[str] = set()
         self._windows = windows
-        self._response_bytes: dict[str, int] = {}
-        self._timeouts: Counter[str] = Counter()
+
+    @property
+    def pending(self) -> Mapping[str, int]:
+        """The number of messages not stored yet, for each stream that has had a response."""
+        return {name: one.pending for name, one in self._readings.items() if one.pending is not None}
+
+    @property
+    def waiting(self) -> Mapping[str, str]:
+        """Why a queue cannot take the next job, by source stream."""
+        return {name: one.waiting for name, one in self._readings.items() if one.waiting is not None}
+
+    @property
+    def key_checks(self) -> Mapping[str, KeyChecks]:
+        """The comparisons of the KV buckets and object stores, by source stream."""
+        return {name: one.key_checks for name, one in self._readings.items() if one.key_checks is not None}
+
+    @property
+    def _tasks(self) -> Mapping[str, asyncio.Task[None]]:
+        return {name: one.task for name, one in self._readings.items() if one.task is not None}
 
     @property
     def streams(self) -> dict[str, Position]:
@@ -292,7 +328,7 @@ class Follower:
                 yield self.copies[stream]
             finally:
                 if stream in self._tasks:  # the subscription may have ended
-                    self._tasks[stream] = asyncio.create_task(self._follow(stream))
+                    self._readings[stream].task = asyncio.create_task(self._follow(stream))
 
     async def run(self) -> None:
         """Discover and replicate all matching streams of the author until cancelled."""
@@ -318,7 +354,9 @@ class Follower:
                         break  # the publisher may have withdrawn a stream
                 self._is_listing_stale.clear()
         finally:
-            tasks, self._tasks = self._tasks, {}
+            tasks = self._tasks
+            for reading in self._readings.values():
+                reading.task = None
             await end_tasks([watching, *tasks.values()])
             self._target.close()
             await finish(self._close_copies(), STORE_GRACE_S)
@@ -383,7 +421,7 @@ class Follower:
         own = self.subscription
         question = MessagesRequest(self._network, own.author, (own.subject,), bytes_max=1, share_digest=_NO_SHARE)
         count = 0
-        for stream in list(self.pending):
+        for stream in self.pending:
             payload = replace(question, stream=stream, flow=os.urandom(8)).to_bytes()
             reply = Reply.from_bytes(await self._ask_author(payload))
             count += reply.count + reply.pending
@@ -446,17 +484,19 @@ class Follower:
         """
         error = ""
         for name in names:
+            reading = self._readings.get(name, _Reading())
             if name not in self.copies and len(self.copies) >= STREAMS_MAX:
                 error = f"more than {STREAMS_MAX} streams match, and the rest is not read: use narrower subjects"
-            elif name not in self._tasks:
+            elif reading.task is None:
+                self._readings[name] = reading
                 self.copies.setdefault(name, self._new_copy(name))
                 if is_kv_stream(name) or is_object_stream(name):
                     earlier = partial(earlier_keys, self._positions, self.subscription.twins[0])
-                    self.key_checks[name] = KeyChecks(
+                    reading.key_checks = KeyChecks(
                         self._network, self.subscription, name, self._target, self._ask_author, self.counts, earlier
                     )
                 self._errors = {name: "not asked yet"} | self._errors
-                self._tasks[name] = asyncio.create_task(self._follow(name, outage))
+                reading.task = asyncio.create_task(self._follow(name, outage))
         return error
 
     def _new_copy(self, stream: str) -> StreamCopy:
@@ -468,16 +508,9 @@ class Follower:
         A stopped stream with saved progress still counts towards the subscription's limit of `STREAMS_MAX` streams.
         """
         async with self._changing:
-            await end_tasks([self._tasks[name] for name in names])
+            await end_tasks([task for name, task in self._tasks.items() if name in names])
             for name in names:
-                del self._tasks[name]
-                self.pending.pop(name, None)
-                self.waiting.pop(name, None)
-                self._response_bytes.pop(name, None)
-                self._timeouts.pop(name, None)
-                self._gave_up.discard(name)
-                self._checked.pop(name, None)
-                self.key_checks.pop(name, None)
+                del self._readings[name]
                 self._errors.pop(name, None)
                 self.copies[name].blocked = None
                 if not self.copies[name].progress.is_used:
@@ -523,7 +556,7 @@ class Follower:
                 raise behind
         except MustWait as wait:
             copy.blocked = None
-            self.waiting[stream] = str(wait)
+            self._readings[stream].waiting = str(wait)
             # A full queue is no error. While mirrors only stand in, the publisher's outage must stay in the status.
             if from_author or copy.progress.is_chained:
                 self._report(stream, "")
@@ -533,7 +566,7 @@ class Follower:
                 made = replace(made, records=made.records[done:], removed=0)
             retry = partial(self._store_or_hold, stream, made, signatures, from_author=from_author)
             raise _Held(retry, len(made.records)) from None
-        self.waiting.pop(stream, None)
+        self._readings[stream].waiting = None
         self._list_removed(copy, made)
 
     async def _continue_renamed(self, stream: str) -> None:
@@ -552,14 +585,15 @@ class Follower:
         clock = asyncio.get_running_loop().time
         until_s = clock() + HOLD_S
         backoff = Backoff(IDLE_S, RETRY_S_MAX, random.random)
-        later = max(0, self.pending.get(stream, 0) - held.count)
+        reading = self._readings[stream]
+        later = max(0, (reading.pending or 0) - held.count)
         while clock() < until_s:
-            self.pending[stream] = later + held.count
+            reading.pending = later + held.count
             await asyncio.sleep(backoff.next_s())
             try:
                 if not await self._is_target_changed(stream):
                     await held.retry()
-                    self.pending[stream] = later
+                    reading.pending = later
                 return
             except _Held as again:
                 if again.count < held.count:
@@ -595,6 +629,7 @@ class Follower:
         position, the local server was down, or its stream may have lost messages.
         """
         copy = self.copies[stream]
+        reading = self._readings[stream]
         progress = copy.progress
         connection = self._target.connection
         await connection.client()
@@ -602,7 +637,7 @@ class Follower:
         if progress.is_chained:
             await self._list_author()
         await self._await_start(stream)
-        if keys := self.key_checks.get(stream):
+        if keys := reading.key_checks:
             keys.interrupted()
         async with aclosing(self._steps(stream, progress.position)) as steps:
             async for made, signatures, pending in steps:
@@ -617,11 +652,11 @@ class Follower:
                 if made.missed and copy.is_new and not keys:
                     await self._renames.list_missed(copy, made.start.sequence + made.missed)
                 copy.pass_expired(made)
-                self.pending[stream] = pending + len(made.records)
+                reading.pending = pending + len(made.records)
                 try:
                     await self._store_or_hold(stream, made, signatures, from_author=True)
                 except NotStored as error:
-                    self.pending[stream] = pending + sum(one.sequence > copy.confirmed for one in made.records)
+                    reading.pending = pending + sum(one.sequence > copy.confirmed for one in made.records)
                     # A full object store may still hold chunks that the source has replaced.
                     if keys and error.lacks_room:
                         await keys.make_room(progress)
@@ -633,7 +668,7 @@ class Follower:
                 if not pending and progress.coverage.reread_through:  # the last marked message may be gone
                     progress.coverage.reread_through = 0
                     await copy.save()
-                self.pending[stream] = pending
+                reading.pending = pending
                 if keys:
                     try:
                         await keys.compare_if_due(progress)
@@ -646,11 +681,12 @@ class Follower:
         """Check the target if that is due. Call this before writing, which replaces the evidence of a restore."""
         client = await self._target.connection.client()
         now_s = asyncio.get_running_loop().time()
-        checked_client, checked_s = self._checked.get(stream, (None, 0.0))
+        reading = self._readings[stream]
         # A new connection is checked at once, because the server may have been restored in between.
-        if client is checked_client and now_s - checked_s < CHECK_TARGET_EVERY_S:
+        if client is reading.checked_client and now_s - reading.checked_s < CHECK_TARGET_EVERY_S:
             return False
-        self._checked[stream] = client, now_s
+        reading.checked_client = client
+        reading.checked_s = now_s
         return await self.copies[stream].is_target_changed()
 
     async def _read_during_outage(self, stream: str, outage: Exception) -> None:
@@ -664,7 +700,7 @@ class Follower:
             nonlocal outage
             outage = error
             progress.is_chained |= _is_refusal(error)
-            if progress.is_chained and (keys := self.key_checks.get(stream)):
+            if progress.is_chained and (keys := self._readings[stream].key_checks):
                 keys.cannot_compare("this site is not among its publisher's `readers`")
 
         def report(mirror_error: str) -> None:
@@ -685,7 +721,7 @@ class Follower:
                 if was_chained:
                     await self._list_author()
                 await self._ask(self.subscription.twins[0], MESSAGES, question.to_bytes(), RESPONSE_TIMEOUT_S)
-                self._timeouts.pop(stream, None)  # they were caused by an outage, not by a large message
+                self._readings[stream].timeouts = 0  # they were caused by an outage, not by a large message
                 return
             except _PEER_ERRORS as error:
                 failed(error)
@@ -721,7 +757,7 @@ class Follower:
                             await copy.load()
                         last_flow = steps if made.records else last_flow
                         await self._store_or_hold(stream, made, signatures, from_author=False)
-                        self.pending[stream] = reply.pending
+                        self._readings[stream].pending = reply.pending
                         copy.note_pending(reply.pending)
                         copy.hops = 1 + min((other.hops for other in mirrors if not other.error), default=0)
                         report(error_of_all(mirrors, copy.progress.supplied_filters))
@@ -742,7 +778,7 @@ class Follower:
 
     def _pipeline(self, twin: int, stream: str, timeout_s: float) -> RequestPipeline:
         window = self._windows.setdefault(twin, ReceiveWindow())
-        expected_bytes = self._response_bytes.get(stream, UNKNOWN_BYTES)
+        expected_bytes = self._readings[stream].response_bytes
         return RequestPipeline(partial(self._ask, twin, MESSAGES), window, expected_bytes, timeout_s)
 
     def _first_request(self, stream: str, position: Position) -> MessagesRequest:
@@ -785,26 +821,27 @@ class Follower:
         the publisher reports another position to continue from.
         """
         copy = self.copies[stream]
+        reading = self._readings[stream]
         twin = self.subscription.twins[0]
         peer = peer_name(twin)
         question = self._first_request(stream, cursor)
         if self._metered:
             question = replace(question, wait_s=WAIT_S_MAX)
-        doublings = min(self._timeouts[stream], DOUBLINGS_MAX)
+        doublings = min(reading.timeouts, DOUBLINGS_MAX)
         requests = self._pipeline(twin, stream, (question.wait_s + RESPONSE_TIMEOUT_S) * 2**doublings)
         is_first = True
         try:
             # The first request goes alone, so that no other can overtake it. After an error the author responds to it
             # at once, so that the status of an idle stream recovers.
-            is_urgent = stream in self._errors or stream in self.key_checks
+            is_urgent = stream in self._errors or reading.key_checks is not None
             await requests.ensure_one(replace(question, wait_s=0) if is_urgent else question)
             while True:
                 if await self._is_lost(stream, requests, question.wait_s):
                     return
                 reply = await requests.take()
-                self._response_bytes[stream] = requests.plain_bytes
-                self._gave_up.discard(stream)
-                self._timeouts.pop(stream, None)
+                reading.response_bytes = requests.plain_bytes
+                reading.gave_up = False
+                reading.timeouts = 0
                 starts_at_all = copy.progress.start == ALL
                 action = action_for(reply, cursor, peer, is_author=True, is_first=is_first, starts_at_all=starts_at_all)
                 end = Position(reply.incarnation_ns, reply.through, reply.through_time_ns)
@@ -840,7 +877,7 @@ class Follower:
                 if is_idle and requests.waited_s < WAIT_S / 2:
                     await asyncio.sleep(IDLE_S)
         except NoAnswer:
-            self._timeouts[stream] += 1
+            reading.timeouts += 1
             raise
         finally:
             await requests.close()
@@ -858,7 +895,8 @@ class Follower:
             return False
         peer = peer_name(self.subscription.twins[0])
         silence_s = SILENCE_S + wait_s - WAIT_S
-        probes = [] if stream in self._gave_up else [asyncio.create_task(self._probe_author(stream))]
+        reading = self._readings[stream]
+        probes = [] if reading.gave_up else [asyncio.create_task(self._probe_author(stream))]
         try:
             for timeout_s in (silence_s - wait_s - OVERDUE_S, None):
                 if await requests.wait(timeout_s, *probes):
@@ -867,13 +905,14 @@ class Follower:
         finally:
             await end_tasks(probes)
         if not requests.is_ready:
-            self._gave_up.add(stream)
+            reading.gave_up = True
             self._report(stream, Absence(f"a response of {peer} is overdue; requesting it again"))
         return not requests.is_ready
 
     def _failed(self, stream: str, error: Exception) -> None:
         self.counts["failed"] += 1
-        self.waiting.pop(stream, None)
+        if stream != _LISTING:
+            self._readings[stream].waiting = None
         self._report(stream, _reason(error))
 
     def _report(self, stream: str, why: str) -> None:
