@@ -13,6 +13,10 @@ def script_source(name: str) -> str:
 
 
 def with_constants(*names: str) -> str:
-    """Join Lua files, and replace each `keys.NAME` by its value. Redis would copy an argument in every call."""
-    source = "".join(map(script_source, names))
+    """Join this package's Lua files, and apply `fill_constants`."""
+    return fill_constants("".join(map(script_source, names)))
+
+
+def fill_constants(source: str) -> str:
+    """Replace each `keys.NAME` in a Lua source by its value. Redis would copy an argument in every call."""
     return re.sub(r"\bkeys\.([A-Z_]+)", lambda found: repr(getattr(keys, found[1])), source)
