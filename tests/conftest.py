@@ -17,6 +17,7 @@ from tests.support.databases import databases_of
 from tests.support.forks import Forks
 from tests.support.lean_processes import keep_bytecode, trust_nobody
 from tests.support.run_order import ORDINARY, TESTS, has_only_smoke, is_left_out, rank, read_a_share
+from tests.support.seeds import seeded
 from tests.support.services import valkey
 
 keep_bytecode()
@@ -140,6 +141,6 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
-    """Fork the programs that a test or its fixtures start."""
-    with nullcontext() if item.get_closest_marker("real_start") else _forks.in_use():
+    """Fork the programs that a test or its fixtures start, and give it the same random values in each run."""
+    with nullcontext() if item.get_closest_marker("real_start") else _forks.in_use(), seeded(item.nodeid):
         return (yield)

@@ -94,7 +94,7 @@ def test_a_damaged_file_is_no_clean_end(is_complete):
     async def check():
         reader = await paused_upload(link, is_complete=is_complete)
         file = link.usage[1].spill._file
-        file.truncate(file.seek(-1, os.SEEK_END))
+        file.truncate(file.seek(-16, os.SEEK_END))  # a later write fills it with zeros, which one byte may equal
         with pytest.raises(Reset, match="temporary file"):
             await read_all(reader)
 
