@@ -1,6 +1,7 @@
 """A running gateway has every optional part connected. A part that is left out would only turn its feature off."""
 
 import asyncio
+import inspect
 import time
 
 import pytest
@@ -55,7 +56,7 @@ async def test_every_part_is_connected(tmp_path, monkeypatch):
         await until(lambda: started or running.done())
         gateway.stop()
         await running
-    [(_, parts, _, collector)] = drained
+    [(_, parts, site_store, collector)] = drained
     path, gate = parts.path, parts.endpoint.gate
     streams, durable, cancel = path.streams, path.durable, path.cancel_command
     assert [path.inbound.streams, path.outbound.streams] == [streams] * 2
@@ -78,3 +79,19 @@ async def test_every_part_is_connected(tmp_path, monkeypatch):
     assert cancel.end_stream(Address(7), "open")
     cancel._cancelled.marks.add(mark_of("7", "cancelled"), time.time() + 3600, time.time())
     assert [durable.receiver.is_cancelled(7, uid) for uid in ("cancelled", "other")] == [True, False]
+    rules, lists = gateway._rules, site_store.queues.service_lists
+    subscribers = [
+        durable._local.queue.on_added,
+        lists.on_pushed,
+        lists.share,
+        site_store.guard.on_listed,
+        gateway.reloads.on_result,
+        gateway.tunnels.is_trusted,
+        rules.groups.on_change,
+        gateway.names.changes.on_accept,
+    ]
+    assert all(map(inspect.ismethod, subscribers)), "a placeholder is still its stand-in"
+    assert gateway.names.guest_listeners == {rules.refresher.wake}
+    assert gateway.names.holder_listeners == {rules._forget_decisions}
+    early = {name for source in collector.field_sources for name in source()}
+    assert early == {"access", "exclusion", "relays_problem", "tunnels"}
