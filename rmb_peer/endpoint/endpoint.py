@@ -30,7 +30,6 @@ from rmb_peer.endpoint.format_1 import Format1Policy
 from rmb_peer.endpoint.gate import Gate, Matcher
 from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
-from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.policy import ALL_OWN_SITES, Policy
 from rmb_peer.endpoint.receiver import Receiver, ReceiverCallbacks
 from rmb_peer.endpoint.relays import Relays as Relays
@@ -177,14 +176,19 @@ class Endpoint:
         )
         self.guests = None if view is None else view.guests
         self._expected: dict[str, _Route] = {}
-        outsiders = Outsiders(self._block, time.monotonic)
         self._excluded = registry.exclusions.current
         guests = Guests(view, who.twin_id)
         is_expected = self._expected.__contains__
         self.gate = Gate(
-            outsiders, self.counts, is_expected, policy=policy, exclusions=registry.exclusions, guests=guests
+            self._block,
+            time.monotonic,
+            self.counts,
+            is_expected,
+            policy=policy,
+            exclusions=registry.exclusions,
+            guests=guests,
+            in_network=view is not None,
         )
-        self.gate.in_network = view is not None
         registry.exclusions.listeners.append(self._reconnect_if_resumed)
         self._keyring = keyring or who.new_keyring()
         self._keyring.is_unwanted = self.gate.outsiders.is_unwanted

@@ -18,6 +18,7 @@ from rmb_peer.endpoint.policy import Policy
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import LocalError, NotAllowed, SourceExcluded
+from rmb_peer.protocol.link.outcomes import Block
 from rmb_peer.protocol.names import COMMAND_CHARS_MAX, DURABLE_COMMAND
 from rmb_peer.registry.exclusions import Exclusions
 
@@ -56,21 +57,24 @@ class Gate:
 
     def __init__(
         self,
-        outsiders: Outsiders,
+        block: Callable[[Block], None],
+        clock: Callable[[], float],
         counts: Counter[str],
         is_expected: Callable[[str], bool],
         *,
         policy: Policy,
         exclusions: Exclusions,
         guests: Guests,
+        in_network: bool,
     ) -> None:
-        """`counts` gets the dropped messages. `is_expected` returns whether a uid has a handler of its own."""
+        """`counts` gets the dropped messages. `is_expected` returns whether a uid has a handler of its own.
+
+        `block` and `clock` are those of `Outsiders`.
+        """
         self.exclusions = exclusions
-        self.in_network = False
+        self.in_network = in_network
         self.guests = guests
-        self.outsiders = outsiders
-        outsiders.guests = self.guests.ids
-        outsiders.share = self.guests.share
+        self.outsiders = Outsiders(block, clock, includes=lambda twin: self._is_outsider(twin), share=guests.share)
         self._is_expected = is_expected
         self.matches_response: Matcher | None = None
         self.owes_report: Callable[[int], bool] = lambda twin: False
@@ -90,7 +94,9 @@ class Gate:
         policy = self.policy
         cached = lru_cache(DECISIONS_MAX if policy.is_stable else 0)
         self._allowed: set[tuple[int, str]] = set()
-        self.outsiders.includes = None if policy.is_outsider is None else cached(policy.is_outsider)
+        self._is_outsider: Callable[[int], bool] = (
+            self.guests.ids.__contains__ if policy.is_outsider is None else cached(policy.is_outsider)
+        )
         self.allowed_as: Callable[[int, str], Sequence[str]] = cached(policy.allowed_as)
 
     def watch(self, on_twin: Callable[[int], None], on_rules: Callable[[], None] | None = None) -> None:

@@ -5,11 +5,11 @@ the relay can keep a flood from delaying other callers; see `protocol/link/DESIG
 """
 
 import logging
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from typing import NamedTuple
 
 from rmb_peer.protocol.link.outcomes import Block
-from rmb_peer.protocol.shares import ShareOf, share_of
+from rmb_peer.protocol.shares import ShareOf
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.token_bucket import Bucket, Rate
@@ -44,16 +44,21 @@ class Outsiders:
     """Tracks the twins that no access rule allows any command.
 
     Attributes:
-        includes: returns whether a twin is such an outsider; `None` if there are no rules. The gate sets it.
-        guests: the sites of partners. They are outsiders if there are no rules.
+        includes: returns whether a twin is such an outsider.
         share: returns whose budget a twin uses.
     """
 
-    def __init__(self, block: Callable[[Block], None], clock: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        block: Callable[[Block], None],
+        clock: Callable[[], float],
+        *,
+        includes: Callable[[int], bool],
+        share: ShareOf,
+    ) -> None:
         """`block` sends a block, or its end, to the relays. `clock` returns monotonic seconds."""
-        self.includes: Callable[[int], bool] | None = None
-        self.guests: Container[int] = ()
-        self.share: ShareOf = share_of
+        self.includes = includes
+        self.share = share
         self._block = block
         self._clock = clock
         self._budgets: Lru[int, Bucket] = Lru(TWINS_MAX)
@@ -62,7 +67,7 @@ class Outsiders:
         self._awaited_until_s: Lru[int, float] = Lru(TWINS_MAX)
 
     def __contains__(self, twin: int) -> bool:
-        return twin in self.guests if self.includes is None else twin != 0 and self.includes(twin)
+        return twin != 0 and self.includes(twin)
 
     def is_unwanted(self, twin: int) -> bool:
         """Return whether a twin is an outsider from which no response is awaited."""

@@ -307,7 +307,7 @@ class Receiver:
         is_guest = arrival.source.twin in self._guests
         if gate is not None and (
             ((is_guest or gate.exclusions.current) and gate.shuts_out(arrival.source.twin))
-            or ((is_guest or gate.outsiders.includes is not None) and not gate.screen(arrival, len(frame.data)))
+            or ((is_guest or gate.policy.is_outsider is not None) and not gate.screen(arrival, len(frame.data)))
         ):
             frame.done()
             return None

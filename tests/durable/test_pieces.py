@@ -19,6 +19,7 @@ from rmb_peer.protocol import pieces
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message, Piece
 from rmb_peer.protocol.pieces import Pieces
+from rmb_peer.protocol.shares import share_of
 from tests.durable.test_fetching import fetch, uids
 from tests.durable.test_transfer import always, call_of, waits_because
 from tests.support.durable_pair import FAST, OFFLINE, SOURCE, TWIN, durable_pair
@@ -182,8 +183,7 @@ async def test_a_denied_message_is_neither_kept_nor_sent_to_its_end(pair):
 
 
 async def test_an_outsider_gets_room_only_for_an_awaited_report(pair):
-    pair.receiver.outsiders = Outsiders(lambda _: None, lambda: 0)
-    pair.receiver.outsiders.guests = {SOURCE}
+    pair.receiver.outsiders = Outsiders(lambda _: None, lambda: 0, includes={SOURCE}.__contains__, share=share_of)
     await receive(pair, 0, b"hel", kind=Message.RESPONSE)
     assert not pair.receiver.pieces.payloads
     await pair.redis.zadd(keys.AWAITED_DEADLINES, {f"{SOURCE} u": 1})

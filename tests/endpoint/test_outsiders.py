@@ -4,13 +4,15 @@ import pytest
 
 from rmb_peer.endpoint.outsiders import BLOCK_S, BURST, MESSAGE_BYTES, PER_S, Outsiders
 from rmb_peer.protocol.link.outcomes import Block
+from rmb_peer.protocol.shares import share_of
 
 
 class Bench:
     def __init__(self):
         self.now_s, self.blocks = 1000.0, []
-        self.outsiders = Outsiders(self.blocks.append, lambda: self.now_s)
-        self.outsiders.includes = lambda twin: twin != 1
+        self.outsiders = Outsiders(
+            self.blocks.append, lambda: self.now_s, includes=lambda twin: twin != 1, share=share_of
+        )
 
     def admitted(self, twin, count, size_bytes=100):
         return sum(self.outsiders.charge(twin, size_bytes) for _ in range(count))
@@ -59,7 +61,7 @@ def test_a_block_ends_once_the_rules_allow_its_twin(bench):
     bench.admitted(7, BURST + 1)
     bench.outsiders.review()
     assert len(bench.blocks) == 1
-    bench.outsiders.includes = None
+    bench.outsiders.includes = lambda twin: False
     bench.outsiders.review()
     bench.outsiders.review()
     assert bench.blocks[1:] == [Block(7, 0)]

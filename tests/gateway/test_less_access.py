@@ -2,7 +2,6 @@
 
 import asyncio
 import random
-from collections import Counter
 
 import pytest
 
@@ -11,20 +10,18 @@ from rmb_peer.bridges.transports.admission import Admission
 from rmb_peer.commands.diagnostics.access import examine_rules
 from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.endpoint.answers import ErrorAnswer
-from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import Guests
-from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.policy import ALL_OWN_SITES
 from rmb_peer.gateway.access_control.exposure import UNSTATED, exposure, restricting_rule
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.protocol.errors import BadRequest, NotAllowed
-from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.configuration.reloads import Reloads
 from tests.gateway.test_network_groups import OWN, REGISTRY, config
 from tests.gateway.test_partner_rules import GUESTS
+from tests.support.endpoints import lone_gate
 from tests.support.gateway_parts import new_rules
 from tests.support.guests import PartnerView
 
@@ -40,15 +37,7 @@ class Gateway:
 
     async def start(self, **settings):
         self.reloads, names = Reloads(config(**settings), "gateway"), SiteNames(MemoryRegistry(), {"lisbon": 9})
-        outsiders = Outsiders(lambda block: None, lambda: 0.0)
-        self.gate = Gate(
-            outsiders,
-            Counter(),
-            lambda uid: False,
-            policy=ALL_OWN_SITES,
-            exclusions=Exclusions(),
-            guests=Guests(self.view, OWN),
-        )
+        self.gate = lone_gate(ALL_OWN_SITES, Guests(self.view, OWN))
         self.view.listeners.clear()
         self.rules = new_rules(self.reloads, lambda: names)
         self.rules.groups.attach(self.view)

@@ -1,6 +1,5 @@
 """A network's groups in the settings of a gateway and of a bridge, with a view that the tests fill."""
 
-from collections import Counter
 from dataclasses import replace
 
 import pytest
@@ -10,9 +9,7 @@ from rmb_peer.bridges.configuration.fields import BadSetting
 from rmb_peer.bridges.transports.admission import Admission
 from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.endpoint.answers import ErrorAnswer
-from rmb_peer.endpoint.gate import Gate
-from rmb_peer.endpoint.guests import Guests
-from rmb_peer.endpoint.outsiders import BURST, Outsiders
+from rmb_peer.endpoint.outsiders import BURST
 from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.gateway.configuration import live_rules
 from rmb_peer.gateway.configuration.config import config_of
@@ -21,12 +18,12 @@ from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.protocol.directory.facts import Membership, Removal
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import LIVE_SETS_MAX
-from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.configuration.reloads import Reloads
 from tests.support.directory import NETWORK, entry, key_of
+from tests.support.endpoints import lone_gate
 from tests.support.gateway_parts import new_rules
 
 REGISTRY = f"network:{NETWORK.account.hex()}"
@@ -47,14 +44,7 @@ class Site(Feed):
         super().__init__()
         names = SiteNames(MemoryRegistry(), {})
         self.blocks, self.reloads = [], Reloads(config(**settings), "gateway")
-        self.gate = Gate(
-            Outsiders(self.blocks.append, lambda: 0.0),
-            Counter(),
-            lambda uid: False,
-            policy=NOBODY,
-            exclusions=Exclusions(),
-            guests=Guests(),
-        )
+        self.gate = lone_gate(NOBODY, block=self.blocks.append)
         self.rules = new_rules(self.reloads, lambda: names)
         self.rules.groups.attach(self.view)
         self.rules.enforce_at(self.gate, OWN)

@@ -1,25 +1,21 @@
 """Partners' sites in the settings of a gateway and of a bridge, with a view that the tests fill."""
 
-from collections import Counter
-
 import pytest
 
 from rmb_peer.bridges.configuration.fields import BadSetting
 from rmb_peer.bridges.transports.admission import Admission
 from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.endpoint.answers import ErrorAnswer
-from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import REJECTED_MAX, Guests
-from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.protocol.directory.facts import Membership
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.name_pins import NamePin, StoredName
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.configuration.reloads import Reloads
 from tests.gateway.test_network_groups import OWN, REGISTRY, config
+from tests.support.endpoints import lone_gate
 from tests.support.gateway_parts import new_rules
 from tests.support.guests import ACME, INITECH, PartnerView, export, guest
 
@@ -31,15 +27,7 @@ class Site:
     def __init__(self, **settings):
         self.view, self.reloads = PartnerView(OWN), Reloads(config(**settings), "gateway")
         self.names = names = SiteNames(MemoryRegistry(), {"alias": WAREHOUSE})
-        outsiders = Outsiders(lambda block: None, lambda: 0.0)
-        self.gate = Gate(
-            outsiders,
-            Counter(),
-            lambda uid: False,
-            policy=NOBODY,
-            exclusions=Exclusions(),
-            guests=Guests(self.view, OWN),
-        )
+        self.gate = lone_gate(NOBODY, Guests(self.view, OWN))
         self.rules = new_rules(self.reloads, lambda: names)
         self.rules.groups.attach(self.view)
         self.rules.enforce_at(self.gate, OWN)
@@ -158,14 +146,7 @@ class Bridge:
         )
         self.settings = BridgeFile(file).named.outline()[0]
         self.view, self.admission, live = PartnerView(OWN), Admission(lambda: self.settings), self.settings.rules.live
-        self.gate = Gate(
-            Outsiders(print, lambda: 0.0),
-            Counter(),
-            lambda uid: False,
-            policy=NOBODY,
-            exclusions=Exclusions(),
-            guests=Guests(self.view, OWN),
-        )
+        self.gate = lone_gate(NOBODY, Guests(self.view, OWN))
         self.gate.enforce(self.admission.policy(OWN, lambda request: None, self.gate.outsiders.is_awaited))
         self.admission.use_guests(self.gate.guests)
         live.use(self.settings.rules.groups)

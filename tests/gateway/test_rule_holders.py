@@ -1,21 +1,18 @@
 """A partner's site name in a rule is pinned only on request, but the gateway always reports its new holder."""
 
 import asyncio
-from collections import Counter
 from contextlib import asynccontextmanager
 
 import pytest
 
-from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import Guests
-from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.gateway.configuration import name_refresher
-from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.name_pins import NamePins
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.configuration.reloads import Reloads
 from tests.gateway.test_network_groups import OWN, config
+from tests.support.endpoints import lone_gate
 from tests.support.gateway_parts import new_rules
 from tests.support.guests import Directory, guest
 from tests.support.waiting import until
@@ -41,9 +38,8 @@ async def gateway(registry, *, follow=False, **settings):
     await names.load()
     rules = new_rules(Reloads(config(**settings), "gateway"), lambda: names)
     rules.groups.attach(registry.view)
-    outsiders = Outsiders(lambda block: None, lambda: 0.0)
     guests = Guests(registry.view, OWN)
-    gate = Gate(outsiders, Counter(), lambda uid: False, policy=NOBODY, exclusions=Exclusions(), guests=guests)
+    gate = lone_gate(NOBODY, guests)
     rules.enforce_at(gate, OWN)
     await rules.refresher.refresh(names)
     running = asyncio.ensure_future(rules.refresher.run(names))

@@ -1,15 +1,12 @@
 """The sites 2 and 3 of one partner use one share of each quota; another partner's site and an own site do not."""
 
-from collections import Counter
-
 import pytest
 
 from rmb_peer.connections.core import limits
 from rmb_peer.connections.core.budget import PeerBudget, Usage
-from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
-from rmb_peer.endpoint.outsiders import BURST, Outsiders
+from rmb_peer.endpoint.outsiders import BURST
 from rmb_peer.endpoint.policy import ALL_OWN_SITES
 from rmb_peer.gateway.cancellation import cancel_marks
 from rmb_peer.gateway.receiving.dead_letter_quota import DeadLetterQuota
@@ -17,8 +14,8 @@ from rmb_peer.gossip.quota import Quota
 from rmb_peer.queues.dead.dead_letters import DeadLetterLimits
 from rmb_peer.queues.lists.cancel_search import mark_of
 from rmb_peer.registry.cached import NOT_CACHED
-from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.lookup_queue import LookupQueue
+from tests.support.endpoints import lone_gate
 from tests.support.guests import INITECH, OWN, PartnerView, guest
 
 
@@ -70,14 +67,7 @@ def guests():
 
 def test_a_partner_has_one_flood_budget(guests):
     blocks = []
-    outsiders = Gate(
-        Outsiders(blocks.append, lambda: 0),
-        Counter(),
-        bool,
-        policy=ALL_OWN_SITES,
-        exclusions=Exclusions(),
-        guests=guests,
-    ).outsiders
+    outsiders = lone_gate(ALL_OWN_SITES, guests, block=blocks.append).outsiders
     assert all(outsiders.charge(2, 0) for _ in range(BURST))
     assert [outsiders.charge(twin, 0) for twin in (3, 4, 5)] == [False, True, True]
     assert [block.twin for block in blocks] == [3]

@@ -9,7 +9,6 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint, Handler, Relays
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import Guests
-from rmb_peer.endpoint.outsiders import Outsiders
 from rmb_peer.endpoint.policy import ALL_OWN_SITES, Policy
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.protocol.identity import Identity
@@ -76,13 +75,15 @@ class Collector:
             arrival.settle()
 
 
-def lone_gate(policy: Policy = ALL_OWN_SITES) -> Gate:
-    """A gate without an endpoint or a network."""
+def lone_gate(policy: Policy = ALL_OWN_SITES, guests=None, block=lambda block: None) -> Gate:
+    """A gate without an endpoint, whose clock stands still."""
     return Gate(
-        Outsiders(lambda block: None, lambda: 0.0),
+        block,
+        lambda: 0.0,
         Counter(),
         lambda uid: False,
         policy=policy,
         exclusions=Exclusions(),
-        guests=Guests(),
+        guests=guests or Guests(),
+        in_network=False,
     )

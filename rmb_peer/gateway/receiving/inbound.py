@@ -147,7 +147,6 @@ class Inbound:
         self.streams = streams
         self._name_of = name_of
         self._endpoint = endpoint
-        self._outsiders = endpoint.gate.outsiders
         self._queues = queues
         self._pending = remembered
         self._writer = writer
@@ -183,11 +182,13 @@ class Inbound:
             # Connections and streams share the prefix.
             if self._takes_frame(arrival):
                 return
-            outsiders = self._outsiders
+            gate = self._endpoint.gate
             twin = arrival.source.twin
             # The gate accepts responses from outsiders only while it awaits some. Each frame extends that time.
-            if (outsiders.includes or twin in outsiders.guests) and self.streams.expects(arrival.envelope.uid, twin):
-                outsiders.await_from(twin, _STREAM_AWAITED_S)
+            if (gate.policy.is_outsider or twin in gate.guests.ids) and self.streams.expects(
+                arrival.envelope.uid, twin
+            ):
+                gate.outsiders.await_from(twin, _STREAM_AWAITED_S)
             self.streams.on_frame(arrival)
         elif (is_stalled := is_opening(arrival) and self._unstored.cannot_save()) and self._unstored.takes(arrival):
             if delivery := self._for_service(arrival, self._name_of(arrival.source.twin), set(), is_large=False):
