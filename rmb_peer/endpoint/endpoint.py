@@ -26,7 +26,7 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.crypto import Crypto, InlineCrypto
 from rmb_peer.endpoint.dedup import Deduplicator
 from rmb_peer.endpoint.drafts import DraftSending, Sending
-from rmb_peer.endpoint.format_1 import Format1Policy
+from rmb_peer.endpoint.format_1 import Format1Rules
 from rmb_peer.endpoint.gate import Gate, Matcher
 from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
@@ -193,7 +193,9 @@ class Endpoint:
         self._keyring = keyring or who.new_keyring()
         self._keyring.is_unwanted = self.gate.outsiders.is_unwanted
         self._keyring.renew(int(time.time()))
-        self._format_1 = Format1Policy(who, self._keyring, self.gate)
+        self._format_1 = Format1Rules(
+            who, self._keyring, is_outsider=self.gate.outsiders.__contains__, unsafe_sessions=self.gate.unsafe_sessions
+        )
         negotiation = None
         if who.most_format > 1:
             negotiation = Negotiation(self._keyring, self._exchange, self.pool.anyone_connected, tasks, guests.share)

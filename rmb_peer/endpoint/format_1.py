@@ -4,21 +4,23 @@ See spec sealed 9.
 """
 
 import logging
-import time
+from collections.abc import Callable
 
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.endpoint.gate import Gate
-from rmb_peer.endpoint.guests import REJECTED_MAX, REJECTED_S
 from rmb_peer.endpoint.sealing.keyring import Keyring
 from rmb_peer.endpoint.sealing.negotiation import QUESTION_UID_PREFIX
 from rmb_peer.endpoint.sender import LocalTwin
+from rmb_peer.endpoint.unsafe_sessions import UnsafeSessions
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.boundaries import check_boundaries
 from rmb_peer.protocol.envelope import Envelope, source_of
 from rmb_peer.protocol.errors import Displaced, NotSealed, OldFormat, PeerError, UnexpectedPlaintext, UnsafeToSign
 from rmb_peer.protocol.forgery import contains_header, is_simple_session
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
+
+keep_former_names(__name__)
 
 WARNED_MAX = 1024
 """Maximum number of twins in the cache that suppresses repeated warnings.
@@ -29,17 +31,18 @@ The warning about a possibly forged message is logged only once for each cached 
 _LOG = get_logger("gateway")
 
 
-class Format1Policy:
+class Format1Rules:
     """The rules for which incoming messages in format 1 (the older signature format) a twin accepts.
 
     They also decide when it can sign an error response to such a message without enabling a forgery.
     """
 
-    def __init__(self, who: LocalTwin, keyring: Keyring, gate: Gate | None = None) -> None:
-        self._outsiders = () if gate is None else gate.outsiders
-        self._unanswered_at_s: Lru[int, float] = Lru(REJECTED_MAX)
-        if gate is not None:
-            gate.session_problems = self._problems
+    def __init__(
+        self, who: LocalTwin, keyring: Keyring, *, is_outsider: Callable[[int], bool], unsafe_sessions: UnsafeSessions
+    ) -> None:
+        """`unsafe_sessions` gets the callers that cannot be sent a response, except for outsiders."""
+        self._is_outsider = is_outsider
+        self._unsafe_sessions = unsafe_sessions
         self._who = who
         self._keyring = keyring
         self._warned: Lru[int, bool] = Lru(WARNED_MAX)
@@ -58,8 +61,8 @@ class Format1Policy:
         unsafe = arrival.kind == "request" and not who.may_sign_reply(envelope.uid, arrival.source)
         if unsafe and not self._keyring.is_pinned(arrival.source):
             twin = arrival.source.twin
-            if twin not in self._outsiders and who.may_sign_reply(envelope.uid, Address(twin, None)):
-                self._unanswered_at_s.put(twin, time.monotonic())
+            if not self._is_outsider(twin) and who.may_sign_reply(envelope.uid, Address(twin, None)):
+                self._unsafe_sessions.note(twin)
             return self._warn(arrival, UnsafeToSign())
         try:
             check_boundaries(envelope, any_schema=who.any_schema, sealed=sealed)
@@ -88,18 +91,6 @@ class Format1Policy:
         if self._who.least_format > 1 and not request.epoch:
             return source.session is None and not contains_header(request.uid, self._who.twin_id)
         return (verified or is_simple_session(source.session)) and self._who.may_sign_reply(request.uid, source)
-
-    def _problems(self) -> list[tuple[str, str]]:
-        """Name the recent callers that only time out, because not even an error to their session can be signed."""
-        since_s = time.monotonic() - REJECTED_S
-        return [
-            (
-                f"twin {twin} got no response: with its session id, the signature could be reused for a forged request",
-                f"have it use a session id such as app-1; only if you trust it, set --legacy-twins {twin}",
-            )
-            for twin in list(self._unanswered_at_s)
-            if (self._unanswered_at_s.get(twin) or since_s) > since_s
-        ]
 
     def _always_encrypts(self, arrival: Arrival) -> bool:
         """Return whether the sender of `arrival` is known to encrypt every message to us.

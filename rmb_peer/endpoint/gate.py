@@ -16,6 +16,7 @@ from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.outsiders import SERVED_BYTES, Outsiders
 from rmb_peer.endpoint.policy import Policy
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND
+from rmb_peer.endpoint.unsafe_sessions import UnsafeSessions
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import LocalError, NotAllowed, SourceExcluded
 from rmb_peer.protocol.link.outcomes import Block
@@ -53,6 +54,7 @@ class Gate:
         allowed_as: that of the policy, with cached results.
         matches_response: decides on responses whose uid has no handler of its own; `None` if they have no handler.
         owes_report: returns whether a twin has yet to report on a durable message.
+        unsafe_sessions: the allowed callers that get no response all the same.
     """
 
     def __init__(
@@ -78,7 +80,7 @@ class Gate:
         self._is_expected = is_expected
         self.matches_response: Matcher | None = None
         self.owes_report: Callable[[int], bool] = lambda twin: False
-        self.session_problems: Callable[[], list[tuple[str, str]]] = list
+        self.unsafe_sessions = UnsafeSessions()
         self._counts = counts
         self._rule_listeners: list[Callable[[], None]] = []
         self.enforce(policy)

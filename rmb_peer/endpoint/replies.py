@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.endpoint.format_1 import Format1Policy
+from rmb_peer.endpoint.format_1 import Format1Rules
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.sender import Draft
 from rmb_peer.protocol.envelope import Envelope, error_reply, source_of
@@ -37,7 +37,7 @@ class Replies:
     def __init__(
         self,
         send: Callable[[Draft], None],
-        format_1: Format1Policy,
+        format_1: Format1Rules,
         journal: Journal,
         counts: Counter[str],
         *,

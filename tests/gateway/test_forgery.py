@@ -185,8 +185,8 @@ async def test_a_session_that_can_get_no_reply_is_a_problem_and_legacy_twins_ser
         running_node(registry, [relay.url], legacy_twins=frozenset({11})) as lenient,
     ):
         await caller.send(caller.request(strict.twin.id, "test.echo", b"1"))
-        await until(strict.endpoint.gate.session_problems)
-        assert "--legacy-twins 11" in strict.endpoint.gate.session_problems()[0][1]
+        await until(strict.endpoint.gate.unsafe_sessions.problems)
+        assert "--legacy-twins 11" in strict.endpoint.gate.unsafe_sessions.problems()[0][1]
         await caller.send(caller.request(lenient.twin.id, "test.echo", b"1"))
         lenient.respond(await lenient.popped(ECHO))
-        assert ((await caller.receive()).plain, lenient.endpoint.gate.session_problems()) == (b'"ok"', [])
+        assert ((await caller.receive()).plain, lenient.endpoint.gate.unsafe_sessions.problems()) == (b'"ok"', [])

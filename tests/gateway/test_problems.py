@@ -103,7 +103,7 @@ PATCHED = {
     "connections_without_socket": listener_reports(socket_problem="denied"),
     "directory_key_replaced": network(replacing_key=True),
     "recovery_key_contested": network(other_recovery_key=True),
-    "session_unsafe": returns("endpoint.gate.session_problems", TEXTS),
+    "session_unsafe": returns("endpoint.gate.unsafe_sessions.problems", TEXTS),
 }
 """The codes that no test sees come and go by real events."""
 

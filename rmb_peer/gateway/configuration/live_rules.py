@@ -177,7 +177,8 @@ class LiveRules:
             gate = self._enforced_at[0]
             yield from (Problem("partner_call_denied", Severity.WARNING, *texts) for texts in gate.guests.problems())
             # Any twin can choose such a session id.
-            yield from (Problem("session_unsafe", Severity.WARNING, *texts) for texts in gate.session_problems())
+            unsafe = gate.unsafe_sessions.problems()
+            yield from (Problem("session_unsafe", Severity.WARNING, *texts) for texts in unsafe)
         if self.topics is not None:
             yield from (Problem("topic_without_partner", Severity.ERROR, *texts) for texts in self.topics.problems())
             yield from unsent_messages(self.topics.unsent_letters())

@@ -1,0 +1,17 @@
+"""The released constructors of the parts of an endpoint and its registry client, with their defaults."""
+
+from rmb_peer.endpoint.format_1 import Format1Rules
+from rmb_peer.endpoint.gate import Gate
+from rmb_peer.endpoint.sealing.keyring import Keyring
+from rmb_peer.endpoint.sender import LocalTwin
+from rmb_peer.endpoint.unsafe_sessions import UnsafeSessions
+from rmb_peer.former.durable_parts import never
+
+
+class Format1Policy(Format1Rules):
+    """The released constructor."""
+
+    def __init__(self, who: LocalTwin, keyring: Keyring, gate: Gate | None = None) -> None:
+        is_outsider = never if gate is None else gate.outsiders.__contains__
+        unsafe_sessions = UnsafeSessions() if gate is None else gate.unsafe_sessions
+        super().__init__(who, keyring, is_outsider=is_outsider, unsafe_sessions=unsafe_sessions)
