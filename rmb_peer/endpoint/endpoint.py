@@ -538,7 +538,7 @@ class Endpoint:
 
     def on_denied(self, listener: Callable[[Envelope], None]) -> None:
         """Pass each authenticated request that the access rules deny to `listener`."""
-        self._replies.on_denied = listener
+        self._replies.denial_listeners.append(listener)
 
     def refuse(self, error: PeerError, about: Envelope | None, *, verified: bool = True) -> None:
         """Count a rejected message and, if it is a request, send an error response (spec rmb 5.9).

@@ -31,7 +31,7 @@ class Replies:
 
     Attributes:
         responses: limits and counts the responses that no relay has accepted yet.
-        on_denied: gets each authenticated request that the access rules have denied.
+        denial_listeners: called with each authenticated request that the access rules have denied.
     """
 
     def __init__(
@@ -46,7 +46,7 @@ class Replies:
     ) -> None:
         """`counts` gets the rejections, and the replies that were not sent. `errors` limits the unsent errors."""
         self.responses = responses
-        self.on_denied: Callable[[Envelope], None] = lambda _: None
+        self.denial_listeners: list[Callable[[Envelope], None]] = []
         self._errors = errors
         self._send = send
         self._format_1 = format_1
@@ -71,7 +71,8 @@ class Replies:
         if about.WhichOneof("message") != "request" or not about.source.twin:
             return
         if verified and isinstance(error, NotAllowed):
-            self.on_denied(about)
+            for tell in self.denial_listeners:
+                tell(about)
         if not self._format_1.may_reject(about, verified=verified):
             self._counts[ERROR_WITHHELD] += 1
             return

@@ -29,11 +29,11 @@ class FormatPins:
     """A bounded map from peer addresses to their pins.
 
     Attributes:
-        on_change: called with the name and value of each changed pin; the value is empty for an evicted pin.
+        listeners: called with the name and value of each changed pin; the value is empty for an evicted pin.
     """
 
     def __init__(self, lasting_max: int = LASTING_MAX, passing_max: int = PASSING_MAX) -> None:
-        self.on_change: Callable[[bytes, bytes], None] = lambda name, value: None
+        self.listeners: list[Callable[[bytes, bytes], None]] = []
         self._lasting_max = lasting_max
         self._passing_max = passing_max
         self._lasting: dict[bytes, bytes] = {}
@@ -62,11 +62,11 @@ class FormatPins:
             return None
 
     def put(self, address: Address, pin: FormatPin) -> None:
-        """Store the pin of a peer address, and report it to `on_change`."""
+        """Store the pin of a peer address, and tell the listeners."""
         name = str(address).encode()
         value = pin.SerializeToString()
         self.restore(name, value)
-        self.on_change(name, value)
+        self._tell(name, value)
 
     def restore(self, name: bytes, value: bytes) -> None:
         """Load one saved pin.
@@ -87,7 +87,11 @@ class FormatPins:
             names.remove(oldest)
             if not names:
                 del self._names_of_twin[_twin_of(oldest)]
-            self.on_change(oldest, b"")
+            self._tell(oldest, b"")
+
+    def _tell(self, name: bytes, value: bytes) -> None:
+        for listener in self.listeners:
+            listener(name, value)
 
 
 def _twin_of(name: bytes) -> bytes:

@@ -90,7 +90,7 @@ class PrekeyStore:
         self._failing = self._rejected = False
         self._unwritten: dict[bytes, bytes] = {}
         self._changed = asyncio.Event()
-        keyring.pins.on_change = self._note
+        keyring.pins.listeners.append(self._note)
 
     async def start(self) -> None:
         """Load this gateway's and its peers' prekeys from Redis, retrying while Redis is unavailable.

@@ -38,7 +38,7 @@ class Side:
         self.ring.own.restore(prekeys)
         for pin in pins.items():
             self.ring.pins.restore(*pin)
-        self.ring.pins.on_change = self.pins.__setitem__
+        self.ring.pins.listeners.append(self.pins.__setitem__)
         self.tick(0, published)
 
     def store(self):
@@ -222,7 +222,7 @@ def test_who_ignores_our_prekey_is_left_alone_for_an_hour():
 
 def test_strangers_do_not_push_out_pins():
     pins, stored = FormatPins(lasting_max=1, passing_max=2), {}
-    pins.on_change = stored.__setitem__
+    pins.listeners.append(stored.__setitem__)
     for address in (Address(9, "s"), *map(Address, range(1, 6))):
         pins.put(address, FormatPin(account=b"a"))
     assert [name for name, value in stored.items() if value] == [b"1", b"4", b"5"]
