@@ -8,6 +8,7 @@ from rmb_peer.registry.cached import EXCLUSIONS_S_MAX
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.network_view import DirectorySource, NetworkView
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.transport.relay_link import RelayLink
 from rmb_peer.transport.relay_pool import RelayPool
 
 JUST_READ_S = 2.0
@@ -29,7 +30,7 @@ class DirectoryHold:
         self._is_first = True
         self._is_due = asyncio.Event()
         self._has_new_key = False
-        pool.on_link = self._on_link
+        pool.link_listeners.append(self._on_link)
         view.listeners.append(lambda facts: self._check_key())
         self._check_key()
 
@@ -57,9 +58,9 @@ class DirectoryHold:
             self._pool.inbox.hold()
             self._is_due.set()
 
-    def _on_link(self, url: str, is_connected: bool) -> None:
-        if not is_connected:
-            self._source.doubt(url)
+    def _on_link(self, link: RelayLink) -> None:
+        if not link.connected:
+            self._source.doubt(link.url)
         elif not self._pool.anyone_connected.is_set():
             self._view.returns += 1
             is_first, self._is_first = self._is_first, False

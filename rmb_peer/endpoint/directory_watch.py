@@ -7,12 +7,12 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
-from functools import partial
 
 from rmb_peer.protocol.directory.announcements import encode_follow, read_digest
 from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.client_socket import ClientSocket
+from rmb_peer.transport.relay_link import RelayLink
 from rmb_peer.transport.relay_pool import RelayPool
 
 LOOK_S = 0.5
@@ -35,7 +35,7 @@ class _Link:
         self.asked_at_s = 0.0
         self._socket = socket
         self._on_digest = on_digest
-        socket.on_pong = partial(self._on_pong, socket.on_pong)
+        socket.pong_listeners.append(self._on_pong)
 
     def follow(self, channels: list[str]) -> None:
         if channels != list(self.digests):
@@ -44,8 +44,7 @@ class _Link:
             self.digests = dict.fromkeys(channels)
             self._socket.send_pongs(map(encode_follow, channels))
 
-    def _on_pong(self, keepalive: Callable[[bytes], None], payload: bytes) -> None:
-        keepalive(payload)
+    def _on_pong(self, payload: bytes) -> None:
         if (announced := read_digest(payload)) is not None and announced[0] in self.digests:
             self.digests[announced[0]] = announced[1]
             self._on_digest()
@@ -60,14 +59,14 @@ class DirectoryWatch:
         self._links: dict[str, _Link] = {}
         self._is_due = asyncio.Event()
         view.listeners.append(lambda facts: self._is_due.set())
-        pool.on_socket = self._on_socket
+        pool.link_listeners.append(self._on_link)
 
-    def _on_socket(self, url: str, socket: ClientSocket | None) -> None:
+    def _on_link(self, link: RelayLink) -> None:
         """Take note of a new connection to a relay, or of its end."""
-        if socket is None:
-            self._links.pop(url, None)
+        if link.socket is None:
+            self._links.pop(link.url, None)
         else:
-            self._links[url] = _Link(socket, self._is_due.set)
+            self._links[link.url] = _Link(link.socket, self._is_due.set)
         self._is_due.set()
 
     async def run(self) -> None:

@@ -64,9 +64,9 @@ class ClientSocket(asyncio.Protocol):
     Attributes:
         transport: the underlying asyncio transport.
         answer: the relay's handshake response; set once `handshake` has returned.
-        on_ping: called for each ping with the number of messages received before it, and the ping's payload. If a
-            WebSocket subprotocol was negotiated, the pong has already been sent; otherwise the caller must send it.
-        on_pong: called with the payload of each pong.
+        ping_listeners: called for each ping with the number of messages received before it, and the ping's payload. If
+            a WebSocket subprotocol was negotiated, the pong has already been sent; otherwise a listener must send it.
+        pong_listeners: called with the payload of each pong.
     """
 
     transport: asyncio.Transport
@@ -74,8 +74,8 @@ class ClientSocket(asyncio.Protocol):
 
     def __init__(self, protocol: ClientProtocol, message_bytes_max: int = 0) -> None:
         """`message_bytes_max` must not exceed the limit of `protocol`, which decides about larger messages."""
-        self.on_ping: Callable[[int, bytes], None] = lambda messages_before, payload: None
-        self.on_pong: Callable[[bytes], None] = lambda payload: None
+        self.ping_listeners: list[Callable[[int, bytes], None]] = []
+        self.pong_listeners: list[Callable[[bytes], None]] = []
         self._protocol = protocol
         self._loop = asyncio.get_running_loop()
         self._handshake_done: asyncio.Future[None] = self._loop.create_future()
@@ -301,9 +301,11 @@ class ClientSocket(asyncio.Protocol):
     def _frame(self, frame: Frame) -> None:
         match frame.opcode:
             case Opcode.PING:
-                self.on_ping(self._messages, bytes(frame.data))
+                for on_ping in self.ping_listeners:
+                    on_ping(self._messages, bytes(frame.data))
             case Opcode.PONG:
-                self.on_pong(bytes(frame.data))
+                for on_pong in self.pong_listeners:
+                    on_pong(bytes(frame.data))
             case Opcode.CLOSE:
                 pass
             case _:

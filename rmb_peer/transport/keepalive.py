@@ -47,7 +47,7 @@ class KeepaliveDriver(Generic[Entry]):
         self._sent_bytes = 0
         self._pinged_at_s = 0.0
         self._soon = asyncio.Event()
-        socket.on_pong = self._ponged
+        socket.pong_listeners.append(self._ponged)
 
     @property
     def unconfirmed(self) -> int:

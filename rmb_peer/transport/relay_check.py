@@ -150,6 +150,6 @@ async def _ping(socket: ClientSocket) -> None:
         await responded.wait()
 
     responded = asyncio.Event()
-    socket.on_pong = lambda _: responded.set()
+    socket.pong_listeners.append(lambda _: responded.set())
     async with asyncio.timeout(DIAL_S_MAX):
         await until_one_fails(read(), ping())

@@ -79,8 +79,7 @@ class RelayPool:
         anyone_connected: set while at least one link is up.
         link_connected: set when a link connects; a single consumer task clears it.
         links_changed: set when a link is added, connects or disconnects; a single consumer task clears it.
-        on_link: called with a link's URL and its new state, connected or not, before `anyone_connected` changes.
-        on_socket: called with a link's URL and its new connection, or `None` when that has ended.
+        link_listeners: called with each link that has connected or disconnected, before `anyone_connected` changes.
         copies: number of envelopes sent to a second relay while still in flight on the first.
         deferred: the envelopes that wait for slow receivers.
     """
@@ -125,8 +124,7 @@ class RelayPool:
         self.anyone_connected = asyncio.Event()
         self.link_connected = asyncio.Event()
         self.links_changed = SingleWaiterEvent()
-        self.on_link: Callable[[str, bool], None] = lambda url, is_connected: None
-        self.on_socket: Callable[[str, ClientSocket | None], None] | None = None
+        self.link_listeners: list[Callable[[RelayLink], None]] = []
         self.copies = 0
         self.deferred = Deferred(self._route, self._fail)
         self._numbers = count()
@@ -365,9 +363,8 @@ class RelayPool:
         If any relay is connected, move the envelopes of the disconnected relays to other relays.
         """
         self.links_changed.set()
-        self.on_link(link.url, link.connected)
-        if self.on_socket is not None:
-            self.on_socket(link.url, link.socket)
+        for tell in self.link_listeners:
+            tell(link)
         lane = self._lane_of[link]
         now_s = self._clock()
         if link.connected:

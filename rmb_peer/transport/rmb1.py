@@ -52,7 +52,7 @@ class Rmb1(ProtocolDriver):
         self._pongs = HeldPongs()
         self._wake = asyncio.Event()
         self._pong_due = asyncio.Event()
-        socket.on_ping = self._pinged
+        socket.ping_listeners.append(self._pinged)
 
     @property
     def in_flight(self) -> int:

@@ -92,7 +92,7 @@ class Rmb2(ProtocolDriver):
         self._window_was_full = False
         self._overflow: deque[ReceivedFrame] = deque()
         """The envelopes of the last frame, if the inbox had no room for all of them."""
-        socket.on_ping = lambda messages_before, payload: self.pulse.heard()
+        socket.ping_listeners.append(lambda messages_before, payload: self.pulse.heard())
 
     @property
     def in_flight(self) -> int:

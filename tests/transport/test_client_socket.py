@@ -181,7 +181,7 @@ async def test_pings_are_reported_with_what_came_before_them() -> None:
         writer.write(b"".join(frame.serialize(mask=False) for frame in said))
 
     async with raw_server(talk) as url, dialled(dial(url, (), MAX)) as socket:
-        socket.on_ping = lambda before, payload: heard.append((before, payload))
+        socket.ping_listeners.append(lambda before, payload: heard.append((before, payload)))
         release.set()
         assert [await socket.recv(), await socket.recv()] == [b"1", b"2"]
         assert heard == [(1, b"a"), (2, b"b")]
@@ -203,7 +203,7 @@ async def test_who_answers_pings(subprotocol: Any) -> None:
     offered = [subprotocol] if subprotocol else []
     async with server(talk, subprotocols=offered or None) as url, dialled(dial(url, offered, MAX)) as socket:
         heard = asyncio.Event()
-        socket.on_ping = lambda before, payload: heard.set()
+        socket.ping_listeners.append(lambda before, payload: heard.set())
         await socket.send(b"ready")
         await heard.wait()
         await socket.send(b"heard")

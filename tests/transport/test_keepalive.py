@@ -21,8 +21,12 @@ class Line:
 
     def __init__(self) -> None:
         self.pinged: asyncio.Queue[bytes] = asyncio.Queue()
-        self.on_pong: Callable[[bytes], None]
+        self.pong_listeners: list[Callable[[bytes], None]] = []
         self.transport = self
+
+    def on_pong(self, payload: bytes) -> None:
+        for listener in self.pong_listeners:
+            listener(payload)
 
     def get_write_buffer_size(self) -> int:
         return 0
