@@ -222,9 +222,9 @@ class Receiver:
         """Verify, decrypt and dispatch the messages received from relays, in batches, until cancelled."""
         task = asyncio.current_task()
         assert task is not None
-        self._inbox.consumer = partial(self._take_at_once, task)
+        take = partial(self._take_at_once, task)
         while True:
-            await self._inbox.wait_filled()
+            await self._inbox.serve_until_filled(take)
             await self._has_capacity.wait()
             await self._crypto.room()
             await self._queue.room()

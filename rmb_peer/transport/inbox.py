@@ -32,6 +32,10 @@ class ReceivedFrame(NamedTuple):
     done: Callable[[], None]
 
 
+Take = Callable[[Sequence[ReceivedFrame]], bool]
+"""Handles frames at once if it can, and returns whether it did."""
+
+
 class Inbox:
     """A bounded queue of received frames. When full it applies backpressure: producers stop reading their sockets."""
 
@@ -40,8 +44,8 @@ class Inbox:
 
         When empty, it accepts a frame of any size.
         """
-        self.consumer: Callable[[Sequence[ReceivedFrame]], bool] = lambda frames: False
-        """Handles frames at once if it can, and returns whether it did."""
+        self._take: Take | None = None
+        """That of the consumer which waits in `serve_until_filled` now."""
         self._frames: deque[ReceivedFrame] = deque()
         self._bytes = 0
         self._frames_max = frames_max
@@ -66,7 +70,7 @@ class Inbox:
 
     def pass_on(self, frames: Sequence[ReceivedFrame]) -> bool:
         """Give frames to an idle consumer without waking its task, or queue them. Return `False` unless all fit."""
-        if not frames or (not self._frames and self._released.is_set() and self.consumer(frames)):
+        if not frames or (not self._frames and self._released.is_set() and self._take and self._take(frames)):
             return True
         size_bytes = self._bytes + _size_of(frames)
         if len(self._frames) + len(frames) > self._frames_max or size_bytes > self._bytes_max:
@@ -90,6 +94,14 @@ class Inbox:
         await self._filled.wait()
         if not self._released.is_set():
             await self._released.wait()
+
+    async def serve_until_filled(self, take: Take) -> None:
+        """Like `wait_filled`, but meanwhile `pass_on` offers its frames to `take` before it queues them."""
+        self._take = take
+        try:
+            await self.wait_filled()
+        finally:
+            self._take = None
 
     def hold(self) -> None:
         """Keep the consumer waiting until `release`."""
