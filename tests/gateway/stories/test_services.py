@@ -268,6 +268,27 @@ async def test_the_dropped_letters_of_rejected_calls_wake_nobody_and_hide_no_los
 
 
 @story
+async def test_rejected_calls_that_an_earlier_release_acknowledges_hide_no_later_loss(network):
+    hq, shop = await sites(network, "hq", "shop", dead_bytes=20_000)
+    await hq.redis.set("msgbus.price", "no list")
+
+    async def acknowledge_as_0_9_0():
+        count = await hq.redis.hget(keys.DEAD_TOTALS, "dropped:twin-quota")
+        await hq.redis.hset(keys.DEAD_TOTALS, "acknowledged:twin-quota", count)
+        await healthy(hq)
+        return int(count)
+
+    for calls in (2, 1):
+        for _ in range(calls):
+            await shop.send("hq", "price", json="x" * 3000)
+            assert (await pop(shop, "replies"))["err"]
+        await comes(hq, "caller_letters_dropped")
+        count = await acknowledge_as_0_9_0()
+    await hq.redis.hincrby(keys.DEAD_TOTALS, "dropped:twin-quota", count)
+    await comes(hq, "dead_letters_dropped")
+
+
+@story
 async def test_dead_letters_and_unfinished_messages_fill_their_room(network):
     hq, shop = await sites(network, "hq", "shop", dead_bytes=20_000, durable_bytes_max=2**20)
     await hq.redis.lpush(keys.LOCAL_REQUESTS, *["x" * 3000] * 6)
