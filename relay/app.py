@@ -329,7 +329,7 @@ class RelayApp:
             if sign_in.is_retired():
                 self.federation.moved_mail.check_all()
             if isinstance(lookup, CachedRegistry):
-                lookup.on_change = self.federation.moved_mail.changed
+                lookup.listeners.append(self.federation.moved_mail.changed)
         up.run(parts.janitor.run())  # it reports the mail that it finds to the federation
         inbound = open_gate(
             client,

@@ -125,8 +125,7 @@ class CachedRegistry(Registry):
     """A read-through cache that wraps another registry, and closes it on `close`.
 
     Attributes:
-        on_change: called with each record that the registry reports as changed, cached or not.
-        listeners: further callbacks like `on_change`.
+        listeners: called with each record that the registry reports as changed, cached or not.
         record_listeners: called with each record that enters the cache.
         exclusions: the deleted and suspended twins; see `load_exclusions` and `follow`.
     """
@@ -151,7 +150,6 @@ class CachedRegistry(Registry):
         `kept` is a cache in Redis that survives restarts. During a registry outage, it supplies the twins that this
         process has not looked up yet.
         """
-        self.on_change: Callable[[Twin], None] = lambda twin: None
         self.listeners: list[Callable[[Twin], None]] = []
         self.record_listeners: list[Callable[[Twin], None]] = []
         self.exclusions = Exclusions()
@@ -245,7 +243,7 @@ class CachedRegistry(Registry):
             self._remember(twin)
         elif self._kept is not None:
             self._kept.replace(twin, self._scope(twin.id))
-        for tell in (self.on_change, *self.listeners):
+        for tell in tuple(self.listeners):
             tell(twin)
 
     def expire(self, twin_ids: Iterable[int]) -> None:
