@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from rmb_peer.protocol.directory.entry import Entry, Place
-from rmb_peer.protocol.directory.facts import COMMON, Fact, Naming, Site, fact_of, group_channel
+from rmb_peer.protocol.directory.facts import COMMON, Fact, Naming, Site, fact_of, group_channel, wins
 from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import InvalidSignature
@@ -189,13 +189,20 @@ class NetworkView:
 
     def merge(self, entries: Iterable[Entry], complete: Iterable[str] = ()) -> list[Entry]:
         """Add verified entries, mark the channels `complete` as loaded, tell the listeners; return the new entries."""
-        facts: list[Fact] = []
-        self.directory.partners.on_displaced = facts.append
-        added = [entry for entry in entries if self.directory.merge(entry)]
+        added: list[Entry] = []
+        facts: list[Fact | None] = []
+        withdrawals: list[Fact | None] = []
+        for entry in entries:
+            if wins(entry, self.directory.get(entry.place)):
+                fact = fact_of(entry)
+                withdrawals.append(self.directory.partners.withdrawal_by(fact))
+                self.directory.merge(entry)
+                added.append(entry)
+                facts.append(fact)
         newly_loaded = set(complete).intersection(self.channels) - self.loaded
         self.loaded |= newly_loaded
         if added or newly_loaded:
-            self._tell(facts + [fact for fact in map(fact_of, added) if fact is not None])
+            self._tell([fact for fact in withdrawals + facts if fact is not None])
         return added
 
     def entries(self, directory: Directory) -> list[Entry]:

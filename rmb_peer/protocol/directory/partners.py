@@ -51,6 +51,11 @@ class SitePlaces(Generic[S]):
         """Return what is at the place of a fact."""
         return self._own_places.get(fact.twin_id) if fact.slot is None else self.slots.get((fact.partner, fact.slot))
 
+    def displaced_by(self, fact: S) -> S | None:
+        """Return what is at the place of a fact, if that is about another site."""
+        before = self.at(fact)
+        return None if before is None or before.twin_id == fact.twin_id else before
+
     def put(self, fact: S) -> None:
         """Replace what is at the place of a fact."""
         if fact.slot is None:
@@ -82,7 +87,6 @@ class Partners:
         guests: the sites that partners share or have shared, by twin id. Such an id is never that of an own site.
         relays, shares, exports: the facts about each partner, including those that have been withdrawn.
         export_places, guest_places: the facts behind `exports` and `guests`.
-        on_displaced: called with the withdrawal that is implied when a slot passes to another site.
     """
 
     def __init__(self, is_excluded: Callable[[int], bool]) -> None:
@@ -94,7 +98,6 @@ class Partners:
         self.exports: dict[bytes, dict[int, Export]] = {}
         self.export_places: defaultdict[bytes, SitePlaces[Export]] = defaultdict(SitePlaces)
         self.guest_places: SitePlaces[Guest] = SitePlaces()
-        self.on_displaced: Callable[[Export | Guest], None] = lambda _: None
         self._displaced: defaultdict[bytes, dict[int, None]] = defaultdict(dict)
         self.is_excluded = is_excluded
         self._shared_by: defaultdict[bytes, set[int]] = defaultdict(set)
@@ -124,20 +127,24 @@ class Partners:
             case Share():
                 self.shares.setdefault(fact.partner, {})[fact.what] = fact
             case Export():
-                self._put(places := self.export_places[fact.partner], fact)
+                places = self.export_places[fact.partner]
+                places.put(fact)
                 self.exports[fact.partner] = places.chosen
             case Guest():
-                if (displaced := self._put(self.guest_places, fact)) is not None:
+                displaced = self.guest_places.displaced_by(fact)
+                self.guest_places.put(fact)
+                if displaced is not None:
                     self.displace(displaced)
                 self._index_guest(self.guest_places.chosen[fact.twin_id])
 
-    def _put(self, places: SitePlaces[S], fact: S) -> S | None:
-        before = places.at(fact)
-        places.put(fact)
-        if before is None or before.twin_id == fact.twin_id:
-            return None
-        self.on_displaced(before._replace(is_shared=False, is_suspended=False))
-        return before
+    def withdrawal_by(self, fact: object) -> Export | Guest | None:
+        """Return the withdrawal that a fact implies if it passes a slot to another site. Call this before `index`."""
+        before: Export | Guest | None = None
+        if isinstance(fact, Guest):
+            before = self.guest_places.displaced_by(fact)
+        elif isinstance(fact, Export) and fact.partner in self.export_places:
+            before = self.export_places[fact.partner].displaced_by(fact)
+        return None if before is None else before._replace(is_shared=False, is_suspended=False)
 
     def displace(self, guest: Guest) -> None:
         """Remember a guest that has lost its entry as one that is not shared, unless it has another entry."""
