@@ -6,6 +6,7 @@ from rmb_peer.endpoint.sealing.keyring import Keyring
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.unsafe_sessions import UnsafeSessions
 from rmb_peer.former.durable_parts import never
+from rmb_peer.registry.pins import PINS_MAX, RecordPins, until_restart
 
 
 class Format1Policy(Format1Rules):
@@ -15,3 +16,10 @@ class Format1Policy(Format1Rules):
         is_outsider = never if gate is None else gate.outsiders.__contains__
         unsafe_sessions = UnsafeSessions() if gate is None else gate.unsafe_sessions
         super().__init__(who, keyring, is_outsider=is_outsider, unsafe_sessions=unsafe_sessions)
+
+
+class Pins(RecordPins):
+    """The released constructor."""
+
+    def __init__(self, pins_max: int = PINS_MAX) -> None:
+        super().__init__(until_restart, pins_max)

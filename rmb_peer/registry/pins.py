@@ -12,7 +12,10 @@ from rmb_peer.protocol.errors import InvalidSignature
 from rmb_peer.protocol.fingerprint import fingerprint
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.lru import Lru
+
+keep_former_names(__name__)
 
 PINS_MAX = 10_000
 """Maximum number of twins whose latest record is kept in memory. It equals the size of the registry cache.
@@ -71,7 +74,7 @@ def another_account(before: Pin, twin: Twin) -> str:
     return f"was another account before (fingerprint {fingerprint(before.account)}, now {fingerprint(twin.account)})"
 
 
-class Pins:
+class RecordPins:
     """An in-memory table of each twin's latest record, used to detect a record with another account or an older
     version.
 
@@ -79,8 +82,8 @@ class Pins:
         advice: given a twin id, returns what to do about such a record, for the error message.
     """
 
-    def __init__(self, pins_max: int = PINS_MAX) -> None:
-        self.advice: Callable[[int], str] = until_restart
+    def __init__(self, advice: Callable[[int], str], pins_max: int = PINS_MAX) -> None:
+        self.advice = advice
         self._seen: Lru[int, Twin] = Lru(pins_max)
 
     def version(self, twin_id: int) -> int:

@@ -35,7 +35,7 @@ from rmb_peer.registry.hosts import STRANGER, Hosts
 from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, Reply
 from rmb_peer.registry.name_pins import NamePins
 from rmb_peer.registry.newer_records import NewerRecords
-from rmb_peer.registry.pins import Contradiction, Dishonest, Pin, Pins
+from rmb_peer.registry.pins import Contradiction, Dishonest, Pin, RecordPins, until_restart
 from rmb_peer.runtime.logs import event, get_logger
 
 if TYPE_CHECKING:
@@ -105,7 +105,7 @@ class RelayHostedRegistry(Registry):
         self.hosts.is_outdated = self._is_outdated
         self._feed = FeedClient(self.hosts, self._unusable, poll_s, held_back_s, background, routine)
         self._chosen_name = credentials.name if credentials else None
-        self._pins = Pins()
+        self._pins = RecordPins(self._advice)
         self._newer = NewerRecords(self.hosts)
         self._name_pins = NamePins.in_memory()
         self._known: KnownTwins | None = None
@@ -240,7 +240,6 @@ class RelayHostedRegistry(Registry):
 
     def remember(self, known: "KnownTwins", names: Sequence[str] = ()) -> None:
         self._known = known.under(names or [self.hosts.audience])
-        self._pins.advice = known.advice
         self._name_pins = self._known.name_pins()
 
     def known_twins(self) -> "KnownTwins | None":
@@ -426,6 +425,9 @@ class RelayHostedRegistry(Registry):
                 self._own_records[key] = _with_copy(record)
                 self._on_recovery()
         return twin
+
+    def _advice(self, twin_id: int) -> str:
+        return until_restart(twin_id) if self._known is None else self._known.advice(twin_id)
 
     async def _is_outdated(self, value: Any) -> bool:
         """Return whether a record from a copy of the registry is behind, or differs from, what this client knows."""

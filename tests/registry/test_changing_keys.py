@@ -13,7 +13,7 @@ from rmb_peer.protocol.working_keys import with_new_key, with_new_root, without_
 from rmb_peer.registry.base import RegistryRefused, TwinChanged
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.persistent_cache import decode_twin, encode_twin
-from rmb_peer.registry.pins import Contradiction, Pins
+from rmb_peer.registry.pins import Contradiction, RecordPins, until_restart
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from tests.support.hosted_registry import hosted, prekey, record, scripted_host, signer
 from tests.support.services import emptied
@@ -69,7 +69,7 @@ async def test_a_working_key_is_its_twin_until_it_is_revoked(client, twin, redis
 
 
 async def test_a_replaced_root_can_do_nothing(client, twin):
-    reader, pins = client(), Pins()
+    reader, pins = client(), RecordPins(until_restart)
     await reader.get(1)
     changed = sign_twin(with_new_root(twin, ROOT, HEIR.account, b"", NOW), HEIR)
     await client().put_keys(changed)

@@ -15,7 +15,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.network.stored import READ_S_MAX
 from rmb_peer.registry.network.void_sites import VoidSites
 from rmb_peer.registry.network_view import NetworkView
-from rmb_peer.registry.pins import Pins
+from rmb_peer.registry.pins import RecordPins
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -36,7 +36,7 @@ class Review(NamedTuple):
 class VoidReview:
     """Compares the pins of a registry client, in its memory and in its store, with a new directory."""
 
-    def __init__(self, registry: RelayHostedRegistry, view: NetworkView, in_memory: Pins) -> None:
+    def __init__(self, registry: RelayHostedRegistry, view: NetworkView, in_memory: RecordPins) -> None:
         self._registry = registry
         self._view = view
         self._in_memory = in_memory
