@@ -256,8 +256,8 @@ class Endpoint:
                 from rmb_peer.endpoint.directory_watch import DirectoryWatch
 
                 tasks.create_task(DirectoryHold(self.pool, view, view.source).run())
-                if view.poll_often is not None:
-                    tasks.create_task(DirectoryWatch(self.pool, view, view.poll_often).run())
+                if view.source.is_metered:
+                    tasks.create_task(DirectoryWatch(self.pool, view, view.source.poll_often).run())
             tasks.create_task(self.pool.run())
             tasks.create_task(self._receiver.run())
             while True:

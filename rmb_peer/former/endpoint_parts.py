@@ -1,11 +1,15 @@
 """The released constructors of the parts of an endpoint and its registry client, with their defaults."""
 
+import asyncio
+
 from rmb_peer.endpoint.format_1 import Format1Rules
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.sealing.keyring import Keyring
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.unsafe_sessions import UnsafeSessions
 from rmb_peer.former.durable_parts import never
+from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.hosts import RegistryHosts
 from rmb_peer.registry.pins import PINS_MAX, RecordPins, until_restart
 
 
@@ -16,6 +20,13 @@ class Format1Policy(Format1Rules):
         is_outsider = never if gate is None else gate.outsiders.__contains__
         unsafe_sessions = UnsafeSessions() if gate is None else gate.unsafe_sessions
         super().__init__(who, keyring, is_outsider=is_outsider, unsafe_sessions=unsafe_sessions)
+
+
+class Hosts(RegistryHosts):
+    """The released constructor."""
+
+    def __init__(self, url: str, credentials: Credentials | None, connect_s: float, total_s: float) -> None:
+        super().__init__(url, credentials, connect_s, total_s, is_outdated=lambda _: asyncio.sleep(0, False))
 
 
 class Pins(RecordPins):

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.registry.errors import NotAdmitted, RateLimited, RegistryUnavailable
 from rmb_peer.registry.exclusions import ACTIVE, Exclusion, Exclusions
-from rmb_peer.registry.hosts import Hosts
+from rmb_peer.registry.hosts import RegistryHosts
 from rmb_peer.registry.http import Reply
 from rmb_peer.registry.read_limits import failing_alone
 from rmb_peer.runtime.concurrency.tasks import is_set_within
@@ -83,7 +83,7 @@ class FeedClient:
         exclusions: is kept up to date by `records`; `None` to ask for no exclusions.
     """
 
-    hosts: Hosts
+    hosts: RegistryHosts
     unusable: Callable[[Reply], RegistryUnavailable]
     poll_s: float
     held_back_s: int

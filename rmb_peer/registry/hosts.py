@@ -17,9 +17,12 @@ from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.http import JsonClient, Reply
 from rmb_peer.registry.urls import SHARED_FEED_PREFIX, parse_registry_url
 from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.network.http_response import TICKET_HEADER
 from rmb_peer.runtime.network.relay_trust import current_trust
+
+keep_former_names(__name__)
 
 STRANGER = 401
 _TOO_MANY = 429
@@ -42,10 +45,6 @@ class _Failing(RegistryUnavailable):
 def is_failure(reply: Reply) -> bool:
     """Return whether a response shows that the server is failing, or is not a registry."""
     return reply.status >= 500 or (reply.status == 404 and reply.error is None)
-
-
-async def _never(record: Any) -> bool:
-    return False
 
 
 class Host:
@@ -87,7 +86,7 @@ class Host:
         return await self.http.request(method, path, headers=headers, **options)
 
 
-class Hosts:
+class RegistryHosts:
     """An HTTP client for a registry that uses one host until it fails, and then fails over to another replica.
 
     Attributes:
@@ -97,7 +96,15 @@ class Hosts:
         is_outdated: returns whether a record from a copy, as JSON, is older than what this client knows.
     """
 
-    def __init__(self, url: str, credentials: Credentials | None, connect_s: float, total_s: float) -> None:
+    def __init__(
+        self,
+        url: str,
+        credentials: Credentials | None,
+        connect_s: float,
+        total_s: float,
+        *,
+        is_outdated: Callable[[Any], Awaitable[bool]],
+    ) -> None:
         """Create the client; it connects on the first request.
 
         Raises:
@@ -105,7 +112,7 @@ class Hosts:
         """
         self.feed = ""
         self.offers: Sequence[Callable[[], Awaitable[str]]] = ()
-        self.is_outdated: Callable[[Any], Awaitable[bool]] = _never
+        self.is_outdated = is_outdated
         self._copy_offers: Sequence[CopyOffer] = ()
         self._copies: dict[str, Host] = {}
         self._copy_in_use = ""

@@ -26,6 +26,12 @@ OVERDUE_S = 600.0
 class DirectorySource(Protocol):
     """The side of a registry client that a program's relay links use."""
 
+    is_metered: bool
+
+    def poll_often(self, is_wanted: bool) -> None:
+        """On a metered link, turn the long polls on or off."""
+        ...
+
     async def catch_up(self) -> None:
         """Bring the copy up to date now, or raise `RegistryUnavailable`."""
         ...
@@ -68,7 +74,6 @@ class NetworkView:
         overdue_s: the age at which the copy is a problem.
         source: the registry client that fills this copy.
         groups_of: asks a relay for the groups of any site.
-        poll_often: on a metered link, turns the long polls of `source` on or off; otherwise `None`.
         problems: a text and advice for each reason why a metered site has to keep polling.
         gateway_store: for a program beside a gateway, the Redis URL or folder with that one's copy. It is read if none
             of the relays that this program knows responds.
@@ -77,7 +82,9 @@ class NetworkView:
         own_file: the site's own entries and record, which are returned to a relay that lacks them.
     """
 
-    def __init__(self, key: bytes) -> None:
+    def __init__(
+        self, key: bytes, *, groups_of: Callable[[int], Awaitable[Sequence[str]]], on_unfollowed: Callable[[str], None]
+    ) -> None:
         self.gateway_store: str | Path | None = None
         self.relay_file: Path | None = None
         self.writes_relay_file = False
@@ -91,7 +98,7 @@ class NetworkView:
         self.guests = KnownGuests(self.directory, lambda: self.twin_id, self._catch_up)
         self.groups: frozenset[str] = frozenset()
         self.stored_groups: list[str] = []
-        self.on_unfollowed: Callable[[str], None] = lambda channel: None
+        self.on_unfollowed = on_unfollowed
         self.groups_changed = asyncio.Event()
         self.loaded: set[str] = set()
         self.listeners: list[Callable[[Sequence[Fact]], None]] = []
@@ -103,8 +110,7 @@ class NetworkView:
         self.name_listeners: list[Callable[[str], None]] = []
         self.overdue_s = OVERDUE_S
         self.source: DirectorySource | None = None
-        self.groups_of: Callable[[int], Awaitable[Sequence[str]]] | None = None
-        self.poll_often: Callable[[bool], None] | None = None
+        self.groups_of = groups_of
         self.problems: list[tuple[str, str]] = []
         self._own = Directory()
         self._own_entries: dict[Place, Entry] = {}

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.base import RegistryUnavailable
-from rmb_peer.registry.hosts import Hosts
+from rmb_peer.registry.hosts import RegistryHosts
 from rmb_peer.registry.http import Reply
 from rmb_peer.registry.pins import PINS_MAX, Pin
 from rmb_peer.runtime.logs import event, get_logger
@@ -39,7 +39,7 @@ class NewerRecords:
     uploaded to it.
     """
 
-    def __init__(self, hosts: Hosts, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, hosts: RegistryHosts, clock: Callable[[], float] = time.monotonic) -> None:
         self._hosts = hosts
         self._clock = clock
         self._records: Lru[int, SignedTwin] = Lru(PINS_MAX)

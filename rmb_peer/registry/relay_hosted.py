@@ -31,7 +31,7 @@ from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.errors import AccountDeleted, NameTaken, RateLimited
 from rmb_peer.registry.exclusions import Exclusion, Exclusions
-from rmb_peer.registry.hosts import STRANGER, Hosts
+from rmb_peer.registry.hosts import STRANGER, RegistryHosts
 from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, Reply
 from rmb_peer.registry.name_pins import NamePins
 from rmb_peer.registry.newer_records import NewerRecords
@@ -82,7 +82,7 @@ class RelayHostedRegistry(Registry):
         background: bool = False,
         credentials: Credentials | None = None,
         routine: bool = True,
-        hosts: Hosts | None = None,
+        hosts: RegistryHosts | None = None,
     ) -> None:
         """Create the client; it connects on the first request.
 
@@ -101,8 +101,7 @@ class RelayHostedRegistry(Registry):
         Raises:
             BadRequest: `url` is not `http(s)://host[:port][/registry/v1]`.
         """
-        self.hosts = hosts or Hosts(url, credentials, connect_s, total_s)
-        self.hosts.is_outdated = self._is_outdated
+        self.hosts = hosts or RegistryHosts(url, credentials, connect_s, total_s, is_outdated=self._is_outdated)
         self._feed = FeedClient(self.hosts, self._unusable, poll_s, held_back_s, background, routine)
         self._chosen_name = credentials.name if credentials else None
         self._pins = RecordPins(self._advice)

@@ -19,12 +19,12 @@ from rmb_peer.protocol.directory.facts import Membership, Removal
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import LIVE_SETS_MAX
 from rmb_peer.registry.memory import MemoryRegistry
-from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.configuration.reloads import Reloads
 from tests.support.directory import NETWORK, entry, key_of
 from tests.support.endpoints import lone_gate
 from tests.support.gateway_parts import new_rules
+from tests.support.network_views import LoneView
 
 REGISTRY = f"network:{NETWORK.account.hex()}"
 OWN = 1
@@ -32,7 +32,7 @@ OWN = 1
 
 class Feed:
     def __init__(self):
-        self.view, self.sequence = NetworkView(NETWORK.account), 0
+        self.view, self.sequence = LoneView(), 0
 
     def tell(self, *facts):
         self.sequence += 1

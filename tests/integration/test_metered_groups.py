@@ -23,8 +23,8 @@ def net(network):  # noqa: F811
 @pytest.fixture
 def polling(monkeypatch):
     """The decisions whether to poll often."""
-    decisions, original = [], NetworkFeed._poll_often
-    monkeypatch.setattr(NetworkFeed, "_poll_often", lambda feed, on: (decisions.append(on), original(feed, on)))
+    decisions, original = [], NetworkFeed.poll_often
+    monkeypatch.setattr(NetworkFeed, "poll_often", lambda feed, on: (decisions.append(on), original(feed, on)))
     return decisions
 
 

@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager
 from rmb_peer.protocol.directory.facts import Site
 from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner
 from rmb_peer.registry.memory import MemoryRegistry
-from rmb_peer.registry.network_view import NetworkView
-from tests.support.directory import NETWORK, entry, key_of
+from tests.support.directory import entry, key_of
 from tests.support.endpoints import running_endpoint
+from tests.support.network_views import LoneView
 from tests.support.scripted_relay import scripted_relay
 
 OWN, GUEST = 1, 2
@@ -22,11 +22,11 @@ def export(twin, partner=ACME, **fields):
     return Export(partner.key, twin, key_of(twin), None, **fields)
 
 
-class PartnerView(NetworkView):
+class PartnerView(LoneView):
     """The view of the site `purchasing`, which is shared with both partners."""
 
     def __init__(self, own):
-        super().__init__(NETWORK.account)
+        super().__init__()
         self.twin_id, self._sequence = own, 0
         self.merge_own([entry(Site(own, key_of(own), "purchasing"))])
         self.tell(ACME, INITECH, export(own), export(own, INITECH))

@@ -120,7 +120,7 @@ class Peers:
         return replace(peer, name=name, own=twin == self._endpoint.who.twin_id, detail=detail)
 
     async def _groups_of(self, twin: int) -> Sequence[str] | None:
-        if self._groups is None or (view := self._registry.network()) is None or view.groups_of is None:
+        if self._groups is None or (view := self._registry.network()) is None:
             return ()
         with suppress(RegistryUnavailable, TimeoutError):
             async with asyncio.timeout(LOOKUP_S_MAX):

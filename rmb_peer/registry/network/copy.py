@@ -49,7 +49,14 @@ class DirectoryCopy:
         on_new_key: called when the reading of a new signing key's entries begins, and when it ends.
     """
 
-    def __init__(self, view: NetworkView, account: bytes | None) -> None:
+    def __init__(
+        self,
+        view: NetworkView,
+        account: bytes | None,
+        *,
+        ask_keys: Callable[[str], Awaitable[object]],
+        on_new_key: Callable[[], None],
+    ) -> None:
         """`account` is the program's key, by which it finds its own stored entries."""
         self._account = account
         self.view = view
@@ -57,8 +64,8 @@ class DirectoryCopy:
         self.exclusions: Exclusions | None = None
         self.positions: dict[str, Position] = {}
         self.addresses: set[str] = set()
-        self.ask_keys: Callable[[str], Awaitable[object]] | None = None
-        self.on_new_key: Callable[[], None] = lambda: None
+        self.ask_keys = ask_keys
+        self.on_new_key = on_new_key
         self._is_prepared = False
         self._preparing = asyncio.Lock()
         self._stamped_s = 0
@@ -75,7 +82,11 @@ class DirectoryCopy:
         """Store the copy from now on, and load what an earlier run has stored before the next request."""
         self.stored = stored
         self._is_prepared = False
-        self.view.on_unfollowed = stored.note_unfollowed
+
+    def note_unfollowed(self, channel: str) -> None:
+        """Tell the stored copy, if there is one, that a channel is no longer kept current."""
+        if self.stored is not None:
+            self.stored.note_unfollowed(channel)
 
     async def prepare(self) -> None:
         """Load the keys, the stored common channel and the site's own entries, once."""
@@ -157,10 +168,9 @@ class DirectoryCopy:
             if not isinstance(values, list):
                 raise BadRequest("expected a list")
             entries = [Entry.from_json(value) for value in values]
-            if self.ask_keys is not None:
-                with suppress(InvalidSignature):
-                    return await self._verified(entries)
-                await self.ask_keys(source)
+            with suppress(InvalidSignature):
+                return await self._verified(entries)
+            await self.ask_keys(source)
             return await self._verified(entries)
         except BadRequest as error:
             raise RegistryUnavailable(f"{source} sent an unusable entry of the directory: {error}") from None

@@ -45,18 +45,26 @@ class NetworkFeed(FeedClient):
         on_doubt: called with each relay whose link has ended, unless the changes come from it.
     """
 
-    def __init__(self, hosts: NetworkHosts, copy: DirectoryCopy, exchange: Exchange, *, metered: bool) -> None:
+    def __init__(
+        self,
+        hosts: NetworkHosts,
+        copy: DirectoryCopy,
+        exchange: Exchange,
+        *,
+        metered: bool,
+        on_gap: Callable[[], None],
+        on_doubt: Callable[[str], None],
+    ) -> None:
         poll_s, held_back_s = (METERED_POLL_S, 0) if metered else (POLL_S, HELD_BACK_S)
         super().__init__(hosts, lambda reply: unusable(hosts.base, reply), poll_s, held_back_s, not metered, False)
-        self.on_gap: Callable[[], None] = lambda: None
+        self.on_gap = on_gap
         self._hosts = hosts
         self._copy = copy
         self._exchange = exchange
         self._view = copy.view
-        self.on_doubt: Callable[[str], None] = lambda url: None
-        self._metered = metered
+        self.on_doubt = on_doubt
+        self.is_metered = metered
         self._view.source = self
-        self._view.poll_often = self._poll_often if metered else None
         self._poll_is_due = asyncio.Event()
         self._view.overdue_s += 2 * METERED_POLL_S if metered else 0
         self._random = random.random
@@ -77,7 +85,8 @@ class NetworkFeed(FeedClient):
         self._poll_is_due.set()
         self._responds.set()
 
-    def _poll_often(self, is_wanted: bool) -> None:
+    def poll_often(self, is_wanted: bool) -> None:
+        """On a metered link, turn the long polls on or off."""
         if is_wanted and not self.background:
             self.hurry()  # unlike a poll, a comparison soon moves on from a relay that does not respond
         self.poll_s, self.held_back_s = (POLL_S, HELD_BACK_S) if is_wanted else (METERED_POLL_S, 0)
@@ -117,8 +126,8 @@ class NetworkFeed(FeedClient):
     async def compare_others(self) -> None:
         """Compare the copy with the other relays after each connection, and rarely otherwise, until cancelled."""
         while True:
-            is_away = not self._metered and self._at is not None and not self._at.address.is_primary
-            pause_s = RETURN_S if is_away else METERED_COMPARE_S if self._metered else COMPARE_S
+            is_away = not self.is_metered and self._at is not None and not self._at.address.is_primary
+            pause_s = RETURN_S if is_away else METERED_COMPARE_S if self.is_metered else COMPARE_S
             is_new = await is_set_within(self._has_connected, pause_s * (0.5 + self._random()))
             self._has_connected.clear()
             if (at := self._at) is not None:

@@ -69,27 +69,34 @@ class NetworkRegistry(RelayHostedRegistry):
         if not relays:
             raise BadRequest("no relay to ask for the network's directory: give --relay")
         self._addresses = [relay_of_url(relay) for relay in relays]
-        self._view = view = NetworkView(key)
-        view.groups_of = self._groups_of
-        with (trust := current_trust()).applied():  # the default is a new object each time
-            self._relays = hosts = NetworkHosts(relays, view.directory, credentials)
-        super().__init__(hosts.base, credentials=credentials, hosts=hosts)
         self._account = None if credentials is None or credentials.signer is None else credentials.signer.account
-        self._copy = DirectoryCopy(view, self._account)
-        self._keys = KeyChanges(relays, self._copy, trust, metered=metered)
-        self._exchange = Exchange(hosts, self._copy, self._keys, VoidReview(self, view, self._pins))
-        self._feed = self._changes = NetworkFeed(hosts, self._copy, self._exchange, metered=metered)
+        trust = current_trust()
+        # Each lambda calls a part that needs the part which gets the lambda.
+        view = NetworkView(key, groups_of=self._groups_of, on_unfollowed=lambda one: self._copy.note_unfollowed(one))
+        self._view = view
+        self._copy: DirectoryCopy = DirectoryCopy(
+            view, self._account, ask_keys=lambda url: self._keys.ask_rarely(url), on_new_key=self._on_new_key
+        )
+        self._keys: KeyChanges = KeyChanges(relays, self._copy, trust, metered=metered)
+        with trust.applied():  # the default is a new object each time
+            self._relays = hosts = NetworkHosts(
+                relays,
+                view.directory,
+                credentials,
+                is_outdated=self._is_outdated,
+                prepare=self._copy.prepare,
+                find_more=self._keys.find_relays,
+                referred=self._copy.add_attached,
+                introduce=lambda address: self._exchange.introduce(address),
+            )
+        super().__init__(hosts.base, credentials=credentials, hosts=hosts)
+        self._exchange: Exchange = Exchange(hosts, self._copy, self._keys, VoidReview(self, view, self._pins))
+        self._feed = self._changes = NetworkFeed(
+            hosts, self._copy, self._exchange, metered=metered, on_gap=self._on_gap, on_doubt=self._keys.doubt
+        )
         self._sites: Lru[int, Entry] = Lru(PINS_MAX)
         self._recent_names: Lru[int, tuple[str, float]] = Lru(10_000)
-        hosts.prepare = self._copy.prepare
-        hosts.introduce = self._exchange.introduce
-        hosts.find_more = self._keys.find_relays
-        self._changes.on_doubt = self._keys.doubt
-        self._copy.ask_keys = self._keys.ask_rarely
-        self._copy.on_new_key = self._on_new_key
         trust.recheck = TlsChanges(hosts, self._copy, trust, self._keys).recheck
-        hosts.referred = self._copy.add_attached
-        self._changes.on_gap = self._on_gap
         view.listeners.append(self._on_facts)
 
     def network(self) -> NetworkView:

@@ -15,7 +15,7 @@ from rmb_peer.registry.copies import first_success
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.discovered import registry_of_relay
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
-from rmb_peer.registry.hosts import STRANGER, Host, Hosts, is_failure
+from rmb_peer.registry.hosts import STRANGER, Host, RegistryHosts, is_failure
 from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, Reply
 from rmb_peer.registry.read_limits import PageBudget, failing_alone
 from rmb_peer.registry.urls import http_of_relay, parse_registry_url
@@ -64,15 +64,7 @@ def addresses_of(configured: Sequence[str], directory: Directory, configured_onl
     return found + [Address(url) for url in configured if relay_of_url(url) not in known]
 
 
-async def _nothing() -> None:
-    return
-
-
-async def _no_repair(address: Address) -> bool:
-    return False
-
-
-class NetworkHosts(Hosts):
+class NetworkHosts(RegistryHosts):
     """An HTTP client for the relays of a network, which prefers the primary.
 
     Attributes:
@@ -83,12 +75,23 @@ class NetworkHosts(Hosts):
         introduce: is awaited if a relay does not know this site; returns whether the request should be repeated.
     """
 
-    def __init__(self, relays: Sequence[str], directory: Directory, credentials: Credentials | None) -> None:
-        super().__init__(http_of_relay(relays[0]), credentials, CONNECT_S_MAX, TOTAL_S_MAX)
-        self.prepare: Callable[[], Awaitable[None]] = _nothing
-        self.find_more: Callable[[], Awaitable[None]] = _nothing
-        self.referred: Callable[[Reply, str], Awaitable[object]] | None = None
-        self.introduce: Callable[[Address], Awaitable[bool]] = _no_repair
+    def __init__(
+        self,
+        relays: Sequence[str],
+        directory: Directory,
+        credentials: Credentials | None,
+        *,
+        is_outdated: Callable[[Any], Awaitable[bool]],
+        prepare: Callable[[], Awaitable[None]],
+        find_more: Callable[[], Awaitable[None]],
+        referred: Callable[[Reply, str], Awaitable[object]],
+        introduce: Callable[[Address], Awaitable[bool]],
+    ) -> None:
+        super().__init__(http_of_relay(relays[0]), credentials, CONNECT_S_MAX, TOTAL_S_MAX, is_outdated=is_outdated)
+        self.prepare = prepare
+        self.find_more = find_more
+        self.referred = referred
+        self.introduce = introduce
         self._configured = tuple(relays)
         self._directory = directory
         self._clients: dict[tuple[str, ...], Host] = {}
@@ -159,7 +162,7 @@ class NetworkHosts(Hosts):
         try:
             with failing_alone(address.url):
                 reply = await self._trust.following(relay_of_url(address.url), send)
-                if reply.status == STRANGER and self.referred is not None:
+                if reply.status == STRANGER:
                     await self.referred(reply, address.url)
                 if reply.status == STRANGER and method != "POST" and await self.introduce(address):
                     reply = await send()

@@ -8,17 +8,17 @@ from rmb_peer.protocol.directory.facts import COMMON, Removal, Suspension
 from rmb_peer.protocol.directory.keys_fact import Keys
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.exclusions import Exclusion, Exclusions
-from rmb_peer.registry.network.copy import DELETED, SUSPENDED, DirectoryCopy
+from rmb_peer.registry.network.copy import DELETED, SUSPENDED
 from rmb_peer.registry.network.stored import StoredDirectory
-from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.registry.pin_tables import MemoryPinTable
 from tests.registry.network.test_key_changes import ELSEWHERE, NEW_KEYS, RECOVERY, RELAY
 from tests.support.directory import NETWORK, entry, key_of
+from tests.support.network_views import lone_copy
 
 
 @pytest.fixture
 async def copy():
-    copy = DirectoryCopy(NetworkView(NETWORK.account), None)
+    copy = lone_copy()
     await copy.add([entry(Keys.first(NETWORK, RECOVERY)), entry(ELSEWHERE)])
     await copy.confirm([COMMON], "feed", 1)
     return copy
@@ -56,7 +56,7 @@ async def test_removed_and_suspended_sites_are_excluded(copy):
 
 
 async def test_a_channel_that_was_not_read_is_not_complete():
-    copy = DirectoryCopy(NetworkView(NETWORK.account), None)
+    copy = lone_copy()
     assert await copy.restore([COMMON]) == []
     await copy.confirm([], "feed", 1)
     assert not copy.view.loaded
@@ -67,7 +67,7 @@ async def test_a_removal_is_stored_at_once(copy):
     copy.store_in(StoredDirectory(table, NETWORK.account))
     await copy.prepare()
     await copy.add([entry(Removal(7, (key_of(7),)))])
-    restarted = DirectoryCopy(NetworkView(NETWORK.account), None)
+    restarted = lone_copy()
     restarted.store_in(StoredDirectory(table, NETWORK.account))
     await restarted.prepare()
     assert 7 in restarted.view.directory.removed
@@ -78,7 +78,7 @@ async def test_stored_entries_of_a_replaced_key_are_not_restored(monkeypatch):
         await copy.add([NEW_KEYS])
         return [entry(ELSEWHERE)], None
 
-    copy = DirectoryCopy(NetworkView(NETWORK.account), None)
+    copy = lone_copy()
     copy.store_in(StoredDirectory(MemoryPinTable(), NETWORK.account))
     await copy.prepare()
     monkeypatch.setattr(copy.stored, "read", read)

@@ -14,11 +14,10 @@ from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.signatures import Ed25519Signer
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.registry.network.copy import DirectoryCopy
 from rmb_peer.registry.network.key_changes import KeyChanges
-from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.runtime.network.relay_trust import RelayTrust
 from tests.support.directory import NETWORK, entry, key_of
+from tests.support.network_views import LoneView, lone_copy
 
 RELAY, RECOVERY, SECOND = (Ed25519Signer(key_of(number)) for number in range(3))
 ELSEWHERE = Relay(RELAY.account, "wss://removed.example.org")
@@ -42,13 +41,13 @@ async def relay():
 
 @pytest.fixture
 def view():
-    return NetworkView(NETWORK.account)
+    return LoneView()
 
 
 def changes_of(view, *pins):
     trust = RelayTrust(pins)
     with trust.applied():
-        return KeyChanges([], DirectoryCopy(view, None), trust, metered=False)
+        return KeyChanges([], lone_copy(view), trust, metered=False)
 
 
 async def test_a_removed_relay_cannot_list_itself_from_the_address_of_another(relay, view):
@@ -111,7 +110,7 @@ async def test_a_former_address_is_searched_unless_only_configured_ones_are_allo
     relay.entries = [sign_fact(SECOND, ELSEWHERE, Version(1, 1)), NEW_KEYS]
     view.keys = view.keys._replace(recovery=RECOVERY.account)
     view.configured_only = configured_only
-    copy = DirectoryCopy(view, None)
+    copy = lone_copy(view)
     copy.addresses.add(relay.url)
     await KeyChanges([], copy, RelayTrust(), metered=False).find_relays()
     assert view.keys.signing == (NETWORK if configured_only else SECOND).account

@@ -19,14 +19,13 @@ from rmb_peer.registry import copies
 from rmb_peer.registry.errors import AccountDeleted, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.network import exchange
-from rmb_peer.registry.network.copy import DirectoryCopy
 from rmb_peer.registry.network.registry import NetworkRegistry
 from rmb_peer.registry.network.relays import addresses_of
 from rmb_peer.registry.network.stored import StoredDirectory
-from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.runtime.network.relay_trust import RelayTrust
 from tests.support.directory import NETWORK, entry, key_of
+from tests.support.network_views import lone_copy
 from tests.support.waiting import PATIENCE_S
 
 PORTO, OTHER = Ed25519Signer(key_of(1)), Ed25519Signer(key_of(2))
@@ -169,7 +168,8 @@ async def test_a_stolen_tls_key_cannot_outlast_a_newly_configured_pin():
 
     async def pins_after_run(configured, listed, sequence):
         with (trust := RelayTrust([f"a.example.org={configured}"])).applied():
-            copy = DirectoryCopy(view := NetworkView(NETWORK.account), None)
+            copy = lone_copy()
+            view = copy.view
         view.listeners.append(lambda facts: trust.learn(view.directory.relays.values()))
         copy.store_in(stored)
         await copy.prepare()

@@ -15,11 +15,11 @@ from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin
 from rmb_peer.registry.base import RegistryRefused
-from rmb_peer.registry.network_view import NetworkView
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
 from tests.protocol.test_name_record import A, B
-from tests.support.directory import NETWORK, entry
+from tests.support.directory import entry
+from tests.support.network_views import LoneView
 
 pytestmark = pytest.mark.slow
 
@@ -74,7 +74,7 @@ async def test_a_name_must_be_newer_listed_and_signed_by_its_site(records):
 
 
 async def test_a_forged_or_malformed_entry_is_reported_and_not_merged(redis):
-    live = SimpleNamespace(store=DirectoryStore(redis), learn=AsyncMock(return_value=NetworkView(NETWORK.account).keys))
+    live = SimpleNamespace(store=DirectoryStore(redis), learn=AsyncMock(return_value=LoneView().keys))
     genuine = entry(Site(7, A.account))
     forged = sign_fact(B.signer, Site(8, B.account), Version(1, 1))
     errors = []
