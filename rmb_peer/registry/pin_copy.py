@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from rmb_peer.registry.errors import RegistryUnavailable
@@ -15,24 +16,26 @@ if TYPE_CHECKING:
 REFRESH_S = 2.0
 """Seconds between two checks for pins that another gateway has written back."""
 
+OnWrite = Callable[[str], None]
+"""Gets the Redis key of a table that this process has changed."""
+
 
 class PinCopy:
-    """All entries that this process has read or written. Reads still go to Redis, which other programs change too.
-
-    Attributes:
-        on_write: gets the Redis key of a table that this process has changed.
-    """
+    """All entries that this process has read or written. Reads still go to Redis, which other programs change too."""
 
     def __init__(self) -> None:
-        self.on_write: Callable[[str], None] = lambda key: None
         self._tables: dict[str, dict[str, bytes]] = {}
 
-    async def open(self, call: "Call") -> KnownTwins:
-        """Return the pins in Redis. All pinned keys are read now; a gateway loads its other tables as it starts."""
+    async def open(self, call: "Call", on_write: OnWrite | None) -> KnownTwins:
+        """Return the pins in Redis. All pinned keys are read now; a gateway loads its other tables as it starts.
+
+        `on_write` is `None` if the pins have no file.
+        """
+        table = partial(self._table, on_write=on_write)
         with suppress(RegistryUnavailable):  # the next step that needs the pins reports it
             async with storage("the pinned keys"):
-                await self._table(call, KNOWN_TWINS).matching("*")
-        return KnownTwins.in_redis(call, self._table)
+                await table(call, KNOWN_TWINS).matching("*")
+        return KnownTwins.in_redis(call, table)
 
     async def follow(self, call: "Call") -> None:
         """Copy the pins that appear in Redis, until cancelled.
@@ -45,7 +48,7 @@ class PinCopy:
             for key in [key for key in self._tables if not key.endswith((":directory", ":cached"))]:
                 with suppress(RegistryUnavailable):  # the outage is logged elsewhere
                     async with storage("the pinned keys"):
-                        await _CopiedTable(call, key, self._tables[key], self).copy_missing()
+                        await _CopiedTable(call, key, self._tables[key], None).copy_missing()
 
     def commands(self) -> Iterator[tuple[str, str, str, bytes]]:
         """Yield the Redis commands that write the copy back.
@@ -57,17 +60,17 @@ class PinCopy:
             name = "HSET" if key.endswith(":directory") else "HSETNX"
             yield from ((name, key, field, seen[field]) for field in list(seen) if field in seen)
 
-    def _table(self, call: "Call", key: str) -> PinTable:
+    def _table(self, call: "Call", key: str, on_write: OnWrite | None) -> PinTable:
         if key.endswith(":changed"):  # `twin accept` ends conflicts, and the next lookup finds a lost one again
             return RedisPinTable(call, key)
-        return _CopiedTable(call, key, self._tables.setdefault(key, {}), self)
+        return _CopiedTable(call, key, self._tables.setdefault(key, {}), on_write)
 
 
 class _CopiedTable(RedisPinTable):
-    def __init__(self, call: "Call", key: str, seen: dict[str, bytes], copy: PinCopy) -> None:
+    def __init__(self, call: "Call", key: str, seen: dict[str, bytes], on_write: OnWrite | None) -> None:
         super().__init__(call, key)
         self._seen = seen
-        self._copy = copy
+        self._on_write = on_write
 
     async def get(self, fields: Sequence[str]) -> list[bytes | None]:
         found = await super().get(fields)
@@ -88,10 +91,12 @@ class _CopiedTable(RedisPinTable):
             self._seen.pop(field, None)  # keeps the order of writing: a position follows its entries
             self._seen[field] = value.encode()
         await super().put_many(values)
-        self._copy.on_write(self._key)
+        if self._on_write is not None:
+            self._on_write(self._key)
 
     async def delete_many(self, fields: Sequence[str]) -> None:
         for field in fields:
             self._seen.pop(field, None)
         await super().delete_many(fields)
-        self._copy.on_write(self._key)
+        if self._on_write is not None:
+            self._on_write(self._key)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.known_twins import KNOWN_TWINS
-from rmb_peer.registry.pin_copy import PinCopy
+from rmb_peer.registry.pin_copy import OnWrite
 from rmb_peer.registry.pin_tables import RedisPinTable, storage
 from rmb_peer.runtime.concurrency.tasks import end_tasks, finish, is_set_within
 from rmb_peer.runtime.files.output_files import replacing
@@ -49,16 +49,19 @@ class PinFile:
         self._failure = ""
 
     @asynccontextmanager
-    async def following(self, copy: PinCopy) -> AsyncIterator[None]:
-        """Put back lost pins, and save those that `copy` writes during the block."""
+    async def following(self) -> AsyncIterator[OnWrite]:
+        """Put back lost pins, and save them during the block. Yield the function that `PinCopy.open` needs."""
         with suppress(RegistryUnavailable):  # each save tries again
             await self._restore()
-        copy.on_write = lambda key: self._changed.set() if key in TABLES else None
         saving = asyncio.create_task(self._run())
         try:
-            yield
+            yield self._note_write
         finally:
             await finish(self._save_last(saving), _LAST_SAVE_S_MAX)  # a gateway that stops may cancel this repeatedly
+
+    def _note_write(self, key: str) -> None:
+        if key in TABLES:
+            self._changed.set()
 
     async def _save_last(self, saving: "asyncio.Task[None]") -> None:
         await end_tasks([saving])

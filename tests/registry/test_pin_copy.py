@@ -11,7 +11,7 @@ async def test_the_directory_is_brought_up_to_date_and_an_accepted_pin_stays(sto
         await redis.flushdb()
         await redis.hset(KNOWN_TWINS, "7 hq", "first")
         copy = PinCopy()
-        directory = (await copy.open(redis.execute_command)).directory_table()
+        directory = (await copy.open(redis.execute_command, None)).directory_table()
         await directory.put_many({"relay": "new", "address": "dropped"})
         await directory.delete("address")
         await redis.hset(KNOWN_TWINS, "7 hq", "accepted")

@@ -18,8 +18,8 @@ async def redis(store_of_worker):
         yield client
 
 
-def gateway(redis, file, copy=None):
-    return PinFile(file, redis.execute_command).following(copy or PinCopy())
+def gateway(redis, file):
+    return PinFile(file, redis.execute_command).following()
 
 
 @pytest.fixture
@@ -27,9 +27,9 @@ async def file(redis, tmp_path):
     """A gateway has pinned two twins, and was killed."""
     path = tmp_path / "gateway.pins.json"
     copy = PinCopy()
-    async with gateway(redis, path, copy):
+    async with gateway(redis, path) as on_write:
         for twin in ("7", "8"):
-            await copy._table(redis.execute_command, KNOWN_TWINS).put(twin, "first")
+            await copy._table(redis.execute_command, KNOWN_TWINS, on_write).put(twin, "first")
             await until(lambda twin=twin: path.exists() and f'"{twin}"' in path.read_text())
     return path
 
