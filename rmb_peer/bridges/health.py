@@ -10,7 +10,7 @@ from rmb_peer.runtime.status_causes import (
 )
 
 Status = dict[str, Any]
-"""The status document that `Bridge.status` returns."""
+"""The status document that `BridgeProcess.status` returns."""
 
 NOT_SENT = "not sent: "
 """Name prefix of the status counters for published messages that were not sent to readers; the reason follows."""

@@ -13,7 +13,7 @@ from rmb_peer.direct.twin_links import TwinLinks
 from rmb_peer.endpoint.answers import UnknownCommand
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gossip.core.messages import PeerId
-from rmb_peer.gossip.envelopes import LIFETIME_S, Envelopes
+from rmb_peer.gossip.envelopes import LIFETIME_S, RelayRoute
 from rmb_peer.gossip.large_data import COMMAND as DATA_COMMAND
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.protocol.errors import NotAllowed, RmbError
@@ -51,7 +51,7 @@ class DirectRoute:
         socket: Socket,
         endpoint: Endpoint,
         registry: CachedRegistry,
-        relays: Envelopes,
+        relays: RelayRoute,
         tasks: asyncio.TaskGroup,
         permits: Callable[[PeerId, str], bool],
         neighbors: Callable[[], Collection[PeerId]],

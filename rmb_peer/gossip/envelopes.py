@@ -11,6 +11,9 @@ from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import InvalidPayloadData, RefusedByRelay, RmbError
 from rmb_peer.protocol.forgery import safe_uid
 from rmb_peer.protocol.names import PIECE_UID_PREFIX, TOPIC_COMMAND, TOPIC_DATA_COMMAND
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 LIFETIME_S = 20
 """Seconds that gossip messages may take to arrive.
@@ -30,10 +33,8 @@ Other errors from a peer, such as for an expired envelope, only show that the pe
 """
 
 
-class Envelopes:
+class RelayRoute:
     """The transport (`Route`) that sends batches of gossip messages through relays, and so reaches every gateway.
-
-    Set the callbacks before the endpoint runs.
 
     Attributes:
         arrived: called with each received batch (bundle).
@@ -41,11 +42,18 @@ class Envelopes:
         dated: called with the sender's time of each received batch.
     """
 
-    def __init__(self, endpoint: Endpoint) -> None:
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        *,
+        arrived: Callable[[PeerId, bytes], None],
+        lost: Callable[[PeerId], None],
+        dated: Callable[[PeerId, float], None],
+    ) -> None:
         """Register with the endpoint to receive the gossip that other gateways send as `TOPIC_COMMAND` requests."""
-        self.arrived: Callable[[PeerId, bytes], None] = lambda peer, bundle: None
-        self.lost: Callable[[PeerId], None] = lambda peer: None
-        self.dated: Callable[[PeerId, float], None] = lambda peer, sent_s: None
+        self.arrived = arrived
+        self.lost = lost
+        self.dated = dated
         self._endpoint = endpoint
         self._uids: dict[PeerId, str] = {}
         """For each peer, the correlation id of all envelopes sent to it, so that an error response identifies that

@@ -17,8 +17,11 @@ from rmb_peer.direct.quic import FrameReader, FrameWriter
 from rmb_peer.gossip.core import postcard
 from rmb_peer.gossip.core.messages import TOPIC_BYTES, Message, PeerId, TopicId
 from rmb_peer.protocol.errors import InvalidPayloadData
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.network.address import address_text, parse_address
+
+keep_former_names(__name__)
 
 ALPN = b"/iroh-gossip/1"
 
@@ -77,10 +80,8 @@ class _Link:
         self.older, self.connection = self.connection, connection
 
 
-class IrohNodes:
+class IrohCarrier:
     """The `Carrier` that exchanges gossip messages with iroh-gossip nodes.
-
-    Set the three callbacks before `run`.
 
     Attributes:
         counts: dropped messages, by reason.
@@ -89,15 +90,23 @@ class IrohNodes:
         is_neighbor: returns whether a peer is a neighbor.
     """
 
-    def __init__(self, socket: Socket, tasks: asyncio.TaskGroup) -> None:
+    def __init__(
+        self,
+        socket: Socket,
+        tasks: asyncio.TaskGroup,
+        *,
+        received: Callable[[PeerId, Message], None],
+        lost: Callable[[PeerId], None],
+        is_neighbor: Callable[[PeerId], bool],
+    ) -> None:
         """Create the transport that exchanges gossip messages with iroh-gossip nodes over the QUIC `socket`.
 
         The background tasks of all connections run in the task group `tasks`.
         """
         self.counts: Counter[str] = Counter()
-        self.received: Callable[[PeerId, Message], None] = lambda peer, message: None
-        self.lost: Callable[[PeerId], None] = lambda peer: None
-        self.is_neighbor: Callable[[PeerId], bool] = lambda peer: True
+        self.received = received
+        self.lost = lost
+        self.is_neighbor = is_neighbor
         self._inbound = 0
         self._socket = socket
         self._tasks = tasks

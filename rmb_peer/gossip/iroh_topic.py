@@ -15,17 +15,20 @@ from rmb_peer.gossip.core.identity import content_id
 from rmb_peer.gossip.core.messages import PeerId, TopicId
 from rmb_peer.gossip.core.node import GossipNode
 from rmb_peer.gossip.core.tickets import from_base32, to_base32
-from rmb_peer.gossip.iroh_nodes import ALPN, IrohNodes, packed, unpacked
+from rmb_peer.gossip.iroh_nodes import ALPN, IrohCarrier, packed, unpacked
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.pasted import words_of
 from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 WAITING_MAX = 16_384
-"""Maximum number of received messages that wait for `IrohTopic.take`. On overflow the oldest is dropped."""
+"""Maximum number of received messages that wait for `IrohSubscription.take`. On overflow the oldest is dropped."""
 
 TAKE_MAX = 256
-"""Maximum number of messages that one call of `IrohTopic.take` returns."""
+"""Maximum number of messages that one call of `IrohSubscription.take` returns."""
 
 CONGESTION_TIMEOUT_S = 5.0
 """Longest time that publishing waits for a directly connected peer (neighbor) that reads too slowly.
@@ -43,7 +46,7 @@ The value is an estimate.
 """
 
 
-class IrohTopic:
+class IrohSubscription:
     """A subscription to one iroh-gossip topic, through which messages are published and received.
 
     Attributes:
@@ -52,19 +55,24 @@ class IrohTopic:
         changed: called when a neighbor is added or removed.
     """
 
-    def __init__(self, topic: TopicId, socket: Socket, tasks: asyncio.TaskGroup) -> None:
+    def __init__(
+        self, topic: TopicId, socket: Socket, tasks: asyncio.TaskGroup, changed: Callable[[PeerId], None]
+    ) -> None:
         self.missed = 0
         self.neighbors: set[PeerId] = set()
-        self.changed: Callable[[PeerId], None] = lambda peer: None
+        self.changed = changed
         self._congested_since_s: float | None = None
         self._topic = topic
         self._socket = socket
-        self._nodes = IrohNodes(socket, tasks)
+        self._nodes = IrohCarrier(
+            socket,
+            tasks,
+            received=lambda peer, message: self._swarm.received(peer, message),
+            lost=lambda peer: self._swarm.lost(peer),
+            is_neighbor=self.neighbors.__contains__,
+        )
         node = GossipNode(peer_of_key(socket.key), Profile.iroh(), random.SystemRandom())
-        self._swarm = Swarm(node, self._nodes, self)
-        self._nodes.received = self._swarm.received
-        self._nodes.lost = self._swarm.lost
-        self._nodes.is_neighbor = self.neighbors.__contains__
+        self._swarm: Swarm = Swarm(node, self._nodes, self)
         self._received: asyncio.Queue[bytes] = asyncio.Queue(WAITING_MAX)
 
     @property
@@ -122,27 +130,29 @@ class IrohTopic:
 
 
 @asynccontextmanager
-async def open_iroh_topic(
+async def join_iroh_topic(
     topic: TopicId,
     peers: Sequence[Address],
     *,
+    changed: Callable[[PeerId], None],
     seed: bytes,
     listen: str = ":0",
     relays: Sequence[str] = (),
     alpn: bytes = ALPN,
-) -> AsyncIterator[IrohTopic]:
+) -> AsyncIterator[IrohSubscription]:
     """Join an iroh-gossip topic for the duration of the context.
 
     Args:
         topic: the topic id, 32 bytes.
         peers: bootstrap nodes; empty for the first node.
+        changed: called when a neighbor is added or removed.
         seed, listen, relays, alpn: as for `open_endpoint`.
 
     Raises:
         CannotListen: the socket cannot be bound.
     """
     async with open_one_way(seed, listen, relays, alpn) as socket, until_stopped() as tasks:
-        made = IrohTopic(topic, socket, tasks)
+        made = IrohSubscription(topic, socket, tasks, changed)
         running = tasks.create_task(made.run(peers))
         try:
             yield made

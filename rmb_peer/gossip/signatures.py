@@ -28,11 +28,14 @@ from rmb_peer.gossip.core.messages import (
 )
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.protocol.errors import InvalidSignature
-from rmb_peer.protocol.shares import ShareOf, share_of
+from rmb_peer.protocol.shares import ShareOf
 from rmb_peer.protocol.signatures import verify
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry, NotCached
+from rmb_peer.runtime.former_names import keep_former_names
+
+keep_former_names(__name__)
 
 HELD_MAX = 512
 HELD_BYTES_MAX = 8 * 1024 * 1024
@@ -48,11 +51,11 @@ It is used to limit the memory of messages that wait for a publisher's key.
 """
 
 
-class Signatures:
+class SignatureVerifier:
     """Verifier of publishers' signatures, which uses their current keys from the registry.
 
     Attributes:
-        received: called with each message, in order per peer and topic. Set it before messages arrive.
+        received: called with each message, in order per peer and topic.
     """
 
     def __init__(
@@ -61,8 +64,10 @@ class Signatures:
         renew: Callable[[PeerId], None],
         tasks: asyncio.TaskGroup,
         counts: Counter[str],
-        is_closed: Callable[[TopicId], bool] = lambda topic: False,
-        share: ShareOf = share_of,
+        *,
+        is_closed: Callable[[TopicId], bool],
+        share: ShareOf,
+        received: Callable[[PeerId, Message], None],
     ) -> None:
         """Create the verifier of publishers' signatures on topic messages.
 
@@ -70,7 +75,7 @@ class Signatures:
         in `counts`. `is_closed` returns whether access to a topic is restricted; such topics have their own memory
         budget for waiting messages.
         """
-        self.received: Callable[[PeerId, Message], None] = lambda peer, message: None
+        self.received = received
         self._registry = registry
         self._renew = renew
         self._tasks = tasks

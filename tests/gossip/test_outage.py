@@ -194,7 +194,7 @@ async def test_what_a_neighbor_needed_and_has_not_fetched_becomes_a_dead_letter(
 
 
 async def test_unfetched_publications_beyond_the_quota_of_dead_letters_are_counted(shop):
-    async def conclude(_errors, letters, _entries):
+    async def bury(letters):
         buried.extend(letters)
 
     async def newest_letter(*_):
@@ -203,7 +203,7 @@ async def test_unfetched_publications_beyond_the_quota_of_dead_letters_are_count
     buried, counted = [], []
     trimmer = SimpleNamespace(bytes_in_force=40_000 / SHARE, not_stored=counted.append)
     may_bury = partial(DeadLetterQuota(DeadLetterLimits(), trimmer=trimmer).take, 7)
-    queues = SimpleNamespace(conclude=conclude)
+    queues = SimpleNamespace(bury=bury)
     store = SimpleNamespace(newest_letter=newest_letter, keep_unsent=AsyncMock())
     publisher = Publisher(7, None, None, shop.large, queues, store, None, time.time, may_bury=may_bury)
     publisher._outboxes[shop.topic] = shop.outbox

@@ -18,13 +18,13 @@ from rmb_peer.gossip.gateway_transport import GatewayCarrier
 from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.membership import JoinedTopic
 from rmb_peer.gossip.quota import Quota
-from rmb_peer.gossip.signatures import Signatures
 from rmb_peer.gossip.subscribers import Subscriber, Subscribers
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.pb.gossip_pb2 import Bundle
 from rmb_peer.queues.codec.topic_messages import Subscription
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.memory import MemoryRegistry
+from tests.support.gossip_signatures import new_verifier
 
 OPEN, CLOSED = bytes(32), b"c" * 32
 
@@ -117,8 +117,9 @@ async def test_messages_that_wait_for_the_registry_count_in_decoded_size():
     counts, received = Counter(), []
     announcements = IHave((Announcement(Stamp(9, 1, 1), 0),) * 1400)
     async with asyncio.TaskGroup() as tasks:
-        signatures = Signatures(CachedRegistry(MemoryRegistry()), None, tasks, counts)
-        signatures.received = lambda peer, message: received.append(message.topic)
+        signatures = new_verifier(
+            CachedRegistry(MemoryRegistry()), None, tasks, counts, lambda peer, message: received.append(message.topic)
+        )
         for body in (Gossip(Stamp(9, 1, 1), b"", 0), *[announcements] * 100):
             signatures.take(7, Message(OPEN, body))
         signatures.take(7, Message(CLOSED, Prune()))

@@ -1,4 +1,4 @@
-"""The released constructors of a bridge's parts still build them from their released arguments."""
+"""The released constructors of the parts of bridges and topics still build them from their released arguments."""
 
 import re
 from pkgutil import resolve_name
@@ -10,6 +10,7 @@ from nacl.signing import SigningKey
 from rmb_peer.bridges.configuration.bucket_settings import BucketSettings
 from rmb_peer.bridges.configuration.settings import BridgeSettings
 from rmb_peer.bridges.s3.login import S3Login
+from rmb_peer.gossip.core.config import Profile
 from rmb_peer.protocol.identity import Identity
 from tests.runtime.test_former_names import EARLIER, entries
 from tests.support.ports import CLOSED
@@ -22,12 +23,15 @@ CLASSES = """
     bridges.following:Follower bridges.subscriber:Follower bridges.serving:MessageServer
     bridges.message_server:MessageServer bridges.nats.peeking:Peeker bridges.nats.peeker:Peeker
     bridges.objects.audit:Comparison bridges.objects.change_feed:ChangeFeed bridges.objects.serving:ObjectServer
-    bridges.objects.server:ObjectServer
+    bridges.objects.server:ObjectServer gossip.core.hyparview:HyParView gossip.core.hyparview:Membership
+    gossip.core.liveness:Liveness gossip.core.topic:Topic protocol.gossip.topic:Topic gossip.envelopes:Envelopes
+    gossip.signatures:Signatures gossip.iroh_nodes:IrohNodes gossip.iroh_topic:IrohTopic
 """.split()  # noqa: SIM905
 
 
 def argument(name):
-    return {"key": SigningKey(bytes(32))}.get(name, MagicMock())
+    plain = {"key": SigningKey(bytes(32)), "profile": Profile.gateways(), "topic": bytes(32), "me": 1}
+    return plain.get(name, MagicMock(key=bytes(32)))
 
 
 @pytest.mark.parametrize("place", CLASSES)

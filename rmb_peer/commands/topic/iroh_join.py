@@ -22,7 +22,7 @@ from rmb_peer.runtime.processes.signal_copies import without_copies
 
 if TYPE_CHECKING:
     from rmb_peer.direct.core.addresses import Address
-    from rmb_peer.gossip.iroh_topic import IrohTopic
+    from rmb_peer.gossip.iroh_topic import IrohSubscription
     from rmb_peer.sdk.topics import Topic
 
 PROG = "rmb-peer topic"
@@ -104,16 +104,20 @@ async def join(arguments: argparse.Namespace) -> int:
         CannotListen: the package `iroh` is missing, or its socket cannot be bound.
         ValueError: the ticket, a peer or the key file is unusable.
     """
-    from rmb_peer.gossip.iroh_topic import open_iroh_topic
+    from rmb_peer.gossip.iroh_topic import join_iroh_topic
     from rmb_peer.sdk.client import Client
 
     identity, peers = await _swarm(arguments)
     name = arguments.topic or identity.hex()
     seed = _seed(arguments.key_file)
     options = {"listen": arguments.direct_listen, "relays": arguments.iroh_relay, "alpn": arguments.alpn}
+
+    def report_neighbor(peer: int) -> None:
+        _report(f"neighbor {'up' if peer in iroh.neighbors else 'down'}: {peer:064x}")
+
     async with (
         Client(arguments.redis).topic(name, durable=True) as topic,
-        open_iroh_topic(identity, peers, seed=seed, **options) as iroh,
+        join_iroh_topic(identity, peers, changed=report_neighbor, seed=seed, **options) as iroh,
         asyncio.TaskGroup() as tasks,
     ):
         carrying = tasks.create_task(carry(topic, iroh))
@@ -121,7 +125,6 @@ async def join(arguments: argparse.Namespace) -> int:
             asyncio.get_running_loop().add_signal_handler(
                 signal.SIGTERM, without_copies(signal.SIGTERM, carrying.cancel)
             )
-        iroh.changed = lambda peer: _report(f"neighbor {'up' if peer in iroh.neighbors else 'down'}: {peer:064x}")
         at = " ".join(f"{iroh.address.key.hex()}@{address}" for address in iroh.address.addresses)
         ticket = f"the ticket in {arguments.output}" if arguments.output else "this ticket:"
         if not arguments.output:
@@ -201,7 +204,7 @@ def _seed(file: Path | None) -> bytes:
         raise ValueError(f"{file} holds no key of {2 * KEY_BYTES} hexadecimal digits: name a new file") from None
 
 
-async def carry(topic: "Topic", iroh: "IrohTopic") -> None:
+async def carry(topic: "Topic", iroh: "IrohSubscription") -> None:
     """Forward messages both ways between a gateway's topic and a topic of the iroh peer-to-peer library, until
     cancelled.
     """

@@ -4,7 +4,7 @@ A node sends each payload immediately to some neighbors (eager links). The other
 link becomes lazy when it delivers a duplicate. It becomes eager again when a missing payload is requested over it. The
 eager links thus converge to a spanning tree.
 
-`memory` and `authors` deduplicate and cache messages, `hyparview` chooses the neighbors, and `repair` recovers the
+`memory` and `authors` deduplicate and cache messages, `membership` chooses the neighbors, and `repair` recovers the
 messages that the tree fails to deliver.
 """
 
@@ -24,7 +24,7 @@ from rmb_peer.gossip.core.events import (
     Send,
     SetTimer,
 )
-from rmb_peer.gossip.core.liveness import Liveness
+from rmb_peer.gossip.core.failure_detector import FailureDetector
 from rmb_peer.gossip.core.memory import Memory
 from rmb_peer.gossip.core.messages import (
     ROUND_MAX,
@@ -82,7 +82,7 @@ class Broadcaster:
         topic: TopicId,
         profile: Profile,
         memory: Memory,
-        links: Liveness,
+        links: FailureDetector,
         genuine: Callable[[PeerId, Gossip], bool],
     ) -> None:
         """Create the state machine that forwards one topic's messages, initially with no neighbors.

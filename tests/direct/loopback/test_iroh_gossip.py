@@ -14,8 +14,8 @@ from rmb_peer.gossip.core.config import Profile
 from rmb_peer.gossip.core.events import Delivered, TopicEvent
 from rmb_peer.gossip.core.messages import TopicId
 from rmb_peer.gossip.core.node import GossipNode
-from rmb_peer.gossip.iroh_nodes import ALPN, IrohNodes
-from rmb_peer.gossip.iroh_topic import open_iroh_topic, read_ticket
+from rmb_peer.gossip.iroh_nodes import ALPN, IrohCarrier
+from rmb_peer.gossip.iroh_topic import join_iroh_topic, read_ticket
 from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import MessageTooLarge
 from tests.support.waiting import PATIENCE_S, until
@@ -29,9 +29,14 @@ class Place:
     def __init__(self, socket: Socket, tasks: asyncio.TaskGroup) -> None:
         self.peer = peer_of_key(socket.key)
         self.addresses = socket.address().addresses
-        self.carrier = IrohNodes(socket, tasks)
+        self.carrier = IrohCarrier(
+            socket,
+            tasks,
+            received=lambda peer, message: self.swarm.received(peer, message),
+            lost=lambda peer: self.swarm.lost(peer),
+            is_neighbor=lambda _: True,
+        )
         self.swarm = Swarm(GossipNode(self.peer, Profile.iroh(), random.Random(1)), self.carrier, self)
-        self.carrier.received, self.carrier.lost = self.swarm.received, self.swarm.lost
         self.swarm.reachable_at(self.carrier.own_data)
         self.heard: list[bytes] = []
 
@@ -90,9 +95,14 @@ async def test_three_nodes() -> None:
 async def test_a_swarm_with_a_protocol_name_of_its_own() -> None:
     """It is joined by ticket; the largest payload crosses, and what is said before there is a neighbor waits."""
     options = {"listen": "127.0.0.1:0", "alpn": b"my-gossip"}
-    async with open_iroh_topic(TOPIC, (), seed=bytes([1]) * 32, **options) as first, asyncio.timeout(PATIENCE_S):
+    async with (
+        join_iroh_topic(TOPIC, (), seed=bytes([1]) * 32, changed=lambda _: None, **options) as first,
+        asyncio.timeout(PATIENCE_S),
+    ):
         saying = asyncio.create_task(first.say(bytes(4057)))
-        async with open_iroh_topic(*read_ticket(first.ticket), seed=bytes([2]) * 32, **options) as second:
+        async with join_iroh_topic(
+            *read_ticket(first.ticket), seed=bytes([2]) * 32, changed=lambda _: None, **options
+        ) as second:
             assert await second.take() == [bytes(4057)]
             await saying
             with pytest.raises(MessageTooLarge):

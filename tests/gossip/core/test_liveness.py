@@ -6,14 +6,14 @@ import pytest
 
 from rmb_peer.gossip.core.config import ContactConfig, LinkConfig
 from rmb_peer.gossip.core.contacts import Contacts
-from rmb_peer.gossip.core.liveness import Liveness
+from rmb_peer.gossip.core.failure_detector import FailureDetector
 
 CONFIG = LinkConfig()
 
 
 def test_the_latest_ping_counts() -> None:
     """An answer to an earlier one measures nothing (Karn)."""
-    links = Liveness(CONFIG)
+    links = FailureDetector(CONFIG, is_metered=lambda _: False)
     first = links.up(1, 0.0)
     ((_, second),), _ = links.due(2.0)
     links.answered(1, first, 2.1)
@@ -24,7 +24,7 @@ def test_the_latest_ping_counts() -> None:
 
 def test_round_trips_are_smoothed_and_bounded() -> None:
     """As RFC 6298, 2.3, and never longer than the limit."""
-    links = Liveness(CONFIG)
+    links = FailureDetector(CONFIG, is_metered=lambda _: False)
     links.up(1, 0.0)
     links.up(2, 0.0)
     links.measured(1, 0.8)
@@ -39,7 +39,7 @@ def test_round_trips_are_smoothed_and_bounded() -> None:
 
 def test_silence_ends_a_link_after_so_many_pings() -> None:
     """The first ping after `heartbeat_s`, then one per `probe_s`, then the end."""
-    links = Liveness(CONFIG)
+    links = FailureDetector(CONFIG, is_metered=lambda _: False)
     links.answered(1, links.up(1, 0.0), 0.1)
     times_s: list[float] = []
     now_s = 0.1
@@ -55,7 +55,7 @@ def test_silence_ends_a_link_after_so_many_pings() -> None:
 
 def test_any_message_begins_the_count_anew() -> None:
     """Lost pongs alone do not end a link."""
-    links = Liveness(CONFIG)
+    links = FailureDetector(CONFIG, is_metered=lambda _: False)
     links.up(1, 0.0)
     for second in range(1, 200):
         links.heard(1, float(second))

@@ -35,7 +35,7 @@ class Link:
         self.unanswered = 0
 
 
-class Liveness:
+class FailureDetector:
     """Failure detector and round-trip time estimator for the neighbors of one topic.
 
     Attributes:
@@ -43,10 +43,10 @@ class Liveness:
         is_metered: returns whether the link to a neighbor is paid by volume.
     """
 
-    def __init__(self, config: LinkConfig) -> None:
+    def __init__(self, config: LinkConfig, is_metered: Callable[[PeerId], bool]) -> None:
         self._config = config
         self._nonce = 0
-        self.is_metered: Callable[[PeerId], bool] = lambda peer: False
+        self.is_metered = is_metered
         self.links: dict[PeerId, Link] = {}
         self._mean_s = self._longest_s = config.rtt_guess_s
 

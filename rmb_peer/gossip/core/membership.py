@@ -1,7 +1,7 @@
 """HyParView membership protocol for one topic (spec gossip 6).
 
 Maintains the active view (neighbors) and the passive view (backup peers), and reports neighbor changes in `changes`.
-Failure detection is in `liveness`, and join retries are in `contacts`.
+Failure detection is in `failure_detector`, and join retries are in `contacts`.
 """
 
 from collections.abc import Callable
@@ -88,7 +88,9 @@ class HyParView:
             confirmation, not a new request. Only for the iroh-gossip protocol, which does not mark responses.
     """
 
-    def __init__(self, me: PeerId, topic: TopicId, profile: Profile, rng: Rng) -> None:
+    def __init__(
+        self, me: PeerId, topic: TopicId, profile: Profile, rng: Rng, is_metered: Callable[[PeerId], bool]
+    ) -> None:
         self._me = me
         self._topic = topic
         self._config = profile.membership
@@ -106,7 +108,7 @@ class HyParView:
         self._peer_data: dict[PeerId, bytes] = {}
         self._answered: dict[PeerId, float] = {}
         self._joining: dict[PeerId, float] = {}
-        self.is_metered: Callable[[PeerId], bool] = lambda peer: False
+        self.is_metered = is_metered
         self._dependents: set[PeerId] = set()
         self._parted: dict[PeerId, float] = {}
         self._attempts = 0
@@ -500,10 +502,6 @@ class HyParView:
         self.passive.pop(peer, None)
         if data:
             self._peer_data.pop(peer, None)
-
-
-Membership = HyParView
-"""Deprecated alias of `HyParView`, the state machine that chooses this node's neighbors in a topic."""
 
 
 Request = NeighborRequest

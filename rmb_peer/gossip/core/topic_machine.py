@@ -1,7 +1,8 @@
 """Coordinator of one topic's components: membership, broadcast, liveness, contacts and repair (spec gossip 5.4).
 
-The components are independent. `Topic` passes events between them: it propagates neighbor changes, sends a Join when a
-retry is due, and removes neighbors that no longer respond to pings. It also validates, numbers and orders messages.
+The components are independent. `TopicMachine` passes events between them: it propagates neighbor changes, sends a
+Join when a retry is due, and removes neighbors that no longer respond to pings. It also validates, numbers and orders
+messages.
 """
 
 from collections.abc import Callable
@@ -34,9 +35,9 @@ from rmb_peer.gossip.core.events import (
     ShuffleDue,
     Timer,
 )
-from rmb_peer.gossip.core.hyparview import HIGH, LOW, HyParView
+from rmb_peer.gossip.core.failure_detector import FailureDetector
 from rmb_peer.gossip.core.identity import content_id, signed_bytes
-from rmb_peer.gossip.core.liveness import Liveness
+from rmb_peer.gossip.core.membership import HIGH, LOW, HyParView
 from rmb_peer.gossip.core.memory import ContentMemory, Memory
 from rmb_peer.gossip.core.messages import (
     Body,
@@ -99,7 +100,7 @@ class _Backlog(NamedTuple):
     retention: BacklogRetention
 
 
-class Topic:
+class TopicMachine:
     """The gossip state machine of one topic on one node."""
 
     def __init__(
@@ -111,7 +112,8 @@ class Topic:
         incarnation: int,
         sign: Sign | None,
         verify: Verify | None,
-        subscribes_to: SubscribesTo = no_subscriptions,
+        subscribes_to: SubscribesTo,
+        is_metered: Callable[[PeerId], bool],
     ) -> None:
         self._me = me
         self._topic = topic
@@ -122,9 +124,9 @@ class Topic:
         self._verify = verify
         self._numbers = {Scope.SWARM: 0, Scope.NEIGHBORS: 0}
         self._direct: dict[Life, AuthorLog] = {}
-        self.links = Liveness(profile.links)
+        self.links = FailureDetector(profile.links, is_metered)
         self.contacts = Contacts(me, profile.contacts, rng)
-        self.membership = HyParView(me, topic, profile, rng)
+        self.membership = HyParView(me, topic, profile, rng, is_metered)
         self._survey: Survey | None = None
         config = profile.broadcast
         self._authors: AuthorMemory | None = None
