@@ -16,7 +16,7 @@ from redis import exceptions
 from rmb_peer import __version__
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
-from rmb_peer.store.errors import StoreCause, demoted, reason_of, store_cause
+from rmb_peer.store.errors import StoreCause, demoted, is_unknown_reply, reason_of, store_cause
 from rmb_peer.store.fence import Fence, state_key
 from rmb_peer.store.lease import LEASE_S, BaseLease
 from rmb_peer.store.lease_members import FORGET_S as FORGET_S
@@ -135,6 +135,7 @@ class FencedLease(BaseLease):
         self._fence: Fence | None = None
         self._last_epoch = 0
         self._renewals = 0
+        self._had_rights = False
 
     @property
     def fence(self) -> Fence:
@@ -156,10 +157,13 @@ class FencedLease(BaseLease):
             except exceptions.ResponseError as error:
                 if isinstance(error, (*demoted(), CannotConfirm)) or store_cause(error) is StoreCause.BUSY:
                     raise  # not about this command
+                if self._had_rights and is_unknown_reply(reason_of(error)):
+                    raise  # it has worked before, so this is an outage
                 raise CannotFence(
                     f"--standby needs the Redis command CLIENT {command[1]}, to disconnect a process that has been "
                     f"replaced; allow it (+client in the user's ACL), or run without --standby. Redis reports: {error}"
                 ) from None
+        self._had_rights = True
 
     async def watch(self) -> bool:
         """Report this process as a waiting member, and return whether it could acquire the lease now.

@@ -17,6 +17,7 @@ from rmb_peer.store.fenced_lease import CannotFence, FencedLease, members_of, me
 from rmb_peer.store.library import open_redis
 from rmb_peer.store.replica_setting import with_replicas
 from tests.support.holding_proxy import holding_proxy
+from tests.support.providers import Plan, rented
 from tests.support.services import valkey
 
 KEY = "job"
@@ -188,6 +189,20 @@ async def test_a_denied_command_is_named(world: World, command: str) -> None:
     await world.redis.execute_command("ACL", "SETUSER", "default", f"-client|{command}")
     with pytest.raises(CannotFence, match=f"CLIENT {command.upper()}"):
         await world.lease().check_rights()
+
+
+@pytest.mark.slow
+async def test_a_providers_outage_is_not_a_denied_command(tmp_path) -> None:
+    async with rented(tmp_path / "redis", Plan()) as provider:
+        lease = FencedLease(StoreAddress.of(open_redis(provider.url)), "lease", "holder-")
+        await lease.check_rights()
+        provider.error_for = lambda words: "ERR internal error"
+        with pytest.raises(exceptions.ResponseError):
+            await lease.check_rights()
+        provider.error_for = lambda words: "NOPERM no permissions"
+        with pytest.raises(CannotFence):
+            await lease.check_rights()
+        await lease.close()
 
 
 async def test_a_demoted_primary_is_not_a_denied_command(world: World) -> None:
