@@ -151,6 +151,7 @@ async def test_the_doctor_reports_an_eviction_until_the_gateway_restarts(tmp_pat
         await until(lambda: problems(site), equals=(6, {"store_unsuitable"}))
         assert "has evicted keys" in (await diagnosis(site, "memory"))["text"]
         await site.gateway.stop()
+        assert "has evicted keys" in (await diagnosis(site, "memory"))["text"]
         await site.gateway.start()
         await until(lambda: problems(site), equals=(0, set()))
         assert (await diagnosis(site, "memory"))["result"] == "ok"

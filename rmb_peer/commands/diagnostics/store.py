@@ -147,7 +147,7 @@ def examine_server(redis: Redis, shown: str, stated: StatedMemory = NOTHING_STAT
     if (problem := StoreReader(redis).problem()) is not None and rejects_writes(problem):
         yield wrong("store", f"it {problem}", _advice_for_writes(problem, facts))
     else:
-        yield _memory(facts if _gateway_complains(redis) else facts.without_past)
+        yield _memory(facts.without_past if _gateway_finds_it_suitable(redis) else facts)
     yield _disk(facts)
 
 
@@ -157,11 +157,12 @@ def _advice_for_writes(problem: str, facts: ServerFacts) -> str:
     return advice_if_full(problem) or "free memory or disk, or grant this user write access"
 
 
-def _gateway_complains(redis: Redis) -> bool:
-    """Return whether a running gateway finds its Redis unsuitable. Only that gateway knows which evictions are new."""
+def _gateway_finds_it_suitable(redis: Redis) -> bool:
+    """Return whether a gateway runs, and has no complaint about its Redis. Only it knows which evictions are old."""
     with suppress(RedisError):
         state = StoreReader(redis).gateway_state()
-        return state["running"] and any(one["code"] == "store_unsuitable" for one in state["live"].get("problems", ()))
+        codes = [problem["code"] for problem in state["live"].get("problems", ())]
+        return state["running"] and not state["stale"] and "store_unsuitable" not in codes
     return False
 
 
