@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from redis.exceptions import NoPermissionError
 
-from relay.monitoring.eviction import EvictionWatch
+from relay.former.eviction import EvictionWatch
 from relay.monitoring.metrics import Metrics
 from tests.support.services import valkey
 
