@@ -21,11 +21,10 @@ _LOG = get_logger("lease")
 
 
 class ListedLease(Protocol):
-    """A lease with a list of the processes that compete for it, to which `report` adds this one's details."""
+    """A lease with a list of the processes that compete for it. It must report `Candidate.details`."""
 
     members: list[Member]
     successor: str
-    report: Callable[[], dict[str, Any]]
 
     async def renew_until_lost(self) -> None:
         """Keep renewing the lease, and return as soon as it is no longer certainly held."""
@@ -82,9 +81,8 @@ class Candidate:
 
     @asynccontextmanager
     async def competing(self, lease: ListedLease) -> AsyncIterator[None]:
-        """Run the checks, and report their results through `lease`, for the duration of the block."""
+        """Run the checks, and follow the members of `lease`, for the duration of the block."""
         self._lease = lease
-        lease.report = self._details
         tasks = [asyncio.create_task(self._run_checks()), asyncio.create_task(self._compare_rules())]
         try:
             yield
@@ -116,7 +114,8 @@ class Candidate:
             self._is_checked = True
             await end_tasks((renewing,))
 
-    def _details(self) -> dict[str, Any]:
+    def details(self) -> dict[str, Any]:
+        """Return what the other processes must know of this one."""
         return self._handover.details(time.monotonic()) | ({} if self._rules is None else {"rules": self._rules()})
 
     async def _run_check(self) -> Unreachable | None:

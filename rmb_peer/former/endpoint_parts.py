@@ -1,6 +1,7 @@
-"""The released constructors of the parts of an endpoint and its registry client, with their defaults."""
+"""The released constructors of the parts of an endpoint, its registry client and its lease, with their defaults."""
 
 import asyncio
+from typing import Any
 
 from rmb_peer.endpoint.format_1 import Format1Rules
 from rmb_peer.endpoint.gate import Gate
@@ -11,6 +12,15 @@ from rmb_peer.former.durable_parts import never
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.hosts import RegistryHosts
 from rmb_peer.registry.pins import PINS_MAX, RecordPins, until_restart
+from rmb_peer.store.address import StoreAddress
+from rmb_peer.store.fenced_lease import RedisLease
+
+
+class FencedLease(RedisLease):
+    """The released constructor."""
+
+    def __init__(self, address: StoreAddress, key: str, client_prefix: str, **options: Any) -> None:
+        super().__init__(address, key, client_prefix, report=dict, **options)
 
 
 class Format1Policy(Format1Rules):

@@ -14,6 +14,7 @@ from typing import Any
 from redis import exceptions
 
 from rmb_peer import __version__
+from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.errors import StoreCause, demoted, is_unknown_reply, reason_of, store_cause
@@ -25,6 +26,8 @@ from rmb_peer.store.lease_members import members_key as members_key
 from rmb_peer.store.lease_members import members_of as members_of
 from rmb_peer.store.lease_members import members_text as members_text
 from rmb_peer.store.replicas import CannotConfirm
+
+keep_former_names(__name__)
 
 _STEP = f"""
 local holder, step, token = ARGV[1], ARGV[2], ARGV[3]
@@ -91,7 +94,7 @@ def lease_keys(key: str) -> tuple[str, str, str]:
     return key, state_key(key), members_key(key)
 
 
-class FencedLease(BaseLease):
+class RedisLease(BaseLease):
     """A lease with an epoch and a fence. The work must put each of its Redis clients behind `fence`.
 
     Attributes:
@@ -108,6 +111,7 @@ class FencedLease(BaseLease):
         key: str,
         client_prefix: str,
         *,
+        report: Callable[[], dict[str, Any]],
         details: Mapping[str, Any] | None = None,
         lease_s: float = LEASE_S,
     ) -> None:
@@ -118,12 +122,13 @@ class FencedLease(BaseLease):
             key: the lease's Redis key.
             client_prefix: the start of the holders' connection names, without spaces. The holder closes all other
                 connections to its database whose names start with it, so it must be unique to `key`.
+            report: see the attribute.
             details: JSON values that describe this process to the other members.
             lease_s: the lease duration without renewal.
         """
         super().__init__(key, lease_s=lease_s)
         self.members: list[Member] = []
-        self.report: Callable[[], dict[str, Any]] = dict
+        self.report = report
         self.successor = ""
         self.trouble: str | None = None
         self.rolled_back = False

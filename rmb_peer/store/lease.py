@@ -6,7 +6,7 @@ clock, from the moment it sent the Redis command. Slow replies thus only shorten
 
 A process may be paused in the middle of a step until after its lease expires. It still finishes that step when it
 resumes. So the work must check `held` before each step, and each step must be idempotent. A
-`FencedLease` needs neither for its writes to Redis.
+`RedisLease` needs neither for its writes to Redis.
 """
 
 import asyncio

@@ -36,7 +36,7 @@ from rmb_peer.registry.known_twins import KNOWN_TWINS
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.fence import state_key
-from rmb_peer.store.fenced_lease import FencedLease
+from rmb_peer.store.fenced_lease import RedisLease
 from rmb_peer.store.library import AWAY, open_redis
 from tests.support.bridge_programs import running
 from tests.support.nats import connected, nats_server
@@ -154,7 +154,9 @@ async def test_redis_rejects_the_pins_of_a_former_holder(tmp_path, monkeypatch):
         await stack.enter_async_context(running(replace(OFFLINE, redis=server.url, data=tmp_path / "a"), 1))
         known = (await until(lambda: stores))[0]
         await known.note(Twin(7, b"a" * 32, frozenset(), None), None)
-        successor = FencedLease(StoreAddress.of(open_redis(server.url)), LEASE_KEY, "rmb-bridge-", lease_s=600)
+        successor = RedisLease(
+            StoreAddress.of(open_redis(server.url)), LEASE_KEY, "rmb-bridge-", report=dict, lease_s=600
+        )
         stack.push_async_callback(successor.close)
         await redis.pipeline().delete(LEASE_KEY).hincrby(state_key(LEASE_KEY), "epoch").execute()
         assert await successor.take()

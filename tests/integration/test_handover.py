@@ -26,7 +26,7 @@ from rmb_peer.registry import pin_copy
 from rmb_peer.registry.known_twins import KNOWN_TWINS
 from rmb_peer.store import handover
 from rmb_peer.store.address import StoreAddress
-from rmb_peer.store.fenced_lease import FencedLease
+from rmb_peer.store.fenced_lease import RedisLease
 from rmb_peer.store.library import open_redis
 from rmb_peer.transport.relay_check import RelayCheck
 from tests.support import bridge_programs
@@ -150,7 +150,7 @@ async def test_a_lease_that_is_handed_over_is_free_only_for_the_successor(tmp_pa
     async with AsyncExitStack() as stack:
         if server == "redis":
             address = StoreAddress.of(open_redis((await stack.enter_async_context(valkey(tmp_path)))[0].url))
-            leases = [FencedLease(address, "lease", "holder-", lease_s=600) for _ in range(3)]
+            leases = [RedisLease(address, "lease", "holder-", report=dict, lease_s=600) for _ in range(3)]
             for lease in leases:
                 stack.push_async_callback(lease.close)
             successor_id = leases[1]._holder

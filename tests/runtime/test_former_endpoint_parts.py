@@ -1,4 +1,4 @@
-"""The released constructors of the parts of an endpoint and its registry client still take their arguments."""
+"""The released constructors of the parts of an endpoint, its registry client and its lease still work."""
 
 from pkgutil import resolve_name
 
@@ -6,6 +6,8 @@ import pytest
 
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.registry.pins import until_restart
+from rmb_peer.store.address import StoreAddress
+from rmb_peer.store.library import open_redis
 from tests.endpoint.sealing.test_prekey_store import WHO
 from tests.support.endpoints import lone_gate
 
@@ -29,3 +31,15 @@ async def test_hosts():
 def test_pins():
     pins = resolve_name("rmb_peer.registry.pins:Pins")(5)
     assert (pins.version(7), pins.advice) == (0, until_restart)
+
+
+async def test_a_lease(store_of_worker):
+    address = StoreAddress.of(open_redis(store_of_worker))
+    lease = resolve_name("rmb_peer.store.fenced_lease:FencedLease")(address, "former", "former-", details={"a": 1})
+    lease.report = lambda: {"b": 2}
+    try:
+        assert await lease.take()
+        assert [(one.details["a"], one.details["b"]) for one in lease.members] == [(1, 2)]
+        await lease.release()
+    finally:
+        await lease.close()

@@ -13,7 +13,7 @@ from redis import exceptions
 
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
-from rmb_peer.store.fenced_lease import CannotFence, FencedLease, members_of, members_text
+from rmb_peer.store.fenced_lease import CannotFence, RedisLease, members_of, members_text
 from rmb_peer.store.library import open_redis
 from rmb_peer.store.replica_setting import with_replicas
 from tests.support.holding_proxy import holding_proxy
@@ -29,21 +29,21 @@ class World:
     def __init__(self, url: str, redis: Any, stack: AsyncExitStack) -> None:
         self.url, self.redis, self._stack = url, redis, stack
 
-    def lease(self, url: str = "") -> FencedLease:
-        lease = FencedLease(StoreAddress.of(open_redis(url or self.url)), KEY, "job-", lease_s=60)
+    def lease(self, url: str = "") -> RedisLease:
+        lease = RedisLease(StoreAddress.of(open_redis(url or self.url)), KEY, "job-", report=dict, lease_s=60)
         self._stack.push_async_callback(lease.close)
         return lease
 
-    async def holder(self, url: str = "") -> FencedLease:
+    async def holder(self, url: str = "") -> RedisLease:
         lease = self.lease(url)
         assert await lease.take()
         return lease
 
-    async def successor(self) -> FencedLease:
+    async def successor(self) -> RedisLease:
         await self.redis.delete(KEY)  # as if it had expired
         return await self.holder()
 
-    def clients(self, lease: FencedLease, url: str = "") -> tuple[Any, StoreClient]:
+    def clients(self, lease: RedisLease, url: str = "") -> tuple[Any, StoreClient]:
         redis = lease.fence.apply(open_redis(url or self.url))
         client = StoreClient(StoreAddress.of(redis))
         self._stack.push_async_callback(redis.aclose)
@@ -194,7 +194,7 @@ async def test_a_denied_command_is_named(world: World, command: str) -> None:
 @pytest.mark.slow
 async def test_a_providers_outage_is_not_a_denied_command(tmp_path) -> None:
     async with rented(tmp_path / "redis", Plan()) as provider:
-        lease = FencedLease(StoreAddress.of(open_redis(provider.url)), "lease", "holder-")
+        lease = RedisLease(StoreAddress.of(open_redis(provider.url)), "lease", "holder-", report=dict)
         await lease.check_rights()
         provider.error_for = lambda words: "ERR internal error"
         with pytest.raises(exceptions.ResponseError):

@@ -8,7 +8,7 @@ import sys
 from functools import partialmethod
 
 from rmb_peer.cli import main
-from rmb_peer.store.fenced_lease import FencedLease
+from rmb_peer.store.fenced_lease import RedisLease
 from rmb_peer.store.lease import BaseLease
 
 
@@ -21,7 +21,7 @@ async def renew_often(lease: BaseLease) -> None:
 
 
 if __name__ == "__main__":
-    longer = partialmethod(FencedLease.__init__, lease_s=float(sys.argv.pop(1)))
-    FencedLease.__init__ = longer  # type: ignore[method-assign, assignment]
+    longer = partialmethod(RedisLease.__init__, lease_s=float(sys.argv.pop(1)))
+    RedisLease.__init__ = longer  # type: ignore[method-assign, assignment]
     BaseLease._renew = renew_often  # type: ignore[method-assign, assignment]
     sys.exit(main())

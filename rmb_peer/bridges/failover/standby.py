@@ -45,7 +45,7 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.processes.service_manager import READY, tell
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.fence import Fence
-from rmb_peer.store.fenced_lease import CannotFence, FencedLease, members_text
+from rmb_peer.store.fenced_lease import CannotFence, RedisLease, members_text
 from rmb_peer.store.lease import BaseLease
 from rmb_peer.store.library import AWAY, open_redis
 
@@ -143,7 +143,7 @@ class Standby:
                 stack.push_async_callback(self._draining.end)
             tell(READY)
             while await self._acquire(lease, stop, local, status):
-                fence = lease.fence if isinstance(lease, FencedLease) else None
+                fence = lease.fence if isinstance(lease, RedisLease) else None
                 epoch = lease.epoch if isinstance(lease, NatsLease) else lease.fence.epoch
                 lost = asyncio.create_task(self._hold(lease))
                 try:
@@ -162,12 +162,12 @@ class Standby:
                     await end_tasks([lost])
                     await lease.release()
 
-    async def _hold(self, lease: FencedLease | NatsLease) -> None:
+    async def _hold(self, lease: RedisLease | NatsLease) -> None:
         if not await self.candidate.hold(lease):
             event(_LOG, logging.WARNING, "this bridge has lost its lease", reason=lease.trouble)
 
     async def _acquire(
-        self, lease: FencedLease | NatsLease, stop: asyncio.Event, local: FilePositions, status: Callable[[], Any]
+        self, lease: RedisLease | NatsLease, stop: asyncio.Event, local: FilePositions, status: Callable[[], Any]
     ) -> bool:
         """Wait for the lease and return true, or return false when `stop` is set."""
         now_s = asyncio.get_running_loop().time
@@ -203,11 +203,11 @@ class Standby:
                 values = await asyncio.wait_for(load_all(self._in_redis), _COPY_S_MAX)
                 await follow(local, {name: text for name, text in values.items() if name not in NOT_SHARED})
 
-    async def _attempt(self, lease: FencedLease | NatsLease) -> bool:
+    async def _attempt(self, lease: RedisLease | NatsLease) -> bool:
         if self._nats is not None:
             self._nats.use_login(self._settings().nats)
         try:
-            if isinstance(lease, FencedLease) and self.error:
+            if isinstance(lease, RedisLease) and self.error:
                 await lease.check_rights()
             is_held = self.candidate.may_take(await lease.watch()) and await lease.take()
             trouble = lease.trouble
@@ -247,7 +247,7 @@ class Standby:
         await self._share_files(read_only, local)
         return term
 
-    async def _begin(self, lease: FencedLease | NatsLease, shared: Positions, local: Positions) -> bool:
+    async def _begin(self, lease: RedisLease | NatsLease, shared: Positions, local: Positions) -> bool:
         """Record a new term, and return whether that succeeded.
 
         If another process may have been active since this one, the change log of the published buckets is discarded.
@@ -272,24 +272,25 @@ class Standby:
         return True
 
     @asynccontextmanager
-    async def _lease(self) -> AsyncIterator[FencedLease | NatsLease]:
+    async def _lease(self) -> AsyncIterator[RedisLease | NatsLease]:
         settings = self._settings()
         async with AsyncExitStack() as stack:
             if settings.redis is None:
                 self._nats = NatsConnection(settings.nats)
                 stack.push_async_callback(end_tasks, [asyncio.create_task(self._nats.run())])
                 in_nats = NatsLease(self._nats, self._author.hex())
-                stack.push_async_callback(end_tasks, [asyncio.create_task(in_nats.list_members())])
+                listing = asyncio.create_task(in_nats.list_members(self.candidate.details))
+                stack.push_async_callback(end_tasks, [listing])
                 yield in_nats
             else:
                 redis = open_redis(settings.redis)
                 stack.push_async_callback(redis.aclose)
-                lease = FencedLease(StoreAddress.of(redis), LEASE_KEY, "rmb-bridge-")
+                lease = RedisLease(StoreAddress.of(redis), LEASE_KEY, "rmb-bridge-", report=self.candidate.details)
                 stack.push_async_callback(lease.close)
                 yield lease
 
     @asynccontextmanager
-    async def _shared(self, lease: FencedLease | NatsLease, local: Positions) -> AsyncIterator[Positions]:
+    async def _shared(self, lease: RedisLease | NatsLease, local: Positions) -> AsyncIterator[Positions]:
         if isinstance(lease, NatsLease):
             yield _CopiedPositions(lease, local)
         else:

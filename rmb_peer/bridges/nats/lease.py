@@ -57,7 +57,6 @@ class NatsLease(BaseLease):
         connection: the connection to NATS.
         epoch: the sequence of this process's latest takeover.
         members: the competing processes, while `list_members` runs.
-        report: returns further details of this process for that list.
         successor: the `id` of the member for which the next `release` reserves the lease, for one lease duration.
         trouble: why the latest attempt to acquire or renew the lease got no result; `None` if it got one.
     """
@@ -78,7 +77,6 @@ class NatsLease(BaseLease):
         self.successor = ""
         self.epoch = 0
         self.members: list[Member] = []
-        self.report: Callable[[], dict[str, Any]] = dict
         self.trouble: str | None = None
 
     @property
@@ -90,13 +88,16 @@ class NatsLease(BaseLease):
         """Note that a term has begun, which outdates the earlier lack of room."""
         self._full_until_s = 0.0
 
-    async def list_members(self) -> None:
-        """Keep `members` and this process's entry in the shared list up to date, until cancelled."""
+    async def list_members(self, report: Callable[[], dict[str, Any]]) -> None:
+        """Keep `members` and this process's entry in the shared list up to date, until cancelled.
+
+        `report` returns further details of this process for that list.
+        """
         listed = MemberList(self._id)
         while True:
             try:
                 sequence, stored = await self._read("members")
-                updated = listed.update(stored, self._now_s(), self.held, self.report())
+                updated = listed.update(stored, self._now_s(), self.held, report())
                 await self._publish("members", updated, "members", sequence)
             except _ERRORS as error:  # if NATS is unavailable, `trouble` says why
                 if isinstance(error, JetStreamRefused) and error.code == _WRONG_SEQUENCE:

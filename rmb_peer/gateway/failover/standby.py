@@ -29,7 +29,7 @@ from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.fence import Fence
-from rmb_peer.store.fenced_lease import CannotFence, FencedLease
+from rmb_peer.store.fenced_lease import CannotFence, RedisLease
 from rmb_peer.store.lease import LEASE_S
 from rmb_peer.store.library import open_redis
 from rmb_peer.store.replicas import CannotConfirm
@@ -63,9 +63,7 @@ class Standby:
         redundancy: notices that the other gateways have gone.
     """
 
-    def __init__(
-        self, lease: FencedLease, url: str, key_check: KeyCheck, *, candidate: Candidate | None = None
-    ) -> None:
+    def __init__(self, lease: RedisLease, url: str, key_check: KeyCheck, *, candidate: Candidate | None = None) -> None:
         """Create the role; `url` is the Redis that holds the lease."""
         self.lease = lease
         self.candidate = candidate or Candidate()
@@ -270,7 +268,8 @@ async def standing_by(
         raise OtherError(f"cannot use Redis at {public_url(url)}: {error}") from None
     reads = StoreClient(address, answer_s_max=LEASE_S / 4)
     details = {"account": encode_account(account)}
-    lease = FencedLease(address, keys.STANDBY, keys.ACTIVE_CLIENT_PREFIX, details=details)
+    candidate = candidate or Candidate()
+    lease = RedisLease(address, keys.STANDBY, keys.ACTIVE_CLIENT_PREFIX, report=candidate.details, details=details)
     async with AsyncExitStack() as stack:
         stack.push_async_callback(reads.close)
         stack.push_async_callback(lease.close)
