@@ -1,10 +1,18 @@
 """Sessions end with their keys."""
 
+import asyncio
+from dataclasses import replace
+
 import pytest
 
+from relay.connections.ends import KEY_ENDED
 from relay.signin.revocations import Revocations
 from rmb_peer.protocol.working_keys import with_new_key, with_new_root, without_keys
+from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.hosted_registry import record, signer
+from tests.support.relay import Directory, relay
+from tests.support.waiting import PATIENCE_S
 
 ROOT, WORKER = signer("root"), signer("worker")
 BEFORE = record("root", 7).twin
@@ -36,3 +44,16 @@ def test_a_transfer_ends_only_the_sessions_of_the_former_account(way):
     sessions.add("new", transferred, transferred.account)
     getattr(sessions, way)(transferred)
     assert sessions.take_revoked(1000) == ["former"]
+
+
+@pytest.mark.slow
+async def test_a_relay_notices_a_transfer_that_no_change_has_announced(tmp_path):
+    twin = Directory(7).twins[7]
+    registry = MemoryRegistry([twin])
+    cache = CachedRegistry(registry)
+    assert await cache.get(7) == twin
+    async with relay(tmp_path, cache) as bed, bed.client(7) as client:
+        registry.get = MemoryRegistry([replace(twin, account=signer("buyer").account)]).get
+        await cache.refresh(7)
+        await asyncio.wait_for(client.wait_closed(), PATIENCE_S)
+        assert client.close_reason == KEY_ENDED.reason
