@@ -124,7 +124,7 @@ class SignInSetup:
             sign_in = await self._network()
         elif copies_registry(self.config):
             sign_in = await self._copy()
-        elif not self.lookup and hosts_registry(self.config):
+        elif self.lookup is None and hosts_registry(self.config):
             sign_in = await self._hosted()
         else:
             sign_in = await self._external()
@@ -187,16 +187,20 @@ class SignInSetup:
         domains = up.domains | {listed.name, *listed.aliases}
         await self._start_admission(network.members)
         network.add_routes(up.app)  # before the registry's route for unknown paths
-        lookup = self.lookup or await open_network_lookup(
-            up.stack,
-            up.tasks,
-            config,
-            app=up.app,
-            domains=domains,
-            metrics=metrics,
-            redis=self.connect(),
-            membership=network.members,
-            network=network,
+        lookup = (
+            self.lookup
+            if self.lookup is not None
+            else await open_network_lookup(
+                up.stack,
+                up.tasks,
+                config,
+                app=up.app,
+                domains=domains,
+                metrics=metrics,
+                redis=self.connect(),
+                membership=network.members,
+                network=network,
+            )
         )
         if isinstance(lookup, CachedRegistry):
             network.live.on_reset.append(lookup.expire_all)
@@ -234,7 +238,7 @@ class SignInSetup:
     ) -> tuple[AdmissionControl, RefreshingLookup]:
         up = self.up
         await self._start_admission(membership := AdmissionControl(self.rule, self.invitations, up.client))
-        return membership, self.lookup or await open_lookup(
+        return membership, self.lookup if self.lookup is not None else await open_lookup(
             up.stack,
             up.tasks,
             self.config,

@@ -51,7 +51,6 @@ async def test_a_relay_notices_a_transfer_that_no_change_has_announced(tmp_path)
     twin = Directory(7).twins[7]
     registry = MemoryRegistry([twin])
     cache = CachedRegistry(registry)
-    assert await cache.get(7) == twin
     async with relay(tmp_path, cache) as bed, bed.client(7) as client:
         registry.get = MemoryRegistry([replace(twin, account=signer("buyer").account)]).get
         await cache.refresh(7)
