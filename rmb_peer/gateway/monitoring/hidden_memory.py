@@ -17,13 +17,15 @@ class HiddenMemory:
         self._call = call
         self._reader = reader
         self._problems: list[Problem] = []
-        self._read_s = -math.inf
+        self._due_s = -math.inf
 
     async def refresh(self) -> None:
-        """Read the facts, at most once in `REREAD_S`."""
-        if time.monotonic() - self._read_s >= REREAD_S:
-            self._problems = list(_problems_of(await self._reader.read(self._call)))
-            self._read_s = time.monotonic()
+        """Read the facts. Under a hidden policy, any call may find an eviction; other servers are asked seldom."""
+        if time.monotonic() >= self._due_s:
+            facts = await self._reader.read(self._call)
+            self._problems = list(_problems_of(facts))
+            if facts.as_reported.policy is not None:
+                self._due_s = time.monotonic() + REREAD_S
 
     def problems(self) -> list[Problem]:
         """Return what the last `refresh` has found."""
