@@ -14,6 +14,9 @@ The path of one message, with the folder of each step:
 6. `receiving/`: the receiver reports the worker's response, or why none came.
 7. `ending/`: the message ends, and its program gets the result.
 
+The gateway calls steps 1 and 6 from `gateway/sending/durable_items.py`, which gets the requests and the workers'
+responses from the outbox. `gateway/features/durable_setup.py` creates all parts, and runs their tasks.
+
 Until step 7, the sender can cancel the message by its uid or key (`cancelling.py`).
 
 This folder has what the steps share: the queues (`queues.py`), their quotas (`quota.py`), the wire format (`wire.py`),

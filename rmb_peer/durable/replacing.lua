@@ -1,5 +1,5 @@
 -- Finds and removes the waiting messages that later ones replace. It follows `queues/lua/free_key.lua`, and the
--- constants of `batch_script.py`. Nothing is indexed for it, so messages that are never replaced cost nothing.
+-- constants of `receiving/batch_script.py`. Nothing is indexed for it, so other messages cost nothing.
 -- An original is a table with `uid` and `list`. One that waits also has `entry`, and `member` if it is in the retry set.
 
 -- Returns the originals that hold the keys of the table `lists`, which has the list for each key.
@@ -58,7 +58,7 @@ end
 
 local refunds = {} -- the list and size of each entry that has left a service's list
 
--- Removes an original that waits, and frees its key. `reports.py` then reports that it was replaced.
+-- Removes an original that waits, and frees its key. `receiving/reports.py` then reports that it was replaced.
 local function remove_original(twin, original)
   if original.member then
     local rank = redis.call("ZRANK", LATER, original.member)

@@ -44,5 +44,7 @@ response and a timeout.
 The modules of steps 2 to 6 and 10 are in `sending/`, those of step 8 in `receiving/`. `message_path.py` connects the
 two, and `app.py` starts and stops everything.
 
+A durable message leaves this path after step 2 (`sending/durable_items.py`). `durable/__init__.py` traces it.
+
 DESIGN.md has the guarantees and the reasons.
 """

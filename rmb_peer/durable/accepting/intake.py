@@ -208,8 +208,8 @@ class Intake:
     async def _routes(self, sites: Collection[int | str]) -> dict[int | str, str | RmbError]:
         """Return each destination's queue, or an error if the registry says that it does not exist.
 
-        A name has its own queue until it is resolved; `aliases.py` keeps later messages from overtaking that. A pinned
-        name that cannot be looked up uses its twin's queue, unless that twin has lost the name.
+        A name has its own queue until it is resolved; `sending/aliases.py` keeps later messages from overtaking that.
+        A pinned name that cannot be looked up uses its twin's queue, unless that twin has lost the name.
         """
         routes: dict[int | str, str | RmbError] = {site: str(site) for site in sites}
         doubtful = [site for site in sites if site not in self._known_twins]

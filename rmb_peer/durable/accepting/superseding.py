@@ -1,4 +1,4 @@
-"""Adds the generation of its key to the change that accepts a request (`generations.py`). No I/O."""
+"""Adds the generation of its key to the change that accepts a request (`../generations.py`). No I/O."""
 
 import time
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""Keeps the messages of a key's new generation behind the cancellations of the earlier ones (`generations.py`).
+"""Keeps the messages of a key's new generation behind the cancellations of the earlier ones (`../generations.py`).
 
 Cancellations take another path than batches, so without this wait an old version could run after its successor.
 The index is in memory: a restarted gateway does not wait for the cancellations that were already on their way.
