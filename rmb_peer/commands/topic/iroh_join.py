@@ -110,14 +110,21 @@ async def join(arguments: argparse.Namespace) -> int:
     identity, peers = await _swarm(arguments)
     name = arguments.topic or identity.hex()
     seed = _seed(arguments.key_file)
-    options = {"listen": arguments.direct_listen, "relays": arguments.iroh_relay, "alpn": arguments.alpn}
 
     def report_neighbor(peer: int) -> None:
         _report(f"neighbor {'up' if peer in iroh.neighbors else 'down'}: {peer:064x}")
 
     async with (
         Client(arguments.redis).topic(name, durable=True) as topic,
-        join_iroh_topic(identity, peers, changed=report_neighbor, seed=seed, **options) as iroh,
+        join_iroh_topic(
+            identity,
+            peers,
+            changed=report_neighbor,
+            seed=seed,
+            listen=arguments.direct_listen,
+            relays=arguments.iroh_relay,
+            alpn=arguments.alpn,
+        ) as iroh,
         asyncio.TaskGroup() as tasks,
     ):
         carrying = tasks.create_task(carry(topic, iroh))
