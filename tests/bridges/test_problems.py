@@ -293,7 +293,8 @@ async def test_an_idle_bridge_saves_its_status_only_for_readers_without_its_sock
                 monkeypatch.setattr("rmb_peer.bridges.control._has_listener", lambda path: True)  # keeps it missing
                 (settings.data / SOCKET).unlink()
             settings.data.chmod(0o750 if reachable == "not for the group" else 0o700)
-            monkeypatch.setattr(bridge, "name_problems", lambda: rounds.append(0) or [])
+            names = SimpleNamespace(problems=lambda: rounds.append(0) or [], unknown_names=lambda _: [])
+            monkeypatch.setattr(bridge, "_names", names)
             assert await fresh_status()
             saved = (settings.data / FILE).read_text()
             rounds.clear()
