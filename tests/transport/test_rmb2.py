@@ -21,6 +21,7 @@ from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.transport import relay_link, retries, rmb2
 from rmb_peer.transport.client_socket import ClientSocket
 from rmb_peer.transport.inbox import Inbox
+from rmb_peer.transport.keepalive import KeepaliveDriver
 from rmb_peer.transport.outgoing_envelope import DeliveryState
 from rmb_peer.transport.relay_link import RelayLink
 from tests.support.linked_relay import LinkedRelay, LinkedSession, linked_relay
@@ -461,3 +462,28 @@ async def test_parcels_wait_in_the_pool_while_the_line_is_busy(monkeypatch: pyte
         assert (s.link.unconfirmed, len(s.source.pending)) == (FRAME_MESSAGES_MAX, 1000 - FRAME_MESSAGES_MAX)
         free.set()
         await s.until(lambda: len(s.endings.all) == 1000)
+
+
+async def test_a_ping_shows_that_the_relay_is_alive(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A relay whose pongs are delayed is not given up while it pings."""
+    heard = asyncio.Event()
+    monkeypatch.setattr(KeepaliveDriver, "_ponged", lambda *_: None)
+
+    async def ping(connection: ServerConnection) -> None:
+        await connection.recv()  # the window, so the driver exists
+        monkeypatch.setattr(KeepaliveDriver, "heard", lambda _: heard.set())
+        await connection.ping()
+        await connection.wait_closed()
+
+    async with (
+        serve(ping, "127.0.0.1", 0, subprotocols=[Subprotocol("rmb.2")]) as server,
+        scene(f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}") as s,
+    ):
+        await s.until(heard.is_set)
+
+
+async def test_a_ping_gets_its_pong_over_rmb1_too() -> None:
+    """There the driver sends it, not the socket."""
+    async with scripted_relay() as relay, scene(relay.url) as s:
+        await s.until(lambda: s.link.connected and 1 in relay.connections)
+        await asyncio.wait_for(await relay.connections[1].ping(), PATIENCE_S)

@@ -10,6 +10,8 @@ from relay.store.keys import lease_key
 from relay.store.lease import Lease
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import relay_error
+from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.federation import Node, nodes
 from tests.support.relay import Directory, receive, request, response, send
 from tests.support.waiting import NEVER_S, until
@@ -323,3 +325,22 @@ async def test_mail_that_the_other_relay_rejects_comes_back_and_rests(tmp_path: 
             assert two.app.metrics.refusals["unsigned"] <= 2, "it may come back during its move"
             async with one.client(9) as receiver:
                 assert (await receive(receiver)).uid == "unsigned"
+
+
+@pytest.mark.slow
+async def test_a_change_in_the_cache_of_records_moves_the_mail(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with nodes(tmp_path, 2) as [old, new]:
+        registry = MemoryRegistry()
+        monkeypatch.setattr(registry, "get", new.directory.get)
+        cache = CachedRegistry(registry)
+        new.directory.add(7, relays=(old.name,))
+        await cache.get(7)  # the relay ignores an empty cache
+        await old.stop()
+        with monkeypatch.context() as patch:
+            patch.setattr(old, "directory", cache)
+            await old.start()
+        uids = await fill(old, 3)
+        old.directory.add(9, relays=(new.name,))
+        cache.invalidate(old.directory.twins[9])
+        async with new.client(9) as receiver:
+            assert [(await receive(receiver)).uid for _ in range(3)] == uids
