@@ -243,8 +243,11 @@ class CachedRegistry(Registry):
             self._remember(twin)
         elif self._kept is not None:
             self._kept.replace(twin, self._scope(twin.id))
-        for tell in tuple(self.listeners):
+        for tell in (self.on_change, *self.listeners):
             tell(twin)
+
+    def on_change(self, twin: Twin) -> None:
+        """Do nothing. A program may assign a listener to this released name."""
 
     def expire(self, twin_ids: Iterable[int]) -> None:
         """Mark the cached records of these twins as expired, so that they are queried again before use.

@@ -93,7 +93,7 @@ class SiteNames:
         """For each stored name, the last other twin that was seen under it. It is one of the holders."""
         self._replacements = 0
         """How often the signing key was replaced. A lookup that was in progress then may have a void result."""
-        self._labels = NameLabels(self._changed)
+        self._labels = NameLabels(lambda: self.on_change())
         self._last_labelled: Lru[str, int] = Lru(ENTRIES_MAX)
         self._lookups = NameLookups(self._find, self.changes.announced, clock, quiet=quiet)
 
@@ -465,7 +465,8 @@ class SiteNames:
             self._labels.put(twin_id, name, pinned=self.pinned_id(name) == twin_id)
             self._last_labelled.put(name, twin_id)
 
-    def _changed(self) -> None:
+    def on_change(self) -> None:
+        """Set `table_changed`. A program may assign its own function to this released name."""
         self.table_changed.set()
 
 

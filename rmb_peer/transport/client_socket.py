@@ -97,6 +97,16 @@ class ClientSocket(asyncio.Protocol):
         self._reader: asyncio.Future[None] | None = None
         self._abort_timer: asyncio.TimerHandle | None = None
 
+    def on_ping(self, messages: int, payload: bytes) -> None:
+        """Tell `ping_listeners`. A program may assign its own function to this released name."""
+        for listener in self.ping_listeners:
+            listener(messages, payload)
+
+    def on_pong(self, payload: bytes) -> None:
+        """Like `on_ping`, for `pong_listeners`."""
+        for listener in self.pong_listeners:
+            listener(payload)
+
     async def __aenter__(self) -> Self:
         return self
 
@@ -301,11 +311,9 @@ class ClientSocket(asyncio.Protocol):
     def _frame(self, frame: Frame) -> None:
         match frame.opcode:
             case Opcode.PING:
-                for on_ping in self.ping_listeners:
-                    on_ping(self._messages, bytes(frame.data))
+                self.on_ping(self._messages, bytes(frame.data))
             case Opcode.PONG:
-                for on_pong in self.pong_listeners:
-                    on_pong(bytes(frame.data))
+                self.on_pong(bytes(frame.data))
             case Opcode.CLOSE:
                 pass
             case _:

@@ -66,7 +66,7 @@ class FormatPins:
         name = str(address).encode()
         value = pin.SerializeToString()
         self.restore(name, value)
-        self._tell(name, value)
+        self.on_change(name, value)
 
     def restore(self, name: bytes, value: bytes) -> None:
         """Load one saved pin.
@@ -87,9 +87,10 @@ class FormatPins:
             names.remove(oldest)
             if not names:
                 del self._names_of_twin[_twin_of(oldest)]
-            self._tell(oldest, b"")
+            self.on_change(oldest, b"")
 
-    def _tell(self, name: bytes, value: bytes) -> None:
+    def on_change(self, name: bytes, value: bytes) -> None:
+        """Tell the listeners. A program may assign its own function to this released name."""
         for listener in self.listeners:
             listener(name, value)
 
