@@ -392,6 +392,64 @@ def test_messages_of_other_parties_are_parsed_with_limits() -> None:
     assert not Counter(found) - Counter(allowed), "parse these with rmb_peer.protocol.bounded_parser"
 
 
+def placeholders(source: str) -> Iterator[str]:
+    """Yield each public attribute that a constructor sets to a stand-in function, as `Class.attribute`."""
+    classes = (node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.ClassDef))
+    constructors = [(one.name, part) for one in classes for part in one.body if getattr(part, "name", "") == "__init__"]
+    for owner, constructor in constructors:
+        passed = {node.arg for node in ast.walk(constructor.args) if isinstance(node, ast.arg)}
+        for node in ast.walk(constructor):
+            if not isinstance(node, ast.Assign | ast.AnnAssign):
+                continue
+            target = ast.unparse(node.targets[0] if isinstance(node, ast.Assign) else node.target)
+            is_function = isinstance(node, ast.AnnAssign) and ast.unparse(node.annotation).startswith("Callable")
+            is_fixed = isinstance(node.value, ast.Constant | ast.Name) and ast.unparse(node.value) not in passed
+            if re.match(r"self\.[a-z]", target) and (isinstance(node.value, ast.Lambda) or (is_function and is_fixed)):
+                yield owner + target.removeprefix("self")
+
+
+PLACEHOLDERS = {
+    "DurableQueue.on_added": "a circle: the sender reads the queues, which wake it",
+    "ServiceLists.on_pushed": "a subscription, which passes from the starting gateway's search to the running one's",
+    "InstanceGuard.on_listed": "a subscription, which begins when the gateway runs",
+    "Reloads.on_result": "a subscription of each run of a gateway, which the reloads outlive",
+    "Tunnels.is_trusted": "each run of a gateway has new connections, which the tunnels outlive; it trusts nobody",
+    "LiveGroups.on_change": "a subscription: a bridge gets its groups from settings that were read before it existed",
+    "NameChanges.on_accept": "a subscription of the groups, which outlive each registry client",
+    "Gate.owes_report": "a circle: the durable sender needs the endpoint; it denies",
+    "Endpoint.sheds": "a circle: the unstored openings need the endpoint; it sheds nothing",
+    "Keyring.is_unwanted": "it is restored before the endpoint, whose constructor connects it; it keeps each pin",
+    "RelayTrust.recheck": "a circle: the registry client needs the trust; a rejected certificate stays rejected",
+    "Link.allowance": "a circle: a partner's intake needs the link, which announces that intake's rate",
+    "MailboxDelivery.notify": "a circle: the passing between processes needs the delivery",
+    "ErrorReplies.forward": "a circle: the federation needs the error replies, which travel through it",
+    "Admission.on_regrouped": "a subscription of each term's transport",
+    "Links.told": "a subscription; without it, no frame of a direct link is read",
+    "Topic.on_gap": "a subscription of the listed API; it logs a warning",
+}
+"""The attributes that other code connects after construction, with the reason. None gives access until then."""
+
+
+def test_constructors_finish_their_objects() -> None:
+    """Make a collaborator a required parameter. If two parts need each other, first build the state that they share."""
+    found = [name for path in FILES if "former" not in path.parts for name in placeholders(path.read_text("utf-8"))]
+    assert sorted(found) == sorted(PLACEHOLDERS)
+
+
+@pytest.mark.parametrize(
+    ("line", "is_found"),
+    [
+        ("self.ask = lambda: True", True),
+        ("self.ask: Callable[[], bool] = bool", True),
+        ("self.ask: Callable[[], bool] | None = None", True),
+        ("self.ask: Callable[[], bool] = given", False),
+        ("self.count: int = 0", False),
+    ],
+)
+def test_a_placeholder_is_noticed(line: str, is_found: bool) -> None:
+    assert list(placeholders(f"class A:\n def __init__(self, given):\n  {line}")) == ["A.ask"] * is_found
+
+
 def test_nothing_is_loose_at_the_top() -> None:
     """A new file belongs in a package: docs/architecture.md says which."""
     assert {path.name for path in (ROOT / "rmb_peer").glob("*.*")} == {
