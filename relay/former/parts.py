@@ -27,10 +27,11 @@ from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.configuration.reloads import ReloadResult
+from rmb_peer.runtime.former_classes import Adapter
 from rmb_peer.store.topology import Topology
 
 
-class Readiness(ReadinessCheck):
+class Readiness(ReadinessCheck, Adapter):
     """The `ReadinessCheck` of a relay without a network."""
 
     def __init__(
@@ -39,7 +40,7 @@ class Readiness(ReadinessCheck):
         super().__init__(probe, clock, topology, is_retired=lambda: False, is_displaced=lambda: False)
 
 
-class Control(SupervisorConnection):
+class Control(SupervisorConnection, Adapter):
     """A `SupervisorConnection` that reloads nothing by default."""
 
     def __init__(
@@ -66,7 +67,7 @@ class Control(SupervisorConnection):
         return await super().open(place, own_metrics, stop, reload=reload)
 
 
-class Delivery(MailboxDelivery):
+class Delivery(MailboxDelivery, Adapter):
     """A `MailboxDelivery` that by default has no other processes, no quotas and no partners."""
 
     def __init__(
@@ -96,7 +97,7 @@ class Delivery(MailboxDelivery):
         )
 
 
-class Connection(WebSocketConnection):
+class Connection(WebSocketConnection, Adapter):
     """A `WebSocketConnection` that reports neither its pongs nor its replacement."""
 
     def __init__(
@@ -111,7 +112,7 @@ class Connection(WebSocketConnection):
         super().__init__(socket, peer, speak, rhythm=rhythm, metrics=metrics, on_pong=None, on_displaced=None)
 
 
-class Server(PublicServer):
+class Server(PublicServer, Adapter):
     """A `PublicServer` that by default has no provisional twins and no network."""
 
     def __init__(

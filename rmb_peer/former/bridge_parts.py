@@ -16,10 +16,11 @@ from rmb_peer.bridges.nats.peeker import PeekingCursor
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.state.positions import Positions
 from rmb_peer.protocol.identity import Identity
+from rmb_peer.runtime.former_classes import Adapter
 from rmb_peer.runtime.problems import Problem
 
 
-class Bridge(BridgeProcess):
+class Bridge(BridgeProcess, Adapter):
     """A `BridgeProcess` whose questions about site names are assigned later."""
 
     def __init__(self, settings: BridgeSettings, identity: Identity, *, health_is_liveness: bool = False) -> None:
@@ -33,7 +34,7 @@ class Bridge(BridgeProcess):
         return self.name_problems()
 
 
-class Follower(subscriber.Follower):
+class Follower(subscriber.Follower, Adapter):
     """The released constructor."""
 
     def __init__(
@@ -52,7 +53,7 @@ class Follower(subscriber.Follower):
         super().__init__(network, subscription, ask, target, positions, wall_clock, windows, **options)
 
 
-class MessageServer(message_server.MessageServer):
+class MessageServer(message_server.MessageServer, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -60,7 +61,7 @@ class MessageServer(message_server.MessageServer):
         super().__init__(*arguments, **defaults | options)
 
 
-class Peeker(PeekingCursor):
+class Peeker(PeekingCursor, Adapter):
     """The released constructor."""
 
     def __init__(self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int) -> None:

@@ -16,6 +16,7 @@ from rmb_peer.bridges.objects.server import BucketServer
 from rmb_peer.bridges.objects.sources import Ask
 from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket
 from rmb_peer.bridges.s3.store import S3Store
+from rmb_peer.runtime.former_classes import Adapter
 
 if TYPE_CHECKING:
     from nacl.signing import SigningKey
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 _NO_GUESTS: dict[str, Any] = {"is_guest": lambda twin: False}
 
 
-class Buckets(BucketManager):
+class Buckets(BucketManager, Adapter):
     """The released constructor."""
 
     def __init__(
@@ -42,7 +43,7 @@ class Buckets(BucketManager):
         super().__init__(network, key, settings, data, ask, is_direct, authors, messages, **options)
 
 
-class ChangeFeed(BucketChangeFeed):
+class ChangeFeed(BucketChangeFeed, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -50,14 +51,14 @@ class ChangeFeed(BucketChangeFeed):
         super().__init__(*arguments, **defaults | options)
 
 
-class Comparison(BucketComparison):
+class Comparison(BucketComparison, Adapter):
     """The released constructor."""
 
     def __init__(self, local: LocalObjects, notes: SubscribedBucket, lost: Callable[[int], None]) -> None:
         super().__init__(local, notes, lost, on_returned=None, on_occupied=None)
 
 
-class ObjectServer(BucketServer):
+class ObjectServer(BucketServer, Adapter):
     """The released constructor."""
 
     def __init__(

@@ -20,6 +20,7 @@ from rmb_peer.queues.lists.service_lists import ServiceLists
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.former_classes import Adapter
 
 
 def never(*_: object) -> bool:
@@ -45,7 +46,7 @@ _RECEIVER: dict[str, Any] = {"is_cancelled": never, "is_held": never, "is_cancel
 _SENDER: dict[str, Any] = {"is_removed": never, "readdressing": None, "names": None}
 
 
-class Allowance(allowance.Allowance):
+class Allowance(allowance.Allowance, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -53,14 +54,14 @@ class Allowance(allowance.Allowance):
         super().__init__(*arguments, **defaults | options)
 
 
-class DurableQueue(queues.DurableQueue):
+class DurableQueue(queues.DurableQueue, Adapter):
     """The released constructor."""
 
     def __init__(self, store: RetryingStore) -> None:
         super().__init__(store, Numbering(), is_clock_right=never, release=None)
 
 
-class Intake(intake.Intake):
+class Intake(intake.Intake, Adapter):
     """The released constructor."""
 
     def __init__(
@@ -77,28 +78,28 @@ class Intake(intake.Intake):
         super().__init__(queue, quota, writer, names, registry, message_bytes_max, **defaults | options)
 
 
-class Outcomes(outcomes.Outcomes):
+class Outcomes(outcomes.Outcomes, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **_OUTCOMES | options)
 
 
-class Reports(reports.Reports):
+class Reports(reports.Reports, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **_REPORTS | options)
 
 
-class LocalPrograms(local_side.LocalPrograms):
+class LocalPrograms(local_side.LocalPrograms, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **_OUTCOMES | _REPORTS | {"is_clock_right": never, "redis_sync": None} | options)
 
 
-class Receiver(receiver.Receiver):
+class Receiver(receiver.Receiver, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -106,14 +107,14 @@ class Receiver(receiver.Receiver):
         super().__init__(*arguments, **_RECEIVER | absent | options)
 
 
-class Sender(sender.Sender):
+class Sender(sender.Sender, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **_SENDER | {"guests": None, "before_transfer": at_once} | options)
 
 
-class Durable(parts.Durable):
+class Durable(parts.Durable, Adapter):
     """The released constructor."""
 
     def __init__(

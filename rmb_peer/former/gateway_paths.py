@@ -31,9 +31,10 @@ from rmb_peer.registry.base import Registry
 from rmb_peer.registry.group_members import GroupMembers
 from rmb_peer.registry.live_groups import groups_without_pins
 from rmb_peer.registry.site_names import SiteNames
+from rmb_peer.runtime.former_classes import Adapter
 
 
-class CancelCommand(cancel_command.CancelCommand):
+class CancelCommand(cancel_command.CancelCommand, Adapter):
     """The released constructor, and the methods that `Cancelled` has now."""
 
     def __init__(
@@ -67,7 +68,7 @@ class CancelCommand(cancel_command.CancelCommand):
         return self._cancelled.drops(request)
 
 
-class DurableMessages(durable_setup.DurableMessages):
+class DurableMessages(durable_setup.DurableMessages, Adapter):
     """The released constructor."""
 
     def __init__(
@@ -89,7 +90,7 @@ class DurableMessages(durable_setup.DurableMessages):
         super().__init__(config, endpoint, queues, writer, names, registry, journal, permits, known, **options)
 
 
-class Inbound(inbound.Inbound):
+class Inbound(inbound.Inbound, Adapter):
     """The released constructor."""
 
     def __init__(
@@ -118,7 +119,7 @@ class Inbound(inbound.Inbound):
         super().__init__(endpoint, queues, remembered, writer, tasks, journal, known, letters, **defaults | options)
 
 
-class Outbound(outbound.Outbound):
+class Outbound(outbound.Outbound, Adapter):
     """The released constructor."""
 
     def __init__(
@@ -138,7 +139,7 @@ class Outbound(outbound.Outbound):
         super().__init__(endpoint, queues, remembered, writer, uid_key, journal, names, tasks, **options)
 
 
-class StatusCollector(status.StatusCollector):
+class StatusCollector(status.StatusCollector, Adapter):
     """The released constructor."""
 
     def __init__(self, **options: Any) -> None:
@@ -146,7 +147,7 @@ class StatusCollector(status.StatusCollector):
         super().__init__(**absent | {"rollbacks": int, "doubtful_leases": dict, "save_next": ignore} | options)
 
 
-class NameRouting(name_routing.NameRouting):
+class NameRouting(name_routing.NameRouting, Adapter):
     """The released constructor."""
 
     def __init__(self, names: SiteNames, *arguments: Any, **options: Any) -> None:

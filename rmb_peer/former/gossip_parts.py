@@ -16,30 +16,31 @@ from rmb_peer.gossip.envelopes import RelayRoute
 from rmb_peer.gossip.signatures import SignatureVerifier
 from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.runtime.former_classes import Adapter
 
 
-class Envelopes(RelayRoute):
+class Envelopes(RelayRoute, Adapter):
     """A `RelayRoute` whose callbacks are assigned later."""
 
     def __init__(self, endpoint: Endpoint) -> None:
         super().__init__(endpoint, arrived=ignore, lost=ignore, dated=ignore)
 
 
-class HyParView(membership.HyParView):
+class HyParView(membership.HyParView, Adapter):
     """The released constructor."""
 
     def __init__(self, me: PeerId, topic: TopicId, profile: Profile, rng: Rng) -> None:
         super().__init__(me, topic, profile, rng, is_metered=never)
 
 
-class Liveness(FailureDetector):
+class Liveness(FailureDetector, Adapter):
     """The released constructor."""
 
     def __init__(self, config: LinkConfig) -> None:
         super().__init__(config, is_metered=never)
 
 
-class Signatures(SignatureVerifier):
+class Signatures(SignatureVerifier, Adapter):
     """A `SignatureVerifier` whose `received` is assigned later."""
 
     def __init__(
@@ -54,7 +55,7 @@ class Signatures(SignatureVerifier):
         super().__init__(registry, renew, tasks, counts, is_closed=is_closed, share=share, received=ignore)
 
 
-class Topic(TopicMachine):
+class Topic(TopicMachine, Adapter):
     """The released constructor."""
 
     def __init__(

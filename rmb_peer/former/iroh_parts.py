@@ -11,16 +11,17 @@ from rmb_peer.former.durable_parts import ignore
 from rmb_peer.gossip.core.messages import TopicId
 from rmb_peer.gossip.iroh_nodes import IrohCarrier
 from rmb_peer.gossip.iroh_topic import IrohSubscription, join_iroh_topic
+from rmb_peer.runtime.former_classes import Adapter
 
 
-class IrohNodes(IrohCarrier):
+class IrohNodes(IrohCarrier, Adapter):
     """The released constructor."""
 
     def __init__(self, socket: Socket, tasks: asyncio.TaskGroup) -> None:
         super().__init__(socket, tasks, received=ignore, lost=ignore, is_neighbor=lambda peer: True)
 
 
-class IrohTopic(IrohSubscription):
+class IrohTopic(IrohSubscription, Adapter):
     """The released constructor."""
 
     def __init__(self, topic: TopicId, socket: Socket, tasks: asyncio.TaskGroup) -> None:

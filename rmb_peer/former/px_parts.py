@@ -9,16 +9,17 @@ from rmb_peer.px.settings import Settings
 from rmb_peer.px.transport.connection import MemberConnection
 from rmb_peer.px.transport.peers import MemberLinks
 from rmb_peer.px.transport.streams import Stream
+from rmb_peer.runtime.former_classes import Adapter
 
 
-class Connection(MemberConnection):
+class Connection(MemberConnection, Adapter):
     """A `MemberConnection` whose `is_trusted` is assigned later."""
 
     def __init__(self, stream: Stream, card: pb.Card, *, first: bool, spare: bool = False) -> None:
         super().__init__(stream, card, first=first, is_trusted=lambda: True, spare=spare)
 
 
-class Links(MemberLinks):
+class Links(MemberLinks, Adapter):
     """`MemberLinks` whose `trusts`, `round_trip_s` and `removals` are assigned later."""
 
     def __init__(

@@ -6,10 +6,11 @@ from typing import Any
 from rmb_peer.former.durable_parts import ignore, never
 from rmb_peer.queues.database import redis_queues
 from rmb_peer.queues.lists import dequeue, quotas
+from rmb_peer.runtime.former_classes import Adapter
 from rmb_peer.store.capacity import unknown_disk
 
 
-class RedisQueues(redis_queues.RedisQueues):
+class RedisQueues(redis_queues.RedisQueues, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -17,7 +18,7 @@ class RedisQueues(redis_queues.RedisQueues):
         super().__init__(*arguments, **defaults | options)
 
 
-class Dequeuer(dequeue.Dequeuer):
+class Dequeuer(dequeue.Dequeuer, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -25,7 +26,7 @@ class Dequeuer(dequeue.Dequeuer):
         super().__init__(*arguments, **defaults | options)
 
 
-class SenderQuotas(quotas.SenderQuotas):
+class SenderQuotas(quotas.SenderQuotas, Adapter):
     """The released constructor."""
 
     def __init__(self, limits: quotas.WaitingLimits) -> None:
