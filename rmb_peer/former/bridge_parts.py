@@ -15,6 +15,7 @@ from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.peeker import PeekingCursor
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.state.positions import Positions
+from rmb_peer.former.defaults import never, with_defaults
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.runtime.former_classes import Adapter
 from rmb_peer.runtime.problems import Problem
@@ -49,7 +50,9 @@ class Follower(subscriber.Follower, Adapter):
         **options: Any,
     ) -> None:
         windows = {} if windows is None else windows
-        options = {"progress_of": lambda *_: Progress(), "accepts_key": lambda _: asyncio.sleep(0, False)} | options
+        options = with_defaults(
+            options, {"progress_of": lambda *_: Progress(), "accepts_key": lambda _: asyncio.sleep(0, False)}
+        )
         super().__init__(network, subscription, ask, target, positions, wall_clock, windows, **options)
 
 
@@ -57,8 +60,8 @@ class MessageServer(message_server.MessageServer, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
-        defaults: dict[str, Any] = {"is_guest": lambda twin: False, "positions": None}
-        super().__init__(*arguments, **defaults | options)
+        defaults: dict[str, Any] = {"is_guest": never, "positions": None}
+        super().__init__(*arguments, **with_defaults(options, defaults))
 
 
 class Peeker(PeekingCursor, Adapter):

@@ -1,6 +1,5 @@
 """The released constructors of a bridge's parts for buckets, with their defaults. These need the S3 client."""
 
-import asyncio
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -16,12 +15,13 @@ from rmb_peer.bridges.objects.server import BucketServer
 from rmb_peer.bridges.objects.sources import Ask
 from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket
 from rmb_peer.bridges.s3.store import S3Store
+from rmb_peer.former.defaults import at_once, never, with_defaults
 from rmb_peer.runtime.former_classes import Adapter
 
 if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
-_NO_GUESTS: dict[str, Any] = {"is_guest": lambda twin: False}
+_NO_GUESTS: dict[str, Any] = {"is_guest": never}
 
 
 class Buckets(BucketManager, Adapter):
@@ -39,7 +39,7 @@ class Buckets(BucketManager, Adapter):
         messages: Callable[[], int] = int,
         **options: Any,
     ) -> None:
-        options = _NO_GUESTS | {"is_held": None} | options
+        options = with_defaults(options, _NO_GUESTS | {"is_held": None})
         super().__init__(network, key, settings, data, ask, is_direct, authors, messages, **options)
 
 
@@ -47,8 +47,8 @@ class ChangeFeed(BucketChangeFeed, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
-        defaults: dict[str, Any] = {"before_recording": lambda *_: asyncio.sleep(0), "deletions": None}
-        super().__init__(*arguments, **defaults | options)
+        defaults: dict[str, Any] = {"before_recording": at_once, "deletions": None}
+        super().__init__(*arguments, **with_defaults(options, defaults))
 
 
 class Comparison(BucketComparison, Adapter):
@@ -64,4 +64,4 @@ class ObjectServer(BucketServer, Adapter):
     def __init__(
         self, network: str, key: "SigningKey", store: S3Store, pace: ByteRateLimiter | None = None, **options: Any
     ) -> None:
-        super().__init__(network, key, store, pace, **_NO_GUESTS | options)
+        super().__init__(network, key, store, pace, **with_defaults(options, _NO_GUESTS))

@@ -15,26 +15,13 @@ from rmb_peer.durable.quota import Quota
 from rmb_peer.durable.receiving import receiver, reports
 from rmb_peer.durable.sending import sender
 from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.former.defaults import at_once, ignore, never, with_defaults
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.lists.service_lists import ServiceLists
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.former_classes import Adapter
-
-
-def never(*_: object) -> bool:
-    """Stand in for a question about a part that is absent."""
-    return False
-
-
-def ignore(*_: object) -> None:
-    """Stand in for a listener that is absent."""
-
-
-async def at_once(*_: object) -> None:
-    """Stand in for a wait for a part that is absent."""
-
 
 _OUTCOMES: dict[str, Any] = {
     "on_report": ignore,
@@ -51,7 +38,7 @@ class Allowance(allowance.Allowance, Adapter):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         defaults: dict[str, Any] = {"lanes": {}, "on_rejected": ignore}
-        super().__init__(*arguments, **defaults | options)
+        super().__init__(*arguments, **with_defaults(options, defaults))
 
 
 class DurableQueue(queues.DurableQueue, Adapter):
@@ -75,28 +62,30 @@ class Intake(intake.Intake, Adapter):
         **options: Any,
     ) -> None:
         defaults: dict[str, Any] = {"accounts": Accounts(registry), "receipts": None}
-        super().__init__(queue, quota, writer, names, registry, message_bytes_max, **defaults | options)
+        super().__init__(queue, quota, writer, names, registry, message_bytes_max, **with_defaults(options, defaults))
 
 
 class Outcomes(outcomes.Outcomes, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **_OUTCOMES | options)
+        super().__init__(*arguments, **with_defaults(options, _OUTCOMES))
 
 
 class Reports(reports.Reports, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **_REPORTS | options)
+        super().__init__(*arguments, **with_defaults(options, _REPORTS))
 
 
 class LocalPrograms(local_side.LocalPrograms, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **_OUTCOMES | _REPORTS | {"is_clock_right": never, "redis_sync": None} | options)
+        super().__init__(
+            *arguments, **with_defaults(options, _OUTCOMES | _REPORTS | {"is_clock_right": never, "redis_sync": None})
+        )
 
 
 class Receiver(receiver.Receiver, Adapter):
@@ -104,14 +93,14 @@ class Receiver(receiver.Receiver, Adapter):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         absent = {"on_fetch": None, "on_batch": ignore, "pieces": None, "outsiders": None, "message_bytes_max": 0}
-        super().__init__(*arguments, **_RECEIVER | absent | options)
+        super().__init__(*arguments, **with_defaults(options, _RECEIVER | absent))
 
 
 class Sender(sender.Sender, Adapter):
     """The released constructor."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **_SENDER | {"guests": None, "before_transfer": at_once} | options)
+        super().__init__(*arguments, **with_defaults(options, _SENDER | {"guests": None, "before_transfer": at_once}))
 
 
 class Durable(parts.Durable, Adapter):
@@ -130,5 +119,5 @@ class Durable(parts.Durable, Adapter):
         **options: Any,
     ) -> None:
         queue.clock.is_right = endpoint.pool.confirms_clock
-        options = _RECEIVER | _SENDER | {"give_up": None, "abandon": None, "accounts": None} | options
+        options = with_defaults(options, _RECEIVER | _SENDER | {"give_up": None, "abandon": None, "accounts": None})
         super().__init__(queue, local, endpoint, lists, rules, resolve, journal, metered, **options)

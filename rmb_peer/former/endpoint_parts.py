@@ -8,7 +8,7 @@ from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.sealing.keyring import Keyring
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.unsafe_sessions import UnsafeSessions
-from rmb_peer.former.durable_parts import never
+from rmb_peer.former.defaults import never
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.hosts import RegistryHosts
 from rmb_peer.registry.pins import PINS_MAX, RecordPins, until_restart

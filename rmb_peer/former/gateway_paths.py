@@ -7,7 +7,7 @@ from typing import Any
 
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
-from rmb_peer.former.durable_parts import at_once, ignore, never
+from rmb_peer.former.defaults import at_once, ignore, never, with_defaults
 from rmb_peer.gateway.access_control.known_commands import KnownCommands
 from rmb_peer.gateway.cancellation import cancel_command
 from rmb_peer.gateway.cancellation.cancel_marks import CancelMarks
@@ -57,7 +57,7 @@ class CancelCommand(cancel_command.CancelCommand, Adapter):
             "on_removed": ignore,
             "on_cancelled": ignore,
         }
-        super().__init__(search, tasks, journal, permits, earlier_requests, **defaults | options)
+        super().__init__(search, tasks, journal, permits, earlier_requests, **with_defaults(options, defaults))
 
     def is_marked(self, twin: int, uid: str) -> bool:
         """See `Cancelled.has`."""
@@ -86,7 +86,7 @@ class DurableMessages(durable_setup.DurableMessages, Adapter):
     ) -> None:
         local = durable_setup.local_side(config, endpoint, queues, names, registry, journal)
         defaults: dict[str, Any] = {"local": local, "is_cancelled": never, "is_cancelling": never, "is_held": never}
-        options = defaults | options
+        options = with_defaults(options, defaults)
         super().__init__(config, endpoint, queues, writer, names, registry, journal, permits, known, **options)
 
 
@@ -116,7 +116,9 @@ class Inbound(inbound.Inbound, Adapter):
             "on_partner_response": ignore,
         }
         letters = letters or DeadLetterQuota(DeadLetterLimits())
-        super().__init__(endpoint, queues, remembered, writer, tasks, journal, known, letters, **defaults | options)
+        super().__init__(
+            endpoint, queues, remembered, writer, tasks, journal, known, letters, **with_defaults(options, defaults)
+        )
 
 
 class Outbound(outbound.Outbound, Adapter):
@@ -135,7 +137,7 @@ class Outbound(outbound.Outbound, Adapter):
         **options: Any,
     ) -> None:
         groups = None if names is None else _without_groups(names)
-        options = {"streams": None, "durable": None, "groups": groups, "on_response": ignore} | options
+        options = with_defaults(options, {"streams": None, "durable": None, "groups": groups, "on_response": ignore})
         super().__init__(endpoint, queues, remembered, writer, uid_key, journal, names, tasks, **options)
 
 
@@ -144,7 +146,9 @@ class StatusCollector(status.StatusCollector, Adapter):
 
     def __init__(self, **options: Any) -> None:
         absent: dict[str, Any] = dict.fromkeys(("store_clock", "call", "app_problems"))
-        super().__init__(**absent | {"rollbacks": int, "doubtful_leases": dict, "save_next": ignore} | options)
+        super().__init__(
+            **with_defaults(options, absent | {"rollbacks": int, "doubtful_leases": dict, "save_next": ignore})
+        )
 
 
 class NameRouting(name_routing.NameRouting, Adapter):
@@ -152,7 +156,7 @@ class NameRouting(name_routing.NameRouting, Adapter):
 
     def __init__(self, names: SiteNames, *arguments: Any, **options: Any) -> None:
         defaults: dict[str, Any] = {"groups": _without_groups(names)}
-        super().__init__(names, *arguments, **defaults | options)
+        super().__init__(names, *arguments, **with_defaults(options, defaults))
 
 
 def _without_groups(names: SiteNames) -> GroupMembers:

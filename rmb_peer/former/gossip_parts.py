@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from rmb_peer.endpoint.endpoint import Endpoint
-from rmb_peer.former.durable_parts import ignore, never
+from rmb_peer.former.defaults import ignore, never
 from rmb_peer.gossip.core import membership
 from rmb_peer.gossip.core.config import LinkConfig, Profile
 from rmb_peer.gossip.core.failure_detector import FailureDetector

@@ -7,7 +7,7 @@ from typing import Any
 
 from rmb_peer.direct.core.addresses import Address
 from rmb_peer.direct.one_way import Socket
-from rmb_peer.former.durable_parts import ignore
+from rmb_peer.former.defaults import ignore
 from rmb_peer.gossip.core.messages import TopicId
 from rmb_peer.gossip.iroh_nodes import IrohCarrier
 from rmb_peer.gossip.iroh_topic import IrohSubscription, join_iroh_topic

@@ -3,7 +3,7 @@
 import math
 from typing import Any
 
-from rmb_peer.former.durable_parts import ignore, never
+from rmb_peer.former.defaults import ignore, never, with_defaults
 from rmb_peer.queues.database import redis_queues
 from rmb_peer.queues.lists import dequeue, quotas
 from rmb_peer.runtime.former_classes import Adapter
@@ -15,7 +15,7 @@ class RedisQueues(redis_queues.RedisQueues, Adapter):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         defaults: dict[str, Any] = {"disk": unknown_disk, "needs_format_1": never}
-        super().__init__(*arguments, **defaults | options)
+        super().__init__(*arguments, **with_defaults(options, defaults))
 
 
 class Dequeuer(dequeue.Dequeuer, Adapter):
@@ -23,7 +23,7 @@ class Dequeuer(dequeue.Dequeuer, Adapter):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         defaults: dict[str, Any] = {"on_rollback": ignore}
-        super().__init__(*arguments, **defaults | options)
+        super().__init__(*arguments, **with_defaults(options, defaults))
 
 
 class SenderQuotas(quotas.SenderQuotas, Adapter):
