@@ -411,8 +411,6 @@ def placeholders(source: str) -> Iterator[str]:
 PLACEHOLDERS = {
     "DurableQueue.on_added": "a circle: the sender reads the queues, which wake it",
     "ServiceLists.on_pushed": "a subscription, which passes from the starting gateway's search to the running one's",
-    "InstanceGuard.on_listed": "a subscription, which begins when the gateway runs",
-    "Reloads.on_result": "a subscription of each run of a gateway, which the reloads outlive",
     "Tunnels.is_trusted": "each run of a gateway has new connections, which the tunnels outlive; it trusts nobody",
     "LiveGroups.on_change": "a subscription: a bridge gets its groups from settings that were read before it existed",
     "NameChanges.on_accept": "a subscription of the groups, which outlive each registry client",

@@ -22,17 +22,26 @@ from rmb_peer.runtime.problems import Problem
 
 
 class Bridge(BridgeProcess, Adapter):
-    """A `BridgeProcess` whose questions about site names are assigned later."""
+    """A `BridgeProcess` without `NamedSettings`. It knows no site names, unless a program overrides these methods."""
 
     def __init__(self, settings: BridgeSettings, identity: Identity, *, health_is_liveness: bool = False) -> None:
-        self.name_problems: Callable[[], list[str]] = list
-        self.why_unresolved: Callable[[str], str] = lambda name: "it has no twin"
-        self.unknown_names: Callable[[BridgeSettings], list[Problem]] = lambda settings: []
         super().__init__(settings, identity, names=cast(NamedSettings, self), health_is_liveness=health_is_liveness)
+
+    def name_problems(self) -> list[str]:
+        """Return the problems with site names."""
+        return []
 
     def problems(self) -> list[str]:
         """Stand in for `NamedSettings.problems`."""
         return self.name_problems()
+
+    def why_unresolved(self, name: str) -> str:
+        """Stand in for `NamedSettings.why_unresolved`."""
+        return "it has no twin"
+
+    def unknown_names(self, settings: BridgeSettings) -> list[Problem]:
+        """Stand in for `NamedSettings.unknown_names`."""
+        return []
 
 
 class Follower(subscriber.Follower, Adapter):

@@ -12,6 +12,7 @@ from rmb_peer.gateway.features.feature import Feature, launch_features
 from rmb_peer.gateway.monitoring.status import StatusCollector
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues.lists.cancel_search import mark_of
+from rmb_peer.runtime.configuration.reloads import Reloads
 from tests.support.gateways import new_identity
 from tests.support.ports import CLOSED
 from tests.support.services import valkey
@@ -50,10 +51,13 @@ async def test_every_part_is_connected(tmp_path, monkeypatch):
     monkeypatch.setattr(Gateway, "_drain", lambda *arguments: drained.append(arguments) or drain(*arguments))
     started, start = [], StatusCollector.set_running
     monkeypatch.setattr(StatusCollector, "set_running", lambda *arguments: started.append(start(*arguments)))
+    followers = []
+    monkeypatch.setattr(Reloads, "follow", lambda _, on_result: followers.append(on_result) or asyncio.Event().wait())
     async with valkey(tmp_path / "store", port=0) as (store, _):
         gateway = gateway_with_own_registry(tmp_path, store.url)
         running = asyncio.create_task(gateway.run())
         await until(lambda: started or running.done())
+        await until(lambda: followers)
         gateway.stop()
         await running
     [(_, parts, site_store, collector)] = drained
@@ -62,6 +66,7 @@ async def test_every_part_is_connected(tmp_path, monkeypatch):
     assert [path.inbound.streams, path.outbound.streams] == [streams] * 2
     assert (path.outbound.durable, path.cancellations.durable) == (durable.items, durable)
     assert collector.parts.topics is parts.topics
+    assert followers == [parts.endpoint.pool.links_changed.set]
     live = collector.live()
     assert (live["unserved"], live["unread"]["responses"], live["connections"]["open"]) == ([], 0, 0)
     assert any("order" in feature.status() for feature in collector.parts.features)
@@ -84,8 +89,6 @@ async def test_every_part_is_connected(tmp_path, monkeypatch):
         durable._local.queue.on_added,
         lists.on_pushed,
         lists.share,
-        site_store.guard.on_listed,
-        gateway.reloads.on_result,
         gateway.tunnels.is_trusted,
         rules.groups.on_change,
         gateway.names.changes.on_accept,

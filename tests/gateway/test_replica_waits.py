@@ -93,13 +93,13 @@ async def test_a_denied_client_list_ends_the_checks(server):
 
     waits = ReplicaWaits(lambda: open_redis(server.url))
     guard = InstanceGuard(server.client, "own")
-    guard.on_listed = waits.notice
     async with AsyncExitStack() as stack:
         tasks = list(map(asyncio.create_task, (waits.run(), keep_waiting(server.url, 0))))
         stack.push_async_callback(end_tasks, tasks)
 
         async def is_suspicious():
             await guard.older()
+            waits.notice(guard.clients)
             return (await server.client.info("commandstats")).get("cmdstat_time")
 
         await until_slowly(is_suspicious)

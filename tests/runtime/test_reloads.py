@@ -1,5 +1,6 @@
 """A changed configuration, field by field: taken over, kept for a restart, or refused."""
 
+import asyncio
 import logging
 from dataclasses import dataclass, field, replace
 
@@ -8,6 +9,7 @@ import pytest
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.configuration.reloads import NeedsRestart, Reloads
 from tests.support.relay import LogLines
+from tests.support.waiting import PATIENCE_S
 
 
 @dataclass(frozen=True)
@@ -42,6 +44,19 @@ def test_only_what_changed_is_taken_over(reloads: Reloads[Config]) -> None:
     assert reloads.config == new
     again = reloads.reload(lambda: new)
     assert again is not None and again.applied == []
+
+
+async def test_a_follower_hears_of_applied_and_rejected_reloads(reloads):
+    def invalid():
+        raise BadRequest("no such setting")
+
+    failures = asyncio.Queue()
+    following = asyncio.create_task(reloads.follow(lambda: failures.put_nowait(reloads.failure)))
+    for read, failure in ((invalid, "no such setting"), (Config, "")):
+        reloads.reload(read)
+        assert failure in await asyncio.wait_for(failures.get(), PATIENCE_S)
+    assert (reloads.failure, failures.empty()) == ("", True)
+    following.cancel()
 
 
 def test_what_belongs_together_is_taken_over_together(reloads: Reloads[Config]) -> None:

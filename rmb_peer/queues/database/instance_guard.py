@@ -6,7 +6,6 @@ stale lock delays a restart. If two gateways see each other, the one that connec
 
 import asyncio
 import logging
-from collections.abc import Callable
 from typing import Any
 
 from redis import exceptions
@@ -57,7 +56,7 @@ class InstanceGuard:
 
     Attributes:
         is_listed: whether `older` has found this gateway's own connections. If not, `instance_key` does this job.
-        on_listed: receives each reply to CLIENT LIST, which is too costly to repeat for other checks.
+        clients: what `older` has last read with CLIENT LIST, which is too costly to repeat for other checks.
     """
 
     def __init__(self, redis: Redis, own_name: str, fenced: bool = False) -> None:
@@ -69,7 +68,7 @@ class InstanceGuard:
             fenced: ignore gateways with `--standby`, because this one holds the lease and its fence stops them.
         """
         self.is_listed = False
-        self.on_listed: Callable[[list[dict[str, str]]], None] = lambda _: None
+        self.clients: list[dict[str, str]] = []
         self._redis = redis
         self._own_name = own_name
         self._fenced = fenced
@@ -109,6 +108,7 @@ class InstanceGuard:
         Raises:
             exceptions.RedisError: Redis is unavailable.
         """
+        self.clients = []
         if not self._can_list_clients:
             return []
         try:
@@ -120,7 +120,7 @@ class InstanceGuard:
             event(_LOG, logging.INFO, "CLIENT LIST is denied: a second gateway is detected by a key", reason=str(error))
             return []
         clients: list[dict[str, str]] = answer
-        self.on_listed(clients)
+        self.clients = clients
         own = [client for client in clients if client.get("name") == self._own_name]
         if not own:
             return []  # Redis denies connection names, or hides its clients

@@ -6,6 +6,7 @@ Nested dataclasses are compared by their own fields, named `outer.inner`, unless
 Files whose content changes under the same name, such as certificates, are reread through `on_reload`.
 """
 
+import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field, fields, is_dataclass, replace
@@ -69,14 +70,13 @@ class Reloads(Generic[Config]):
     Attributes:
         config: the effective configuration: the initial one plus all changes applied since.
         failure: why the last reload was rejected, as a whole or in part; empty if it was not.
-        on_result: called after each reload, also after a rejected one.
     """
 
     def __init__(self, config: Config, log_name: str = "relay") -> None:
         """Start from the initial configuration, a frozen dataclass. Changes are logged to the logger `log_name`."""
         self.config = config
         self.failure = ""
-        self.on_result: Callable[[], None] = lambda: None
+        self._ended = asyncio.Event()
         self._log = get_logger(log_name)
         self._appliers: dict[str, Apply] = {}
         self._groups: list[tuple[frozenset[str], Callable[[Config], None]]] = []
@@ -124,7 +124,7 @@ class Reloads(Generic[Config]):
         except LocalError as error:
             event(self._log, logging.ERROR, "configuration not reloaded, the old one stays", reason=str(error))
             self.failure = str(error)
-            self.on_result()
+            self._ended.set()
             return None
         done = ReloadResult()
         known = self._appliers.keys() | {name for names, _ in self._groups for name in names}
@@ -145,8 +145,15 @@ class Reloads(Generic[Config]):
         if done.restart:
             event(self._log, logging.WARNING, "settings changed that need a restart", settings=done.restart)
         event(self._log, logging.INFO, "configuration reloaded", settings=done.applied)
-        self.on_result()
+        self._ended.set()
         return done
+
+    async def follow(self, on_result: Callable[[], None]) -> None:
+        """Call `on_result` after reloads, also after rejected ones, until cancelled. There can be one follower."""
+        while True:
+            await self._ended.wait()
+            self._ended.clear()
+            on_result()
 
     def rejection(self) -> ReloadResult:
         """Return the result to report after `reload` has returned None."""
