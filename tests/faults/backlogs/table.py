@@ -19,22 +19,25 @@ class Sized(NamedTuple):
 
 
 ROWS = {
+    "px-pipe": Sized(px_rows.Pipe, 1200, 70_000),
     "retries": Sized(gateway_rows.Retries, 800, 54_000),
-    "durable": Sized(gateway_rows.Durable, 2500, 54_000),
     "remaphore": Sized(nats_rows.Signals, 500, 10_500),
+    "px-named-pipe": Sized(px_rows.NamedPipe, 1200, 70_000),
+    "px-file": Sized(px_rows.File, 1200, 70_000),
+    "durable": Sized(gateway_rows.Durable, 2500, 54_000),
     "scheduled": Sized(gateway_rows.Scheduled, 800, 24_900),
     "topics": Sized(gateway_rows.Topics, 11_000, 70_000),
     "ordered-list": Sized(gateway_rows.OrderedList, 1200, 70_000),
     "limited-queue": Sized(nats_rows.LimitedQueue, 1200, 10_500),
     "bridged-queue": Sized(nats_rows.BridgedQueue, 1200, 105_000),
     "bridged-log": Sized(nats_rows.BridgedLog, 1200, 105_000),
-    "px-pipe": Sized(px_rows.Pipe, 1200, 70_000),
-    "px-named-pipe": Sized(px_rows.NamedPipe, 1200, 70_000),
-    "px-file": Sized(px_rows.File, 1200, 70_000),
     "px-socket": Sized(px_rows.Socket, 1200, 70_000),
     "px-tail": Sized(px_rows.Tail, 1200, 70_000),
 }
-"""The slowest come first, because several run at once."""
+"""Several run at once, so the slowest come early: the reader of `px-pipe` needs a minute to empty its pipe.
+
+Only one of the first rows has gateways, because the fork server saves a program's imports only after one has ended.
+"""
 
 
 async def check(name: str, folder: Path, turns: asyncio.Semaphore, *, is_small: bool) -> list[str]:
