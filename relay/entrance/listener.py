@@ -20,6 +20,7 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum
+from functools import partial
 from typing import cast
 
 from relay.entrance.certificates import Certificates
@@ -31,6 +32,7 @@ from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal
 from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.network.accepting import accept
 from rmb_peer.transport.tcp import abort
 
 LINGER_S = 2.0
@@ -109,7 +111,7 @@ class Listener:
         loop = asyncio.get_running_loop()
         while True:
             try:
-                accepted, address = await loop.sock_accept(listener)
+                accepted, address = await accept(listener)
             except ConnectionError:
                 continue  # closed before it was accepted
             except OSError as error:  # out of file descriptors or memory
@@ -118,7 +120,10 @@ class Listener:
                 continue
             connection = AcceptedConnection(self, accepted, str(address[0]))
             if connection.comes_in():
-                self._handshakes.keep(loop.create_task(self._create_transport(connection, accepted)))
+                handshake = loop.create_task(self._create_transport(connection, accepted))
+                # A `finally` would not run in a task that is cancelled before its first step.
+                handshake.add_done_callback(partial(_close_unless_made, connection, accepted))
+                self._handshakes.keep(handshake)
 
     async def _create_transport(self, connection: "AcceptedConnection", accepted: socket.socket) -> None:
         """Create the transport for an accepted socket, including the TLS handshake if TLS is enabled."""
@@ -132,10 +137,6 @@ class Listener:
             if context is not None:
                 self.refuse("tls_handshake")
             event(_LOG, logging.DEBUG, "TLS handshake failed", reason=str(error) or type(error).__name__)
-        finally:
-            if not connection.is_made:
-                connection.leave()
-                accepted.close()
 
     def is_silent(self, connection: "AcceptedConnection") -> None:
         """Mark a connection as idle, and close the longest-idle one if there are too many."""
@@ -383,6 +384,12 @@ class AcceptedConnection(asyncio.Protocol):
             self._listener.occupancy.leave(self._site)
         if self._refusal is not None:
             self._listener.refusing -= 1
+
+
+def _close_unless_made(connection: AcceptedConnection, accepted: socket.socket, _: asyncio.Task[None]) -> None:
+    if not connection.is_made:
+        connection.leave()
+        accepted.close()
 
 
 def too_many_connections(site: str, settings: LimitSettings) -> Refusal:

@@ -21,6 +21,7 @@ from rmb_peer.protocol.causes import Cause
 from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.runtime.display.error_text import clock_hint, without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.network.accepting import accept
 from rmb_peer.runtime.network.address import address_text
 from rmb_peer.runtime.processes.signal_copies import without_copies
 from rmb_peer.sdk.client import Client
@@ -202,7 +203,7 @@ class Forwarder:
         reset_on_close(listener).setblocking(False)
         while True:
             try:
-                accepted, address = await asyncio.get_running_loop().sock_accept(listener)
+                accepted, address = await accept(listener)
             except OSError as error:
                 event(_LOG, logging.WARNING, "cannot accept a connection", reason=error.strerror)
                 await asyncio.sleep(ACCEPT_AGAIN_S)

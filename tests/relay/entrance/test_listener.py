@@ -1,6 +1,7 @@
 """Connections that say nothing, too little, too slowly, or are too many; with TLS and without, on both event loops."""
 
 import asyncio
+import gc
 import inspect
 import socket
 import ssl
@@ -338,3 +339,23 @@ async def test_keep_alive_connections_count_as_silent(tmp_path: Path) -> None:
         assert bed.app.metrics.refusals["silent_connections"] == 1
         writer.close()
         newer.close()
+
+
+@pytest.mark.parametrize("turns", range(6))
+@on_both_loops
+async def test_closing_at_any_moment_leaks_no_connection(turns, recwarn):
+    served = Listener(lambda: Server([]), LimitSettings(), Metrics(), occupancy=Occupancy(10))
+    with socket.create_server(("127.0.0.1", 0)) as listening, socket.socket() as client:
+        await served.open(listening)
+        await asyncio.sleep(0)
+        client.connect(address := listening.getsockname())
+        client.shutdown(socket.SHUT_WR)
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        await served.close()
+        listening.close()
+        client.setblocking(False)
+        with suppress(ConnectionError):
+            assert await asyncio.wait_for(asyncio.get_running_loop().sock_recv(client, 1), PATIENCE_S) == b""
+    gc.collect()
+    assert [warning.message for warning in recwarn if str(address) in str(warning.message)] == []

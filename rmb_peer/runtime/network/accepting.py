@@ -1,0 +1,31 @@
+"""Accepts connections in a task that may be cancelled."""
+
+import asyncio
+import socket
+from typing import Any
+
+
+async def accept(listener: socket.socket) -> tuple[socket.socket, Any]:
+    """Return the next connection of a non-blocking listener, and its client's address.
+
+    `loop.sock_accept` leaves a connection open if the task is cancelled just after it has arrived.
+    """
+    while True:
+        try:
+            accepted, address = listener.accept()
+        except BlockingIOError:
+            await _until_readable(listener)
+        else:
+            accepted.setblocking(False)
+            return accepted, address
+
+
+async def _until_readable(listener: socket.socket) -> None:
+    loop = asyncio.get_running_loop()
+    readable = asyncio.Event()
+    descriptor = listener.fileno()
+    loop.add_reader(descriptor, readable.set)
+    try:
+        await readable.wait()
+    finally:
+        loop.remove_reader(descriptor)
