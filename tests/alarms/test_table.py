@@ -20,6 +20,9 @@ pytestmark = pytest.mark.slow
 ENDS_S = 120
 LACKS_PROMTOOL = not shutil.which("promtool") and not os.environ.get("REQUIRE_TOOLCHAINS")
 NETWORKS = {"gateways": (Gateways, GATEWAY_ROWS), "bridges": (Bridges, BRIDGE_ROWS)}
+FIRST_FAILURE = list(COLUMNS).index("dead worker")
+HALVES = {"ordinary events": list(COLUMNS)[:FIRST_FAILURE], "failures": list(COLUMNS)[FIRST_FAILURE:]}
+"""A story of all columns computes for so long that it reaches the limit of a story on a busy machine."""
 
 
 def test_every_cell_is_filled():
@@ -28,9 +31,10 @@ def test_every_cell_is_filled():
 
 
 @pytest.mark.skipif(LACKS_PROMTOOL, reason="no promtool: see .ci/toolchains")
+@pytest.mark.parametrize("half", HALVES)
 @pytest.mark.parametrize("name", NETWORKS)
 @story
-async def test_only_real_failures_wake_somebody_once_and_until_they_end(network, name):
+async def test_only_real_failures_wake_somebody_once_and_until_they_end(network, name, half):
     kind, rows = NETWORKS[name]
     company, faults = kind(network), []
     await company.start()
@@ -38,7 +42,7 @@ async def test_only_real_failures_wake_somebody_once_and_until_they_end(network,
     await works(company)
     async with task_of(company.prometheus.run()):
         await asyncio.sleep(SCRAPE_S)
-        for column in COLUMNS:
+        for column in HALVES[half]:
             if cells := dict.fromkeys(row[column] for row in rows.values() if not isinstance(row[column], str)):
                 faults += await run_column(company, column, cells)
     faults += company.prometheus.unmet(network.folder)

@@ -23,7 +23,14 @@ import pytest
 from tests.support import fork_server
 from tests.support.processes import ROOT
 
-PROGRAMS = {"rmb_peer", "relay", "rmb_peer.px", "rmb_peer.remaphore", "tests.support.rmb1_gateway"}
+PROGRAMS = {
+    "rmb_peer",
+    "relay",
+    "rmb_peer.px",
+    "rmb_peer.remaphore",
+    "tests.support.rmb1_gateway",
+    "tests.support.stepped",
+}
 
 only_linux = pytest.mark.skipif(sys.platform != "linux", reason="the fork server needs Linux")
 

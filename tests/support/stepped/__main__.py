@@ -29,7 +29,7 @@ async def tell(clock: Clock, module: str, name: str, parameters: str) -> None:
 
 def main(folder: str, *story: str) -> None:
     clock = Clock(Path(folder) / "clock")
-    clock.install()
+    importlib.import_module("tests.support.stepped.stepped_time")
     with asyncio.Runner(loop_factory=lambda: Loop(clock)) as runner:
         runner.run(tell(clock, *story))
 

@@ -4,12 +4,16 @@ import asyncio
 import mmap
 import selectors
 import socket
-import time
 from contextlib import contextmanager
 from pathlib import Path
+from time import time as real_time_s
+from types import SimpleNamespace
 
 STEP_S_MAX = 1.0
 """The servers' timers are not known, so they fire at most this late."""
+
+NOW = SimpleNamespace(uptime_s=1000.0, booted_s=real_time_s() - 1000.0)
+"""What the clocks of `stepped_time` show."""
 
 _TURN_S = 1e-6
 _REAL_STEP_S = 0.01
@@ -30,26 +34,17 @@ class Clock(selectors.DefaultSelector):
         self.servers_ahead_s = 0
         self.is_coarse = False
         self.jobs = 0
-        self._now_s = 1000.0
-        self._booted_s = int(time.time()) - self._now_s
+        NOW.booted_s = int(real_time_s()) - NOW.uptime_s
         self._servers: list[socket.socket] = []
         file.write_bytes(bytes(8))
         with file.open("r+b") as opened:
             self._shared = memoryview(mmap.mmap(opened.fileno(), 8)).cast("q")
         self.leap(0)
 
-    def install(self) -> None:
-        """Replace this process's clocks for good. Modules that are already imported may keep the real ones."""
-        time.monotonic = lambda: self._now_s
-        time.monotonic_ns = lambda: int(self._now_s * 1e9)
-        time.clock_gettime = lambda _: self._now_s
-        time.time = lambda: self._booted_s + self._now_s
-        time.time_ns = lambda: int(time.time() * 1e9)
-
     def leap(self, seconds: float) -> None:
         """Let time pass at no cost, as if every machine had been paused."""
-        self._now_s += seconds
-        self._shared[0] = int((self._booted_s + self._now_s + self.servers_ahead_s) * 1e9)
+        NOW.uptime_s += seconds
+        self._shared[0] = int((NOW.booted_s + NOW.uptime_s + self.servers_ahead_s) * 1e9)
 
     @contextmanager
     def real_time(self):
