@@ -1,8 +1,8 @@
 """Decoding a message from another party takes at most four times its size plus 20 MiB (docs/protocol/limits.md)."""
 
 import importlib
+import os
 import pkgutil
-import subprocess
 import sys
 from pathlib import Path
 
@@ -38,6 +38,8 @@ from rmb_peer.px.core.entries import MESSAGE_OVERHEAD_BYTES, SUBMISSION_OVERHEAD
 from rmb_peer.px.core.submissions import BATCH_MAX, WAITING_BYTES_MAX
 from rmb_peer.streaming.core.limits import WINDOW_PARTS
 from tests.support.decoders import AUTHOR, DECODERS, accepts
+from tests.support.forks import fork, running_server
+from tests.support.processes import environment
 
 MIB = 2**20
 FLOOD_BYTES = 15 * MIB
@@ -75,17 +77,35 @@ def test_every_repeated_field_has_a_measured_decoder():
     assert LEGAL.keys() == DECODERS.keys()
 
 
-def measured(kind, inputs, folder):
+@pytest.fixture(scope="module")
+def decoders():
+    """A fork server, because the imports of `tests.support.decoders` cost more than most measurements."""
+    if sys.platform != "linux":
+        pytest.skip("the fork server needs Linux")
+    with running_server(sys.executable, environment()) as server:
+        yield server
+
+
+def printed_by(decoders, words, folder):
+    """Run `tests.support.decoders` in `folder`, and return its output. It must succeed, and report no error."""
+    out, err = folder / "stdout", folder / "stderr"
+    with Path(os.devnull).open() as stdin, out.open("w") as stdout, err.open("w") as stderr:
+        files = [file.fileno() for file in (stdin, stdout, stderr)]
+        pid = fork(decoders, ["-m", "tests.support.decoders", *words], files, environment(), folder)
+    _, status = os.waitpid(pid, 0)
+    assert (status, err.read_text()) == (0, "")
+    return out.read_text()
+
+
+def measured(decoders, kind, inputs, folder):
     """Check the memory for each of the named `inputs`, and return the names of those that were accepted."""
     sizes = {}
     for name, data in inputs:
         sizes[name] = (folder / name).write_bytes(data if isinstance(data, bytes) else data.SerializeToString())
-    command = [sys.executable, "-m", "tests.support.decoders", kind, *(folder / name for name in sizes)]
-    run = subprocess.run(command, cwd=Path(__file__).parents[1], capture_output=True, text=True, check=True)
+    lines = printed_by(decoders, [kind, *sizes], folder).splitlines()
     for name in sizes:
         (folder / name).unlink()
-    assert not run.stderr
-    results = dict(zip(sizes, (tuple(map(int, line.split())) for line in run.stdout.splitlines()), strict=True))
+    results = dict(zip(sizes, (tuple(map(int, line.split())) for line in lines), strict=True))
     for name, (grown, _) in results.items():
         print(f"{kind} {name}: {sizes[name] / MIB:.2f} MiB took {grown / MIB:.1f} MiB")
     bounds = {
@@ -93,6 +113,22 @@ def measured(kind, inputs, folder):
     }
     assert not {name: grown // MIB for name, (grown, _) in results.items() if grown > bounds[name]}
     return [name for name, (_, is_accepted) in results.items() if is_accepted]
+
+
+# --- limits that also apply to small messages -------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("kind", "message"),
+    [
+        ("rmb.Envelope", envelope_pb2.Envelope(relays=[""] * 1025)),
+        ("rmb.StreamFrame", stream_pb2.StreamFrame(parts={"parts": [{}] * 2049})),
+        ("rmb.gossip.Bundle", gossip_pb2.Bundle(messages=[b""] * 4097)),
+    ],
+    ids=["relays", "parts", "bundle"],
+)
+def test_too_many_items_are_rejected_before_they_are_walked(kind, message):
+    assert not accepts(kind, message.SerializeToString())
 
 
 # --- hostile input ----------------------------------------------------------------------------------------------------
@@ -108,9 +144,10 @@ def item_of(field):
 
 
 def within(path, content):
+    heads = b""
     for field in reversed(path):
-        content = head_of(field.number, len(content)) + content
-    return content
+        heads = head_of(field.number, len(heads) + len(content)) + heads
+    return heads + content
 
 
 def repeated_paths(kind):
@@ -142,8 +179,8 @@ def at_the_limits(kind):
 @pytest.mark.slow
 @pytest.mark.parametrize("inputs", [floods, at_the_limits])
 @pytest.mark.parametrize("kind", DECODERS)
-def test_hostile_input_takes_little_memory(kind, inputs, tmp_path):
-    measured(kind, inputs(kind), tmp_path)
+def test_hostile_input_takes_little_memory(kind, inputs, decoders, tmp_path):
+    measured(decoders, kind, inputs(kind), tmp_path)
 
 
 def answer_of(count, headers=(), payload=b"", *, is_packed):
@@ -158,17 +195,17 @@ def answer_of(count, headers=(), payload=b"", *, is_packed):
 
 
 @pytest.mark.slow
-def test_millions_of_headers_in_the_records_of_a_response_are_rejected(tmp_path):
+def test_millions_of_headers_in_the_records_of_a_response_are_rejected(decoders, tmp_path):
     headers = ((b"", b""),) * 16_000
     inputs = [(f"packed-{is_packed}", answer_of(200, headers, is_packed=is_packed)) for is_packed in (False, True)]
-    assert measured("rmb.MessagesAnswer", inputs, tmp_path) == []
+    assert measured(decoders, "rmb.MessagesAnswer", inputs, tmp_path) == []
 
 
 @pytest.mark.slow
-def test_fields_are_counted_after_decompression(tmp_path):
+def test_fields_are_counted_after_decompression(decoders, tmp_path):
     compressed = packed(b"\x0a\x00" * (FLOOD_BYTES // 2))
     padded = compressed + head_of(15, FLOOD_BYTES) + bytes(FLOOD_BYTES)  # the bound is for the decompressed size
-    assert measured("rmb.BytesAnswer", [("compressed", padded)], tmp_path) == []
+    assert measured(decoders, "rmb.BytesAnswer", [("compressed", padded)], tmp_path) == []
 
 
 # --- the largest legal input ------------------------------------------------------------------------------------------
@@ -291,22 +328,6 @@ LEGAL = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", DECODERS)
-def test_the_largest_legal_input_is_accepted_and_takes_little_memory(kind, tmp_path):
+def test_the_largest_legal_input_is_accepted_and_takes_little_memory(kind, decoders, tmp_path):
     inputs = {f"legal-{number}": message for number, message in enumerate(LEGAL[kind]())}
-    assert measured(kind, inputs.items(), tmp_path) == list(inputs)
-
-
-# --- limits that also apply to small messages -------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("kind", "message"),
-    [
-        ("rmb.Envelope", envelope_pb2.Envelope(relays=[""] * 1025)),
-        ("rmb.StreamFrame", stream_pb2.StreamFrame(parts={"parts": [{}] * 2049})),
-        ("rmb.gossip.Bundle", gossip_pb2.Bundle(messages=[b""] * 4097)),
-    ],
-    ids=["relays", "parts", "bundle"],
-)
-def test_too_many_items_are_rejected_before_they_are_walked(kind, message):
-    assert not accepts(kind, message.SerializeToString())
+    assert measured(decoders, kind, inputs.items(), tmp_path) == list(inputs)
