@@ -17,6 +17,7 @@ import pytest
 from rmb_peer.embedded.seaweed import ACCESS_KEY
 from tests.clients.languages import Language, Project
 from tests.commands.demo.test_examples import path_with_redis_cli
+from tests.manual.plain_commands import forked
 from tests.support.ports import server_port
 from tests.support.processes import ROOT, environment
 from tests.support.s3 import s3_server
@@ -28,6 +29,8 @@ STEP = re.compile(
 )
 
 PROMISE = re.compile(r"# (?P<soon>soon )?(?P<how>prints|fails): (?P<text>.*)")
+
+GUIDES_TITLE = "# The guides, on the tutorial's network"
 
 READY = {
     "python3": "Serving HTTP",
@@ -53,6 +56,8 @@ class Machines:
         self.variables = environment(PATH=path, HOME=str(root), AWS_EC2_METADATA_DISABLED="true", **relays, **login)
         self.variables["CHECKOUT"] = str(checkout)
         self.started, self.app_port = [], server_port()
+        self.forks = False
+        """Whether plain commands come from the fork server. The tutorial itself starts the installed programs."""
 
     async def check(self, machine, line):
         """Run a line, and check what its comment promises. With `soon`, repeat it until then."""
@@ -90,15 +95,22 @@ class Machines:
                 shutil.copy(file, directory)
         command = command.replace(" app add ", f" app add --listen {self.app_port} ")
         domain = re.match(r"rmb-relay .*--domain (\S+)", command)
-        flags = f" --listen {domain[1]}" if domain else ""
+        command += f" --listen {domain[1]}" if domain else ""
         log = self.root / f"{len(self.started)}-{machine}.log"
-        terminal = await Terminal.start(command + flags, directory, self.variables, log)
+        terminal = await Terminal.start(command, directory, self.variables, log, self._words(command, line))
         self.started.append((machine, terminal))
         if "keeps" in comment:
             await terminal.until(next(text for key, text in READY.items() if line.startswith(key)))
         else:
             assert may_fail or await terminal.end() == 0, f"{machine}: {terminal}"
         return terminal
+
+    def _words(self, command, line):
+        """A promise without `soon` can depend on the time that a real start takes, so it gets one."""
+        promise = PROMISE.search(line)
+        if not self.forks or (promise and not promise["soon"]):
+            return None
+        return forked(re.sub(r"\$(RELAY\w*)", lambda name: self.variables[name[1]], command))
 
     async def stop(self, machine=None):
         """Press Ctrl-C in the matching terminals, newest first."""
@@ -131,6 +143,7 @@ async def test_the_tutorial_and_then_the_guides(tmp_path, s3):
     try:
         for step in STEP.finditer(page):
             machine = step["machine"] or machine
+            machines.forks = step.start() > page.index(GUIDES_TITLE)
             if step["stop"]:
                 await machines.stop(step["stop"])
             for line in (step["lines"] or "").splitlines():

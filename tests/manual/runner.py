@@ -16,6 +16,7 @@ from redis.asyncio import Redis
 
 from tests.manual import sentinels
 from tests.manual.examples import examples_of
+from tests.manual.launcher import launching
 from tests.manual.placeholders import OTHER_HOST
 from tests.manual.reader import Reader
 from tests.manual.situations import BRIDGE, BRIDGE_READY, GATEWAY, RELAY_START, SITUATIONS, valkey
@@ -290,12 +291,13 @@ async def read(world, source):
 async def main(world):
     assert own_network.is_alone(), "the examples use fixed ports: see tests/support/own_network.py"
     signal.signal(signal.SIGINT, signal.default_int_handler)  # the examples would inherit that it is ignored
-    try:
-        await world.build()
-        while source := (await asyncio.to_thread(sys.stdin.readline)).strip():
-            print(json.dumps(await read(world, source)), flush=True)
-    finally:
-        await world.stop_all()
+    async with launching(world.root):
+        try:
+            await world.build()
+            while source := (await asyncio.to_thread(sys.stdin.readline)).strip():
+                print(json.dumps(await read(world, source)), flush=True)
+        finally:
+            await world.stop_all()
 
 
 if __name__ == "__main__":

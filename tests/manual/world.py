@@ -18,10 +18,11 @@ from pathlib import Path
 
 from rmb_peer.embedded.valkey import _binary
 from rmb_peer.sdk import Client, Service, ServiceError
+from tests.manual.launcher import python_of
 from tests.manual.placeholders import RELAY
+from tests.manual.plain_commands import FORKED, forked
 from tests.support import certificates
 from tests.support.command_lines import MODULES
-from tests.support.forks import PROGRAMS
 from tests.support.processes import ROOT, run_here
 from tests.support.terminal import Terminal
 
@@ -35,17 +36,6 @@ TOOLS = ("base64", "bash", "cat", "curl", "date", "env", "head", "jq", "node", "
 TOOLS += ("uniq", "unshare")
 """The only programs of the machine on the PATH, so that a forgotten mark cannot install or restart anything."""
 
-_NEEDS_NO_SHELL = re.compile(r"""([\w@%+=:,./ -]|'[^']*'|"[^"$`\\]*")+""")
-
-
-def _forked(line):
-    """Return the words with which the fork server can run a line, or None."""
-    program, _, arguments = line.partition(" ")
-    module = MODULES.get(program, "").removesuffix(".cli")
-    if module in PROGRAMS and _NEEDS_NO_SHELL.fullmatch(line):
-        return sys.executable, "-m", module, *shlex.split(arguments)
-    return None
-
 
 class World:
     def __init__(self, root):
@@ -57,7 +47,7 @@ class World:
         """By command: the latest request that a service of another site has received."""
         self._services = {}
         self._logs = count()
-        for name in ("bin", "logs", "sites/relay"):
+        for name in ("bin", "stand-ins", "logs", "sites/relay"):
             (root / name).mkdir(parents=True)
         (root / "ca.pem").write_bytes(certificates.authority_pem())
         self.variables = {
@@ -81,9 +71,12 @@ class World:
         for name, path in (programs | {"valkey-server": _binary()}).items():
             if path:
                 (self.root / "bin" / name).symlink_to(path)
-        for name, words in {"python": "", "python3": "", "redis-cli": "-m tests.support.redis_cli"}.items():
-            (self.root / "bin" / name).write_text(f'#!/bin/sh\nexec "{sys.executable}" {words} "$@"\n')
-            (self.root / "bin" / name).chmod(0o755)
+        commands = {f"stand-ins/{name}": (*python_of(self.root), "-m", module) for name, module in FORKED.items()}
+        commands |= dict.fromkeys(("bin/python", "bin/python3"), (sys.executable,))
+        commands["bin/redis-cli"] = sys.executable, "-m", "tests.support.redis_cli"
+        for name, words in commands.items():
+            (self.root / name).write_text(f'#!/bin/sh\nexec {shlex.join(words)} "$@"\n')
+            (self.root / name).chmod(0o755)
 
     async def build(self):
         """Let twelve sites join, and keep a copy of the result for `reset`."""
@@ -105,7 +98,11 @@ class World:
 
     async def start(self, line, directory):
         log = self.root / f"logs/{next(self._logs)}"
-        return await Terminal.start(line, directory, self.variables, log, _forked(line))
+        words = None if line.startswith("rmb-peer dev") else forked(line)  # the launcher also forks the parts of `dev`
+        variables = dict(self.variables)
+        if not words and "unshare" not in line:  # a launched program would not be in the new namespace
+            variables["PATH"] = f"{self.root}/stand-ins:{variables['PATH']}"
+        return await Terminal.start(line, directory, variables, log, words)
 
     async def command(self, program, *words, code=0):
         """Run one of our commands in this process, which saves its start, and return its output."""
