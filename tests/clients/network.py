@@ -3,32 +3,15 @@
 import asyncio
 import re
 import shlex
-import sys
 from contextlib import AsyncExitStack, asynccontextmanager
-from itertools import count
 
 from redis.asyncio import Redis
 
 from rmb_peer.embedded.valkey import url_in
 from tests.support.ports import server_port
-from tests.support.processes import environment
 from tests.support.replicated import replicated
-from tests.support.terminal import Terminal
 from tests.support.waiting import NEVER_S
-from tests.workers.site import FaultyLine, relay
-
-_LOGS = count()
-
-
-async def _fork(directory, *words):
-    log = directory / f"fork-{next(_LOGS)}.log"
-    return await Terminal.start(shlex.join(words), directory, environment(), log, (sys.executable, "-m", *words))
-
-
-async def _output(directory, *words):
-    terminal = await _fork(directory, *words)
-    assert await terminal.end() == 0, str(terminal)
-    return terminal.output
+from tests.workers.site import FaultyLine, join, module_output, relay, start_module
 
 
 def _printed_url(output):
@@ -41,16 +24,11 @@ class Site:
     def __init__(self, home):
         self.home = home
 
-    async def join(self):
-        self.home.mkdir()
-        invitation = await _output(self.home.parent, "relay", "invite", "--for", self.home.name, "--once")
-        await _output(self.home, "rmb_peer", "join", re.search(r"rmbjoin\S+", invitation)[0])
-
     async def add_login(self, *words):
-        return _printed_url(await _output(self.home, "rmb_peer", "app", "add", *words))
+        return _printed_url(await module_output(self.home, "rmb_peer", "app", "add", *words))
 
     async def start_gateway(self, *flags):
-        self.gateway = await _fork(self.home, "rmb_peer", "--group", "shops=porto,faro", *flags)
+        self.gateway = await start_module(self.home, "rmb_peer", "--group", "shops=porto,faro", *flags)
         await self.gateway.until("now connected")
 
     async def stop_gateway(self):
@@ -79,7 +57,7 @@ class Site:
             flags = ("--redis", f"{servers.sentinel_url}/2{query}")
             try:
                 await self.start_gateway(*flags)
-                output = await _output(self.home, "rmb_peer", "app", "add", "shop", *flags)
+                output = await module_output(self.home, "rmb_peer", "app", "add", "shop", *flags)
                 for node in servers.nodes:
                     await node.client.execute_command(*shlex.split(re.search("ACL SETUSER .*", output)[0]))
                 yield servers, _printed_url(output) + query
@@ -91,7 +69,7 @@ class Site:
 async def network(root):
     sites = [Site(root / name) for name in ("lisbon", "porto", "faro")]
     async with relay(root), AsyncExitStack() as stack:
-        await asyncio.gather(*(site.join() for site in sites))
+        await asyncio.gather(*(join(site.home) for site in sites))
         for site in sites[:2]:
             await stack.enter_async_context(site.running())
         yield sites

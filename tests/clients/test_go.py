@@ -15,16 +15,16 @@ from tests.support.ports import server_port
 from tests.support.processes import ROOT
 from tests.support.services import valkey
 from tests.support.waiting import until
+from tests.workers.toolchains import GO, GO_BUILD
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
 
 README = (ROOT / "clients/go/README.md").read_text(encoding="utf-8")
 INSTALL = " && ".join(re.search(r"```sh\n(.*?)```", README, re.S)[1].splitlines())
-BUILD = "CGO_ENABLED=0 go build -trimpath"  # as in tests/workers, so that both use the same cached packages
 LANGUAGE = Language(
     "go",
     probe="go version",
-    build=f"{INSTALL} && {BUILD} -o bin/ ./...",
+    build=f"{INSTALL} && {GO_BUILD} -o bin/ ./...",
     driver="bin/driver",
     replaces_invalid_text=True,
 )
@@ -67,7 +67,7 @@ async def test_a_stop_does_not_give_back_a_started_request_whose_response_is_uns
 
 @pytest.mark.parametrize("module", ["clients/go", "examples/go"])
 async def test_the_linters_pass(project, module):
-    await project.run(f'cd "$CHECKOUT/{module}" && CGO_ENABLED=0 go vet -trimpath ./...')
+    await project.run(f'cd "$CHECKOUT/{module}" && {GO} vet -trimpath ./...')
     assert await project.run(f'"$(go env GOROOT)/bin/gofmt" -l "$CHECKOUT/{module}"') == ""
 
 
@@ -78,7 +78,7 @@ async def test_the_code_in_the_readme_compiles_and_its_test_runs(project):
     source = f"package main\nimport ({imports})\nfunc run(ctx context.Context) error {{\n{code}}}\n"
     source += f"func main() {{\nctx := context.Background()\n{fake}}}\n"
     (project.directory / "readme.go").write_text(source)
-    await project.run(f"{BUILD} readme.go")
+    await project.run(f"{GO_BUILD} readme.go")
     assert await project.run("./readme") == "HELLO <nil>\n"
 
 

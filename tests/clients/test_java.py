@@ -16,12 +16,12 @@ from tests.support.certificates import authority_pem, issue
 from tests.support.processes import ROOT
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import until
+from tests.workers.toolchains import QUICK_JVM
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
 
-_QUICK_START = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData"
-_MAVEN = f'MAVEN_OPTS="$MAVEN_OPTS {_QUICK_START}" mvn -B -ntp'
-_JAVA = f"java {_QUICK_START} -Dfile.encoding=UTF-8 -Dstdout.encoding=UTF-8 -cp 'target/classes:target/dependency/*'"
+_MAVEN = f'MAVEN_OPTS="$MAVEN_OPTS {QUICK_JVM}" mvn -B -ntp'
+_JAVA = f"java {QUICK_JVM} -Dfile.encoding=UTF-8 -Dstdout.encoding=UTF-8 -cp 'target/classes:target/dependency/*'"
 LANGUAGE = Language(
     "java",
     probe="type mvn javac",

@@ -13,16 +13,16 @@ from tests.support.ports import server_port
 from tests.support.processes import ROOT
 from tests.support.services import valkey
 from tests.support.waiting import until
+from tests.workers.toolchains import QUICK_NPM
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
 
 _README = (ROOT / "clients/node/README.md").read_text(encoding="utf-8")
 _INSTALL = re.findall(r"(?m)^npm .*", _README)
-_QUICK = "export npm_config_audit=false npm_config_prefer_offline=true"
 LANGUAGE = Language(
     "node",
     probe="type node npm",
-    build=" && ".join((_QUICK, *_INSTALL)),
+    build=" && ".join((QUICK_NPM, *_INSTALL)),
     driver="node driver.mjs",
     replaces_invalid_text=True,
 )

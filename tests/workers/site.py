@@ -26,7 +26,6 @@ QUEUE = "msgbus.upper"
 OTHER_USER = "setpriv --reuid 65534 --regid 65534 --clear-groups env " if os.geteuid() == 0 else ""
 """Only root can change the user."""
 
-_PYTHON = f"{shlex.quote(sys.executable)} -m"
 _UNFINISHED = f"return #redis.call('KEYS', 'rmb:lease:*') + redis.call('EXISTS', '{QUEUE}', 'rmb:later')"
 _LOGS = count()
 
@@ -135,12 +134,14 @@ class NarrowLine(TcpProxy):
         return data
 
 
-async def _start(line, directory):
-    return await Terminal.start(f"{_PYTHON} {line}", directory, environment(), directory / f"{next(_LOGS)}.log")
+async def start_module(directory, *words):
+    """Start `python -m WORDS`. Without a shell, it can come from the fork server."""
+    log = directory / f"{next(_LOGS)}.log"
+    return await Terminal.start(shlex.join(words), directory, environment(), log, (sys.executable, "-m", *words))
 
 
-async def _run(line, directory):
-    terminal = await _start(line, directory)
+async def module_output(directory, *words):
+    terminal = await start_module(directory, *words)
     assert await terminal.end() == 0, str(terminal)
     return terminal.output
 
@@ -155,12 +156,19 @@ async def kill(terminal):
 @asynccontextmanager
 async def relay(root):
     address = f"127.0.0.1:{server_port()}"
-    terminal = await _start(f"relay --network acme --domain {address} --listen {address}", root)
+    terminal = await start_module(root, "relay", "--network", "acme", "--domain", address, "--listen", address)
     try:
         await terminal.until("listening")
         yield
     finally:
         await terminal.stop()
+
+
+async def join(home):
+    """Create `home`, and make it a site of the relay in its parent directory."""
+    home.mkdir()
+    invitation = await module_output(home.parent, "relay", "invite", "--for", home.name, "--once")
+    await module_output(home, "rmb_peer", "join", re.search(r"rmbjoin\S+", invitation)[0])
 
 
 class Site:
@@ -172,11 +180,10 @@ class Site:
         self.workers, self._programs, self._jobs = [], [], count()
 
     async def __aenter__(self):
-        self.home.mkdir()
-        invitation = re.search(r"rmbjoin\S+", await _run(f"relay invite --for {self.name} --once", self.home.parent))[0]
-        await _run(f"rmb_peer join {invitation}", self.home)
+        await join(self.home)
         port = server_port()
-        login = re.search(r"redis://\S+@", await _run(f"rmb_peer app add shop --listen {port}", self.home))[0]
+        output = await module_output(self.home, "rmb_peer", "app", "add", "shop", "--listen", str(port))
+        login = re.search(r"redis://\S+@", output)[0]
         async with AsyncExitStack() as stack:
             self.line = await stack.enter_async_context(FaultyLine(port))
             self.url = f"{login}127.0.0.1:{self.line.port}"
@@ -196,7 +203,7 @@ class Site:
 
     async def start_gateway(self):
         await self.redis.connection_pool.disconnect()
-        self.gateway = await _start(f"rmb_peer --group shops={self.name}", self.home)
+        self.gateway = await start_module(self.home, "rmb_peer", "--group", f"shops={self.name}")
         await self.gateway.until("now connected")
 
     async def start(self, command, url=None):
@@ -207,9 +214,11 @@ class Site:
         return terminal
 
     async def add_socket_login(self):
-        path = shlex.quote(str(self.directory / "r+.sock"))
+        path = str(self.directory / "r+.sock")
         group = 65534 if OTHER_USER else os.getgid()
-        output = await _run(f"rmb_peer app add web --socket {path} --group {group}", self.home)
+        output = await module_output(
+            self.home, "rmb_peer", "app", "add", "web", "--socket", path, "--group", str(group)
+        )
         return re.search(r"unix://\S+", output)[0]
 
     async def start_worker(self):
@@ -263,7 +272,8 @@ class Site:
 
     async def round_trip(self):
         await self.send(job := f"probe-{next(self._jobs)}")
-        await self.until(lambda: self.outcomes(job))
+        answers = f"answers.{job}"
+        await self.until(lambda: self.redis.blmove(answers, answers, timeout=0.1))  # costs less than polling
 
     async def settle(self):
         """Wait until no further run or response can come. Requests and responses each travel in order."""

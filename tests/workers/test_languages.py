@@ -6,7 +6,7 @@ import os
 import re
 import shlex
 import shutil
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -21,6 +21,7 @@ from tests.support.terminal import Terminal
 from tests.workers import checks
 from tests.workers.checks import CHECKS, failure_of
 from tests.workers.site import OTHER_USER, QUEUE, Site, kill, relay
+from tests.workers.toolchains import GO_BUILD, QUICK_JVM, QUICK_NPM
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -36,14 +37,15 @@ class Language:
     renews: bool = True
 
 
-_QUICK_START = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
-_JAVA = f"java {_QUICK_START} -XX:-UsePerfData -cp 'target:target/dependency/*'"
+_JAVA = f"java {QUICK_JVM} -cp 'target:target/dependency/*'"
 LANGUAGES = {
-    "node": Language(f"type npm && {OTHER_USER}node -v", "npm ci --no-audit", "node worker.mjs", "node client.mjs"),
-    "go": Language("go version", "CGO_ENABLED=0 go build -trimpath -o bin/ ./...", "bin/worker", "bin/client"),
+    "node": Language(
+        f"type npm && {OTHER_USER}node -v", f"{QUICK_NPM} && npm ci", "node worker.mjs", "node client.mjs"
+    ),
+    "go": Language("go version", f"{GO_BUILD} -o bin/ ./...", "bin/worker", "bin/client"),
     "java": Language(
         f"type mvn javac && {OTHER_USER}java -version",
-        f'export JAVA_TOOL_OPTIONS="$JAVA_TOOL_OPTIONS {_QUICK_START}" && mvn -q -B'
+        f'export JAVA_TOOL_OPTIONS="$JAVA_TOOL_OPTIONS {QUICK_JVM}" && mvn -q -B'
         " && javac -cp 'target/dependency/*' -d target *.java",
         f"{_JAVA} Worker",
         f"{_JAVA} Client",
@@ -359,6 +361,7 @@ async def examine(root, name, directory):
     if name == "naive":
         shutil.copy(Path(__file__).with_name("naive.mjs"), directory / "worker.mjs")
         steps = {one: one for one in NAIVE_FAILURES}
+        language = replace(language, build=f"{language.build} --ignore-scripts")  # it does not need our library
     build = await shell(f"{language.build} && chmod -R a+rX ../..")
     async with Site(root, name, language.worker, directory, language.renews) as site:
         assert await build.process.wait() == 0, str(build)
