@@ -18,7 +18,7 @@ from tests.support.terminal import Terminal
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 README = (ROOT / "README.md").read_text(encoding="utf-8")
-TASK, PLAIN_CALL = (block.splitlines() for block in re.findall(r"README's task -->\n```sh\n(.*?)```", README, re.S))
+PLAIN_CALL, TASK = (block.splitlines() for block in re.findall(r"README's task -->\n```sh\n(.*?)```", README, re.S))
 STEP = re.compile(
     r"(?P<command>.*?) +# terminal (?P<terminal>\d)(?P<interrupts> after Ctrl-C)?"
     r"(?:(?:,|; terminal (?P<shown_in>\d)) prints: (?P<text>.*))?"
@@ -37,13 +37,34 @@ def clone():
         yield Path(directory)
 
 
-async def test_two_programs_call_each_other_with_six_commands_three_terminals_and_no_copied_value(clone, tmp_path):
+@pytest.fixture
+def variables(tmp_path):
+    kept = {name: value for name, value in download_environment().items() if not name.startswith("RMB_")}
+    return kept | {"PATH": path_with_redis_cli(tmp_path / "bin"), "npm_config_prefer_offline": "true"}
+
+
+async def test_two_redis_commands_call_the_service_of_the_first_command(clone, variables, tmp_path):
+    dev = await Terminal.start(".venv/bin/rmb-peer dev", clone, variables, tmp_path / "dev.log")
+    try:
+        await dev.until("Ctrl-C stops everything")
+        twin, port = re.search(r"(?s)Call twin (\d+) .*? -p (\d+) ", dev.output).groups()
+        for line in PLAIN_CALL:
+            command = line.replace("PORT", port).replace("TWIN", twin)
+            terminal = await Terminal.start(command, clone, variables, tmp_path / "call.log")
+            assert await terminal.end() == 0, str(terminal)
+        _, promised = line.split("# prints: ")
+        assert promised in terminal.output, str(terminal)
+    finally:
+        await dev.stop()
+
+
+async def test_two_programs_call_each_other_with_six_commands_three_terminals_and_no_copied_value(
+    clone, variables, tmp_path
+):
     steps = [STEP.fullmatch(line) for line in TASK]
     assert len(steps) <= 6
     assert len({step["terminal"] for step in steps}) <= 3
     await Project(tmp_path).require("type node npm")
-    variables = {name: value for name, value in download_environment().items() if not name.startswith("RMB_")}
-    variables |= {"PATH": path_with_redis_cli(tmp_path / "bin"), "npm_config_prefer_offline": "true"}
     terminals = {}
     try:
         for number, step in enumerate(steps):
@@ -53,10 +74,6 @@ async def test_two_programs_call_each_other_with_six_commands_three_terminals_an
             terminals[step["terminal"]] = terminal
             if step["text"]:
                 await terminals[step["shown_in"] or step["terminal"]].until(step["text"])
-        for line in PLAIN_CALL:
-            terminal = await Terminal.start(line, clone, variables, tmp_path / "call.log")
-            assert await terminal.end() == 0, str(terminal)
-        assert line.partition("# prints: ")[2] in terminal.output != "", str(terminal)
         assert terminals["2"].output.count(steps[-1]["text"]) == 1
     finally:
         for terminal in reversed(terminals.values()):

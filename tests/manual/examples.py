@@ -27,8 +27,8 @@ REASONS = {
     "systemd": r"service (install|remove)|&& systemctl ",
     "downloads packages": r"pip install",
     "copy of an example": r"^(//|#) ",  # tests/workers or tests/frameworks runs it
-    "the README's task": r"^(npm ci|\.venv/bin/|redis-cli -s)",  # tests/integration/test_readme_task.py runs it
     "the leaked site key": r"^(rmb-|rm |mv )",  # tests/integration/test_leaked_site_key.py runs it
+    "the README's task": r"^(npm ci|\.venv/bin/|redis-cli -p PORT)",  # tests/integration/test_readme_task.py runs it
     "takes minutes": r"python -m (tests\.|pytest)",
     "reverse proxy": r"reverse_proxy|proxy_pass",
     "Prometheus": r"scrape_configs",
