@@ -118,7 +118,7 @@ def test_every_file_that_is_named_exists(path: str) -> None:
     assert (ROOT / path).exists()
 
 
-@pytest.mark.parametrize("page", [*PAGES, *LIBRARY_PAGES, "CONTRIBUTING.md"])
+@pytest.mark.parametrize("page", [*PAGES, *LIBRARY_PAGES, "CONTRIBUTING.md", "CHANGELOG.md"])
 def test_every_link_leads_somewhere(page: str) -> None:
     """To a file of the tree, and to a heading where one is named."""
     for link in re.findall(r"\]\(([^)\s]+)\)", prose((ROOT / page).read_text())):
