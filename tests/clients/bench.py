@@ -131,6 +131,13 @@ class Bench:
         await self.serve()
         return await self.ask("call", command="work", json={"do": do, "value": value}, **fields)
 
+    async def orders_of(self, line):
+        """Run a README's program that sends 200 orders to its own site. Return them in the order of arrival."""
+        program = await self.start(line)
+        assert await program.end() == 0, str(program)
+        await until(lambda: self.lisbon.redis.llen("msgbus.order"), equals=200)
+        return [json.loads(entry)["json"] for entry in await self.lisbon.redis.rpop("msgbus.order", 200)]
+
     async def request(self):
         return json.loads(await until(lambda: self.porto.redis.rpop("msgbus.manual")))
 

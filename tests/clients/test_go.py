@@ -74,12 +74,23 @@ async def test_the_linters_pass(project, module):
 async def test_the_code_in_the_readme_compiles_and_its_test_runs(project):
     *blocks, fake = re.findall(r"```go\n(.*?)```", README, re.S)
     code = "".join(blocks)
-    imports = '"context"; "errors"; "fmt"; "os"; "os/signal"; "strings"; "syscall"; "rmb-peer/rmb"'
+    imports = '"context"; "errors"; "fmt"; "os"; "os/signal"; "strings"; "sync"; "syscall"; "rmb-peer/rmb"'
     source = f"package main\nimport ({imports})\nfunc run(ctx context.Context) error {{\n{code}}}\n"
     source += f"func main() {{\nctx := context.Background()\n{fake}}}\n"
     (project.directory / "readme.go").write_text(source)
     await project.run(f"{GO_BUILD} readme.go")
     assert await project.run("./readme") == "HELLO <nil>\n"
+
+
+async def test_the_readme_sends_many_messages(bench, project):
+    code = re.search(r"(?s)## Send many .*?```go\n(.*?)```", README)[1].replace("office", "lisbon")
+    source = 'package main\nimport ("context"; "fmt"; "sync"; "rmb-peer/rmb")\n'
+    source += f"func run(ctx context.Context, client *rmb.Client) error {{\n{code}return nil\n}}\n"
+    source += 'func main() {\nclient, _ := rmb.NewClient("")\n'
+    source += "if err := run(context.Background(), client); err != nil { panic(err) }\n}\n"
+    (project.directory / "many.go").write_text(source)
+    await project.run(f"{GO_BUILD} many.go && rm many.go")
+    assert sorted(await bench.orders_of("./many")) == list(range(200))
 
 
 async def test_the_fake_agrees_with_the_client(project):

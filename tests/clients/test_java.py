@@ -85,12 +85,21 @@ async def test_the_readme_works_and_a_closed_worker_lets_the_program_end(project
     readme = (ROOT / "clients/java/README.md").read_text(encoding="utf-8")
     (dependency,) = re.findall(r"```xml\n(.*?)```", readme, re.S)
     assert dependency in (project.directory / "pom.xml").read_text()
-    call, serve, offline = re.findall(r"```java\n(.*?)```", readme.replace("office", "lisbon"), re.S)
+    call, _, serve, offline = re.findall(r"```java\n(.*?)```", readme.replace("office", "lisbon"), re.S)
     body = f"{{ {offline} }} {serve} {call} worker.close();"
     main = f"public static void main(String[] args) throws Exception {{ {body} }}"
     (project.directory / "App.java").write_text(f"import java.util.*; import rmbpeer.*; class App {{ {main} }}")
     terminal = await bench.start(f"{_JAVA} -ea App.java")
     assert await terminal.end() == 0 and "HELLO for lisbon" in terminal.output, str(terminal)
+
+
+async def test_the_readme_sends_many_messages(project, bench):
+    readme = (ROOT / "clients/java/README.md").read_text(encoding="utf-8")
+    code = re.search(r"(?s)## Send many .*?```java\n(.*?)```", readme)[1].replace("office", "lisbon")
+    imports = "import java.util.*; import java.util.concurrent.*; import rmbpeer.*;"
+    main = f"public static void main(String[] args) throws Exception {{ {code} }}"
+    (project.directory / "Many.java").write_text(f"{imports} class Many {{ {main} }}")
+    assert sorted(await bench.orders_of(f"{_JAVA} Many.java")) == list(range(200))
 
 
 async def test_futures_text_and_the_pool(bench):

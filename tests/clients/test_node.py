@@ -42,6 +42,13 @@ async def test_commonjs_and_modules_share_the_classes_and_start_nothing(project)
     await project.run(f'''node -e "{same}.then(() => assert(!process.listenerCount('SIGTERM')))"''')
 
 
+async def test_the_readme_sends_many_messages_in_order(bench, project):
+    code = re.search(r"(?s)## Send many .*?```js\n(.*?)```", _README)[1].replace("office", "lisbon")
+    program = f'import {{ Client }} from "rmb-peer"; const client = new Client(); {code} await client.close();'
+    (project.directory / "many.mjs").write_text(program)
+    assert await bench.orders_of("node many.mjs") == list(range(200))
+
+
 async def test_the_readme_tests_without_a_network(project):
     (project.directory / "readme.mjs").write_text(re.search(r"(?s)## Test .*?```js\n(.*?)```", _README)[1])
     await project.run("node readme.mjs")

@@ -17,7 +17,7 @@ from tests.workers.site import kill
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
 
 README = (ROOT / "clients/php/README.md").read_text(encoding="utf-8")
-INSTALL, CALL, SERVE, TEST = re.findall(r"```\w+\n(.*?)```", README, re.S)
+INSTALL, CALL, MANY, SERVE, TEST = re.findall(r"```\w+\n(.*?)```", README, re.S)
 COMPOSER = 'export COMPOSER_HOME="$PWD/.composer" COMPOSER_NO_INTERACTION=1 COMPOSER_DISABLE_NETWORK=1'
 LANGUAGE = Language(
     "php",
@@ -57,6 +57,11 @@ async def test_the_programs_of_the_readme_work(bench, project):
     caller = await bench.start("php call.php")
     assert await caller.end() == 0 and caller.output == "HELLO", str(caller)
     await kill(worker)
+
+
+async def test_the_readme_sends_many_messages_in_order(bench, project):
+    (project.directory / "many.php").write_text(MANY.replace("office", "lisbon"))
+    assert await bench.orders_of("php many.php") == list(range(200))
 
 
 async def test_the_readme_tests_without_a_network(project):

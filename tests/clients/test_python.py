@@ -24,7 +24,7 @@ _PYTHON = "venv/bin/python -I"  # ignores PYTHONPATH, which leads to the whole c
 _PIP = f"env -u PYTHONPATH PIP_COMPILE=0 {_OUR_PYTHON} -m pip -q --disable-pip-version-check --python venv/bin/python"
 _README = (ROOT / "clients/python/README.md").read_text(encoding="utf-8")
 (_INSTALL,) = re.findall(r"(?m)^pip (install .*)", _README)
-_SERVE, _CALL, _TEST = re.findall(r"(?s)```python\n(.*?)```", _README)
+_SERVE, _CALL, _MANY, _TEST = re.findall(r"(?s)```python\n(.*?)```", _README)
 _SOURCES = shlex.join(str(ROOT / name) for name in ("rmb_peer", "pyproject.toml", "setup.py", "README.md", "LICENSE"))
 _NEEDS_FULL = "need the full package, rmb-peer"
 
@@ -82,6 +82,11 @@ async def test_the_programs_of_the_readme_work(bench, project):
     caller = await bench.start(f"{_PYTHON} call.py")
     assert await caller.end() == 0 and caller.output == "3\n", str(caller)
     assert await worker.stop(), str(worker)
+
+
+async def test_the_readme_sends_many_messages(bench, project):
+    (project.directory / "many.py").write_text(_MANY.replace("office", "lisbon"))
+    assert sorted(await bench.orders_of(f"{_PYTHON} many.py")) == list(range(200))
 
 
 async def test_the_readmes_test_needs_no_network(project):
