@@ -191,6 +191,17 @@ async def test_the_site_keeps_its_twin_if_the_thief_has_not_replaced_the_root_ke
     await until(lambda: _has(machines, "porto", "intercepted"))
 
 
+async def test_a_suspended_site_replaces_its_keys_before_it_is_resumed(machines):
+    await machines.running["porto"].stop()
+    await machines.steal("rmb-peer keys rotate")
+    suspend, resume = re.findall(r"`(rmb-relay twins \w+ porto)`", TEXT)
+    *locking_out, start = commands_under("If a site key has leaked")
+
+    await machines.follow([suspend, *locking_out, resume, start])
+
+    await machines.check_that_only_the_real_site_works()
+
+
 async def test_the_site_gets_a_new_twin_under_its_name_if_the_thief_was_first(machines):
     before = await machines.site("porto")
     await machines.steal("rmb-peer keys root")

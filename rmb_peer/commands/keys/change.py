@@ -135,7 +135,8 @@ async def _write(change: _Change, registry: "Registry", arguments: argparse.Name
         except OSError as error:
             raise BadSecret(f"cannot write {arguments.out}: {error.strerror}; nothing was changed") from None
     try:
-        if (present := await registry.get(before.id)) and _keys_of(present) != _keys_of(before):
+        present = await registry.get_by_account(before.account)  # a suspended site may not read by id
+        if present and _keys_of(present) != _keys_of(before):
             raise RegistryRefused("the record has changed meanwhile: check it, and try again")
         await registry.put_keys(sign_twin(change.twin, change.root.signer))
     except EntryToEdit:
