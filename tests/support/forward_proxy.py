@@ -1,7 +1,7 @@
 """A proxy on the way out, as `http_proxy` and `socks_proxy` name one."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pytest
 
@@ -19,31 +19,30 @@ class ForwardProxy:
         self._answer = answer
 
     async def http(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.asked.append(await reader.readuntil(b"\r\n\r\n"))
-        writer.write(self._answer)
-        if b" 200 " in self._answer:
-            await self._forward(reader, writer)
-        writer.close()
+        with closing(writer):
+            self.asked.append(await reader.readuntil(b"\r\n\r\n"))
+            writer.write(self._answer)
+            if b" 200 " in self._answer:
+                await self._forward(reader, writer)
 
     async def socks(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        _, methods = await reader.readexactly(2)
-        await reader.readexactly(methods)
-        writer.write(b"\x05\x00")
-        name = (await reader.readexactly(5))[4]
-        self.asked.append((await reader.readexactly(name + 2))[:-2])
-        writer.write(b"\x05\x00\x00\x01" + bytes(6))
-        await self._forward(reader, writer)
-        writer.close()
+        with closing(writer):
+            _, methods = await reader.readexactly(2)
+            await reader.readexactly(methods)
+            writer.write(b"\x05\x00")
+            name = (await reader.readexactly(5))[4]
+            self.asked.append((await reader.readexactly(name + 2))[:-2])
+            writer.write(b"\x05\x00\x00\x01" + bytes(6))
+            await self._forward(reader, writer)
 
     async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._port)
         await asyncio.gather(self._copy(reader, far_writer), self._copy(far_reader, writer))
 
     async def _copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with suppress(ConnectionError):
+        with closing(writer), suppress(ConnectionError):
             while data := await reader.read(65_536):
                 writer.write(data)
-        writer.close()
 
 
 def forget_proxies(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,7 +2,7 @@
 
 import asyncio
 import socket
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, closing
 from functools import partial
 
 import aiohttp
@@ -91,8 +91,9 @@ async def test_an_unusable_proxy_matters_only_without_a_direct_route(monkeypatch
 @pytest.mark.slow
 async def test_partners_use_the_proxy_with_their_pins(tmp_path, monkeypatch, caplog):
     async def tunnel(reader, writer):
-        target = (await reader.readline()).split()[1]
-        await ForwardProxy(int(target.rpartition(b":")[2])).http(reader, writer)
+        with closing(writer):
+            if line := await reader.readline():
+                await ForwardProxy(int(line.split()[1].rpartition(b":")[2])).http(reader, writer)
 
     async with (
         serving(tunnel) as port,
