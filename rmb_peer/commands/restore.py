@@ -75,7 +75,7 @@ def _check(file: Path, redis: Any) -> list[str]:
 
 
 def _warnings(redis: Any) -> list[str]:
-    return [*_ordered_note(redis), *_later_note(redis), *_rules_note(redis)]
+    return [*_ordered_note(redis), *_later_note(redis), *_withdrawn_note(redis), *_rules_note(redis)]
 
 
 def _later_note(redis: Any) -> list[str]:
@@ -85,6 +85,16 @@ def _later_note(redis: Any) -> list[str]:
     return [
         f"warning: overdue scheduled messages and retries in this backup: {count}. Those that have run since will run "
         "again: if their handlers are not safe to repeat, see `rmb-peer queues` before you start the workers"
+    ]
+
+
+def _withdrawn_note(redis: Any) -> list[str]:
+    """Return a warning if messages wait for their time, since the backup lacks any later cancellation."""
+    if not (count := redis.zcard(LATER)):
+        return []
+    return [
+        f"warning: messages that wait for their time in this backup: {count}. Any that their senders have cancelled "
+        "or moved since will run: cancel those here before you start the workers; see `rmb-peer cancel --help`"
     ]
 
 

@@ -103,6 +103,21 @@ def test_a_restore_counts_what_may_happen_again(store_of_worker: str, tmp_path: 
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("scheduled", [0, 2])
+def test_a_restore_counts_what_may_have_been_cancelled(store_of_worker, tmp_path, capsys, scheduled):
+    with Redis.from_url(store_of_worker) as redis:
+        redis.flushall()
+        redis.rpush("answers", "{}")
+        for number in range(scheduled):
+            redis.zadd(keys.LATER, {f"not due {number}": 2**34})
+        back_up(redis, GATEWAY, file := tmp_path / "x", pause_s=30)
+        redis.flushall()
+    assert main([str(file), "--redis", store_of_worker]) == 0
+    printed = capsys.readouterr().out
+    assert (f"wait for their time in this backup: {scheduled}." in printed) == bool(scheduled)
+
+
+@pytest.mark.slow
 def test_a_bulk_retry_leaves_the_messages_from_before_a_restore(store_of_worker: str, tmp_path: Path, capsys) -> None:
     """They may have been retried or have finished after the backup."""
 

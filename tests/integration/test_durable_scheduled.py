@@ -154,6 +154,7 @@ async def test_it_is_cancelled_before_it_travels(net: Network) -> None:
     [
         (3700, {}, 400, "set `keep` to at least 3"),
         (31 * 86400, {}, 400, "within 30 days"),
+        (31 * 86400, {"key": "visit-7"}, 400, "earlier message with this key stays in force"),
         (60, {"cmd": "secret"}, 403, "not allowed to call 'secret'"),
     ],
 )

@@ -256,6 +256,8 @@ def _check_time(record: Record) -> None:
     ahead_s = record.message.not_before_s - int(time.time())
     if ahead_s - 1 > record.keep_s:
         advice = f"set `keep` to at least {ahead_s}" if ahead_s <= KEEP_S_MAX else "choose a time within 30 days"
+        if record.message.key:
+            advice += ". Any earlier message with this key stays in force"
         raise BadRequest(f"`not_before` is {ahead_s} s ahead, but `keep` ends in {record.keep_s} s: {advice}")
 
 
