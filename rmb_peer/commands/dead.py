@@ -82,8 +82,8 @@ lists and quotas; letters that get none stay.
 retry --all also resends what you have acknowledged, what the receiver has cancelled, and work that may be done. The
 command that `status` offers is narrower. show and list --wide have a message's ending, and the state of its work:
 not run, failed, or may be done. A received message stays if another one has taken its idempotency key.
-A message stays, too, while its cancellation or a superseding message waits for this gateway. retry --all also leaves
-the copy of a message that its sender can retry. With --all, neither of these two changes the exit code.
+A message stays, too, while its cancellation or a superseding message waits for this gateway. So does the copy of a
+message that its sender can retry, unless you add --take-over. With --all, neither of these two changes the exit code.
 
 When a site is removed or no longer shared, its unfinished requests become dead letters. retry leaves them, unless you
 add --any-sender. After a restore, retry --all leaves earlier messages, which may have run, unless you add --restored.
@@ -143,6 +143,7 @@ def build_parser() -> argparse.ArgumentParser:
                 )
         if name == "retry":
             action.add_argument("--any-sender", action="store_true", help="also requests of removed or unshared sites")
+            action.add_argument("--take-over", action="store_true", help="also copies that their senders can retry")
             action.add_argument(
                 "--restored", action="store_true", help="with --all: also messages from before a restore"
             )
@@ -318,8 +319,9 @@ def _retry(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
     retry = Retry(store, arguments.timeout if arguments.all else 0.0, on_stay)
     replacements = RejectedReplacements(store.letters() if arguments.skip_outdated else (), store.site_names())
+    restored = arguments.restored or is_named
     for letter in filterfalse(replacements.outdates, _chosen(store, arguments, missing, "reading")):
-        retry.add(letter, any_sender=arguments.any_sender, restored=arguments.restored or is_named, is_named=is_named)
+        retry.add(letter, any_sender=arguments.any_sender, restored=restored, take_over=arguments.take_over)
     code = _report(store, arguments, "retried", retry.ids() if arguments.dry_run else retry.run(), len(retry))
     if stayed > COMPLAINTS_MAX:
         complain(PROG, f"{stayed} letters were not retried, and remain dead letters")

@@ -1,8 +1,12 @@
 """The receiver's copies of failed one-way messages, which may be the last: a sender drops its own for the quota.
 
-A copy is deleted only on evidence that the sender has one: it acknowledges the report within `keep`, and does not lack
-the content. Any other copy becomes a dead letter. A later acknowledgement proves nothing, because a sender up to 0.8.0
-also acknowledges a report that it no longer awaits, and drops it.
+A copy stays as long as its report waits. If that outlasts `keep`, a *late letter* shows the copy among the dead
+letters, but the retry is still its sender's. What becomes of both depends on how the report leaves its queue:
+
+- The sender lacks the content, or cannot be told: an ordinary dead letter replaces them.
+- It is acknowledged within `keep`: they are deleted.
+- It is acknowledged later: the late letter stays, because a sender up to 0.8.0 also acknowledges a report that it no
+  longer awaits, and drops it.
 """
 
 import time
@@ -41,50 +45,59 @@ def hold_copy(change: Change, report: MessageId, record: Record) -> None:
 
 def settle_copy(change: Change, outcome: Outcome) -> None:
     """At the receiver, delete or dead-letter the copy that belongs to a report which leaves its queue."""
-    change.do("call", "ZREM", keys.COPY_DEADLINES, str(outcome.id))
-    if outcome.is_last_copy:
-        _release(change, outcome.id, outcome.record, _LAST)
-    elif outcome.error is not None:
-        _release(change, outcome.id, outcome.record, UNTOLD)
-    elif time.time() > keep_end_s(outcome.id, outcome.record):
-        _release(change, outcome.id, outcome.record, _LATE)
+    report = outcome.id
+    record = outcome.record
+    key = _copy_key(report)
+    change.do("call", "ZREM", keys.COPY_DEADLINES, str(report))
+    change.do("count_failed", key, report.destination, -1)
+    if outcome.is_last_copy or outcome.error is not None:
+        change.do("take_late_letter", _late_key(report))
+        bury_copy(change, key, record.message, _LAST if outcome.is_last_copy else UNTOLD, record.freed_key)
+    elif time.time() > keep_end_s(report, record):
+        _show_copy(change, report, record)
+        change.do("call", "UNLINK", key, _late_key(report))
     else:
-        _release(change, outcome.id, outcome.record, None)
+        change.do("take_late_letter", _late_key(report))
+        change.do("call", "UNLINK", key)
 
 
 async def overdue_copies(queue: DurableQueue, now_s: float, count_max: int) -> list[Change]:
-    """Return the changes that make dead letters of copies whose `keep` has ended. Their reports go on waiting."""
+    """Return the changes that add the late letters of copies whose `keep` has ended."""
     due = await queue.call("ZRANGE", keys.COPY_DEADLINES, "-inf", repr(now_s), "BYSCORE", "LIMIT", 0, count_max)
     reports = list(map(MessageId.parse, due))
     changes = []
     for report, record in zip(reports, await queue.records(reports), strict=True):
         change = Change(report.uid, "call", "ZREM", keys.COPY_DEADLINES, str(report))
         if record is not None:  # versions up to 0.9.0 remove a report without its deadline
-            _release(change, report, record, _LATE)
+            _show_copy(change, report, record)
         changes.append(change)
     return changes
 
 
-def _release(change: Change, report: MessageId, record: Record, advice: str | None) -> None:
-    """Take a copy out of its sender's quota. It becomes a dead letter with this advice, or is deleted without one."""
-    key = _copy_key(report)
-    change.do("count_failed", key, report.destination, -1)
-    if advice is None:
-        change.do("call", "UNLINK", key)
-    else:
-        bury_copy(change, key, record.message, advice, record.freed_key)
+def bury_copy(change: Change, key: str, report: Message, advice: str, freed_key: bytes = b"") -> None:
+    """Turn the copy at `key` into a dead letter. Its retry takes the hashed idempotency key `freed_key` again."""
+    reason = _reason(report, advice)
+    ending = reported_ending(report) if advice == _LAST else Ending.SECOND_COPY
+    change.do("bury_failed", key, reason, report.uid, ending.value.label, freed_key)
+    change.dead_bytes += len(reason)  # the trimmer measures the rest
+
+
+def _show_copy(change: Change, report: MessageId, record: Record) -> None:
+    """Add the late letter of a copy, unless it has had one."""
+    reason = _reason(record.message, _LATE)
+    label = Ending.SECOND_COPY.value.label
+    change.do("show_failed", _late_key(report), _copy_key(report), reason, report.uid, label, record.freed_key)
+    change.dead_bytes += len(reason)
+
+
+def _reason(report: Message, advice: str) -> str:
+    failure = f"failed with error {report.error_code}: {report.error_text[:1000]}"
+    return f"{with_warning(failure, reported_ending(report))}; {advice}"
 
 
 def _copy_key(report: MessageId) -> str:
     return f"{keys.FAILED_PREFIX}{report.site} {report.uid}"
 
 
-def bury_copy(change: Change, key: str, report: Message, advice: str, freed_key: bytes = b"") -> None:
-    """Turn the copy at `key` into a dead letter. Its retry takes the hashed idempotency key `freed_key` again."""
-    ending = reported_ending(report)
-    failure = with_warning(f"failed with error {report.error_code}: {report.error_text[:1000]}", ending)
-    reason = f"{failure}; {advice}"
-    rule = ending.value if advice == _LAST else Ending.SECOND_COPY.value
-    mark = ("late", 1) if advice == _LATE else ()
-    change.do("bury_failed", key, reason, report.uid, rule.label, freed_key, *mark)
-    change.dead_bytes += len(reason)  # the trimmer measures the rest
+def _late_key(report: MessageId) -> str:
+    return f"{keys.LATE_LETTER_PREFIX}{report.site} {report.uid}"

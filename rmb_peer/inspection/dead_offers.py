@@ -51,8 +51,8 @@ _WHY_NOT = {
         "receiver has not done this work"
     ),
     Ending.SECOND_COPY: (
-        "only its sender should retry it. Purge this copy once the message has run or is given up. Retry it here by "
-        "its id only if its sender will not, or if the sender's retry has not run"
+        "only its sender should retry it. Purge this copy once the message has run or is given up. Retry it here, by "
+        "its id and with `--take-over`, only if its sender will not, or if the sender's retry has not run"
     ),
 }
 _ENDED = "it needs no further run"

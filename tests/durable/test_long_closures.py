@@ -211,14 +211,91 @@ async def test_only_an_acknowledgement_within_keep_deletes_the_copy(sites, pass_
     assert (await endings(shop), await endings(hub)) == (["failed"], kept)
 
 
-async def test_a_copy_that_became_a_dead_letter_frees_its_senders_room(sites, pass_days):
-    shop, hub = sites
-    await fail_at_hub(shop, hub)
-    state = keys.STATE_PREFIX + report_queue(SHOP)
-    assert int(await hub.redis.hget(state, "failed")) > 0
+async def fail_late(shop, hub, pass_days, key="k"):
+    """Fail a message whose sender stays away until the hub shows its copy as a dead letter."""
+    await fail_at_hub(shop, hub, key)
     pass_days(1)
     assert [await hub.local.reports.sweep(time.time()) for _ in range(2)] == [1, 0]
+    assert await endings(hub) == ["second-copy"]
+
+
+async def leftovers(hub):
+    return await hub.redis.keys(keys.FAILED_PREFIX + "*") + await hub.redis.keys(keys.LATE_LETTER_PREFIX + "*")
+
+
+async def test_a_copy_uses_its_senders_room_until_it_is_taken_over(sites, pass_days):
+    shop, hub = sites
+    await fail_late(shop, hub, pass_days)
+    state = keys.STATE_PREFIX + report_queue(SHOP)
+    assert int(await hub.redis.hget(state, "failed")) > 0
+    await hub.dead("retry", "--all", "--take-over")
     assert int(await hub.redis.hget(state, "failed")) == 0
+
+
+@pytest.mark.parametrize("action", ["purge --all --dry-run", "acknowledge", "purge --all"])
+async def test_a_sender_that_lacks_the_content_leaves_the_retry_to_the_receiver(sites, pass_days, action):
+    shop, hub = sites
+    await fail_late(shop, hub, pass_days)
+    await shop.redis.delete(*await shop.redis.keys(keys.SPARE_PREFIX + "*"))
+    await hub.dead(*action.split())
+    await settle(shop, hub)
+    assert (await endings(hub), await leftovers(hub)) == (["failed"], [])
+    assert [has_warning for _, has_warning in await hub.offers("retry")] == [False]
+    await hub.dead("retry", "--all", exit_code=0)
+    await retry(shop, hub)
+    assert (await jobs(hub), await endings(hub)) == (["job"], [])
+
+
+@pytest.mark.parametrize("action", ["purge --all --dry-run", "acknowledge", "purge --all"])
+async def test_a_sender_that_returns_raises_no_second_alarm(sites, pass_days, action):
+    shop, hub = sites
+    await fail_late(shop, hub, pass_days)
+    await hub.dead(*action.split())
+    before = await hub.letters()
+    await settle(shop, hub)
+    assert (await hub.letters(), await leftovers(hub)) == (before, [])
+
+
+async def test_a_sender_that_never_returns_leaves_the_retry_to_the_receiver(sites, pass_days):
+    shop, hub = sites
+    await fail_late(shop, hub, pass_days)
+    pass_days(31)
+    await hub.durable._sender._sweep()
+    await hub.dead("retry", "--all", exit_code=0)
+    assert (await jobs(hub), await endings(hub), await leftovers(hub)) == (["job"], [], [])
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+@pytest.mark.parametrize("has_returned", [False, True])
+async def test_retrying_each_letter_at_both_sites_runs_a_late_failure_once(sites, pass_days, key, has_returned):
+    shop, hub = sites
+    await fail_late(shop, hub, pass_days, key)
+    if has_returned:
+        await settle(shop, hub)
+    assert await hub.dead("retry", *await hub.letters(), exit_code=1) == []
+    assert "--take-over" in hub._inspect(lambda store: store.retry(*store.letters()))
+    await settle(shop, hub)
+    await retry(shop, hub)
+    assert await jobs(hub) == ["job"]
+
+
+async def test_a_repeat_of_the_key_does_not_show_that_the_sender_has_no_letter(sites, pass_days):
+    shop, hub = sites
+    await fail_late(shop, hub, pass_days)
+    await settle(shop, hub)
+    await shop.send("job", "k")
+    await settle(shop, hub)
+    await hub.dead("retry", "--all")
+    await retry(shop, hub)
+    assert await jobs(hub) == ["job"]
+
+
+async def test_a_former_version_finds_the_copy_and_no_list_to_retry_its_letter_into(sites, pass_days):
+    shop, hub = sites
+    await fail_late(shop, hub, pass_days)
+    (letter,) = (await hub.letters()).values()
+    assert await hub.redis.get(f"{keys.FAILED_PREFIX}{SHOP} {letter[b'uid'].decode()}") == letter[b"raw"]
+    assert (letter[b"kind"], letter.get(b"list")) == (b"unfinished", None)
 
 
 async def test_a_deadline_whose_report_a_former_version_has_sent_leaves_no_letter(sites, pass_days):
@@ -244,10 +321,8 @@ async def test_a_report_that_a_former_version_has_queued_keeps_its_copy_too(site
 @pytest.mark.parametrize("key", [None, "k"])
 async def test_after_the_receivers_retry_the_sender_is_not_told_that_the_work_failed(sites, pass_days, key):
     shop, hub = sites
-    await fail_at_hub(shop, hub, key)
-    pass_days(1)
-    await hub.local.reports.sweep(time.time())
-    await hub.dead("retry", *await hub.letters())
+    await fail_late(shop, hub, pass_days, key)
+    await hub.dead("retry", "--take-over", *await hub.letters())
     assert (await hub.start_job())["ref"]
     await hub.durable._sender._sweep()
     await settle(shop, hub)

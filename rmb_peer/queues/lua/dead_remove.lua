@@ -5,17 +5,21 @@
 local list, length_max, STEP_BYTES = ARGV[1], tonumber(ARGV[2]), 4 * 1024 * 1024
 local length = list ~= "" and redis.call("LLEN", list) -- a key of a wrong type fails here, before anything is removed
 
--- Cancels the waiting report on a failed message that the receiver runs again. That report would make the sender's
--- status offer another retry, without a warning and despite the key. `durable/keys.py` describes the Redis keys.
+-- Cancels the waiting report of a late letter that the receiver runs again, and deletes the copy that it showed
+-- (`durable/failed_copies.py`). That report would make the sender's status offer another retry, without a warning and
+-- despite the key. `durable/keys.py` describes the Redis keys.
 local function withdraw_report(row)
   local fields, WITHDRAWN_SCORE = {}, -1
   for at = 1, #row[2], 2 do fields[row[2][at]] = row[2][at + 1] end
-  if fields.kind ~= "unfinished" or fields.ending ~= "second-copy" then return end
+  if not fields.late then return end
   local uid, twin = string.match(fields.raw or "", '^{"ver":1,"ref":"([^"]*)","src":"(%d+)"')
   if not uid then return end
-  local queued = uid .. " " .. twin .. "/reports"
+  local queue, copy = twin .. "/reports", "rmb:tries:failed:" .. twin .. " " .. uid
+  local queued = uid .. " " .. queue
   for _, id in ipairs(redis.call("ZRANGE", "rmb:durable:index", "[" .. queued .. " ", "(" .. queued .. "!", "BYLEX")) do
     redis.call("ZADD", "rmb:durable:deadlines", "XX", WITHDRAWN_SCORE, id)
+    redis.call("HINCRBY", "rmb:durable:state:" .. queue, "failed", 0 - redis.call("STRLEN", copy))
+    redis.call("UNLINK", copy)
   end
 end
 
