@@ -198,6 +198,20 @@ def test_a_dead_worker_wakes_somebody_once(check, metric, label, alert):
     check("1m", inputs, {f"{minute}m": alerts for minute in range(2, 9)})
 
 
+@pytest.mark.parametrize(
+    ("metric", "kind", "mistyped", "real"),
+    [("rmb_problems", "Rmb", {"subject": "pirce"}, {"subject": "price"}), ("relay_site_problems", "RmbSite", {}, {})],
+)
+@pytest.mark.parametrize("code", ["service_stuck", "service_too_slow", "dead_letters_dropped"])
+def test_a_milder_case_wakes_nobody_and_hides_no_failure(check, metric, kind, mistyped, real, code):
+    mild = {"site": "shop", "code": code, "severity": "warning"} | mistyped
+    failure = {"site": "shop", "code": code, "severity": "error"} | real
+    inputs = {series(metric, **mild): "1x70", series(metric, **failure): "_x62 1x8"}
+    look = series(alertname=f"{kind}Warning", level="look", **mild)
+    wake = series(alertname=f"{kind}Problem", level="wake", **failure)
+    check("1m", inputs, {"59m": [], "60m": [look], "65m": [look, wake]})
+
+
 @pytest.mark.parametrize("code", ["nats_disconnected", "relay_disconnected"])
 def test_a_bridge_without_its_server_wakes_somebody_once(check, code):
     cause = {"instance": "office", "code": code, "severity": "critical"}

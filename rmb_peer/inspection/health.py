@@ -5,14 +5,13 @@ of a component needs no rule: the component yields it; see `StatusCollector.prob
 """
 
 import shlex
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Any
 
 from rmb_peer.inspection.dead_offers import dropped_mark, failure_problem
 from rmb_peer.inspection.store_reader import Queue
 from rmb_peer.inspection.waiting_work import stuck_queues
 from rmb_peer.queues.dead.dead_totals import CAUSES, LIMITS
-from rmb_peer.queues.keys import command_list
 from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.problems import Problem, Severity
 from rmb_peer.runtime.status_causes import (
@@ -47,6 +46,10 @@ _AWAIT_RELAY = (
     "this ends by itself when the relay is reachable again. If it lasts, ask the relay's operator, or "
     "check the relay and its network with `rmb-peer doctor`, on the active gateway's host"
 )
+
+_CORRECT_NAME = "the requests expire by themselves. Ask the caller to correct the name, or start the service"
+
+_START_ENTRY = "this ends when the command's entry of `rmb-peer tunnels` runs again"
 
 BRIDGE_NOT_RUNNING = Problem(
     "bridge_not_running",
@@ -132,24 +135,31 @@ def gateway_problems(
         advice = advice_if_full(text) or "run `rmb-peer doctor`, and see the requirements in docs/operations/redis.md"
         yield Problem("store_unsuitable" if store_problem else "store_failing", Severity.ERROR, text, advice)
     has_relay = any(relay.get("connected") for relay in _objects(live.get("relays")))
-    explained = {command_list(command) for command in live.get("entries_down") or ()}  # by `tunnels_not_working`
-    queues = [queue for queue in queues if queue.name not in explained]
     found = [*_published_problems(live), *stuck_queues(queues, live.get("serving") or (), has_relay=has_relay)]
-    yield from _with_mistyped(found, live.get("mistyped") or {})
+    yield from _explained(found, live.get("entries_down") or (), live.get("mistyped") or {})
 
 
-def _with_mistyped(problems: Iterable[Problem], mistyped: Mapping[str, str]) -> Iterator[Problem]:
-    """Yield the problems, with one `command_unknown` in place of those that take a mistyped command for a service."""
-    causes = {}
+def _explained(
+    problems: Iterable[Problem], entries_down: Container[str], mistyped: Mapping[str, str]
+) -> Iterator[Problem]:
+    """Yield the problems. Where another explains why a command has no worker, they are warnings with its advice.
+
+    They keep their codes, on which scripts act. Only the severity can keep them from waking somebody, because a relay
+    learns nothing else, and a site can have a dead worker at the same time.
+    """
+    unknown = set()
     for problem in problems:
-        if problem.code in ("service_stuck", "service_too_slow") and problem.subject in mistyped:
-            causes[problem.subject] = problem.cause
+        is_failure = problem.code in ("service_stuck", "service_too_slow")
+        if problem.subject in entries_down and (is_failure or problem.code == "service_waiting"):
+            yield problem._replace(severity=Severity.WARNING, remedy=_START_ENTRY)
+        elif problem.subject in mistyped and is_failure:
+            unknown.add(problem.subject)
+            yield problem._replace(severity=Severity.WARNING, remedy=_CORRECT_NAME)
         else:
             yield problem
-    for name, cause in causes.items():
-        text = f"{cause}. That command has never had a worker here, but {mistyped[name]!r} has one"
-        advice = "the requests expire by themselves. Ask the caller to correct the name, or start the service"
-        yield Problem("command_unknown", Severity.ERROR, text, advice, name)
+    for name in sorted(unknown):
+        text = f"The command {name!r} has never had a worker here, but {mistyped[name]!r} has one"
+        yield Problem("command_unknown", Severity.ERROR, text, _CORRECT_NAME, name)
 
 
 def _published_problems(live: Mapping[str, Any]) -> Iterator[Problem]:
@@ -325,14 +335,15 @@ def _connection_problems(connections: Mapping[str, Any]) -> Iterator[Problem]:
 def _dead_letter_problems(summary: Mapping[str, Any]) -> Iterator[Problem]:
     if dropped := summary.get("unacknowledged"):
         causes = "; ".join(f"{count} {CAUSES[cause]}" for cause, count in dropped.items())
+        text = f"Dead letters were dropped: {causes}"
         then = f"then run `rmb-peer dead acknowledge --only dropped --seen {dropped_mark(summary)}`"
         if summary.get("only_rejected_calls"):
-            text = f"Dead letters of rejected calls were dropped: {causes}"
             advice = f"their callers got an error. Correct the cause that `rmb-peer dead list` shows; {then}"
-            yield Problem("caller_letters_dropped", Severity.ERROR, text, advice)
+            yield Problem("dead_letters_dropped", Severity.WARNING, text, advice)
+            yield Problem("caller_letters_dropped", Severity.ERROR, "The dropped letters are of rejected calls", advice)
         else:
             advice = f"retry or purge the others in `rmb-peer dead list`, or raise the limit; {then}"
-            yield Problem("dead_letters_dropped", Severity.ERROR, f"Dead letters were dropped: {causes}", advice)
+            yield Problem("dead_letters_dropped", Severity.ERROR, text, advice)
     for limit in summary.get("near_limits", ()):
         percent = summary["used_percent"][limit]
         acknowledge = f"`rmb-peer dead acknowledge --only {limit}-limit`"

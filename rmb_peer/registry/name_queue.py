@@ -77,6 +77,7 @@ class NameQueue(Generic[Item]):
             async with asyncio.timeout(LOOKUP_S_MAX), self._slots:
                 return await self.names.resolve(name)
         except UnknownName as error:
+            self.names.note_rejected(name)
             return UnknownSite(str(error))
         except RmbError as error:
             return error

@@ -28,6 +28,9 @@ METERED_RECHECK_S = 300.0
 CONFIRM_S = 6.0
 """Seconds for which the first use of an unconfirmed pin waits for the registry. It is less than `LOOKUP_S_MAX`."""
 
+REJECTED_S = 600.0
+"""Seconds for which `was_rejected` remembers a request."""
+
 T = TypeVar("T")
 
 _LOG = get_logger("registry")
@@ -95,6 +98,8 @@ class SiteNames:
         """How often the signing key was replaced. A lookup that was in progress then may have a void result."""
         self._labels = NameLabels(lambda: self.on_change())
         self._last_labelled: Lru[str, int] = Lru(ENTRIES_MAX)
+        self._clock = clock
+        self._rejected_s: Lru[str, float] = Lru(ENTRIES_MAX)
         self._lookups = NameLookups(self._find, self.changes.announced, clock, quiet=quiet)
 
     async def load(self) -> None:
@@ -247,6 +252,15 @@ class SiteNames:
         if twin_id in self._guests:
             return self._label_guest(twin_id)
         return self._local_names.get(twin_id) or self._labels.by_twin.get(twin_id)
+
+    def note_rejected(self, name: str) -> None:
+        """Note that a request has failed because no site has this name."""
+        self._rejected_s.put(name, self._clock())
+
+    def was_rejected(self, name: str) -> bool:
+        """Return whether `note_rejected` got this name within the last `REJECTED_S`."""
+        at_s = self._rejected_s.get(name)
+        return at_s is not None and self._clock() - at_s < REJECTED_S
 
     def was_unanswered(self, twin_id: int) -> bool:
         """Return whether the registry was unavailable at the last lookup of a twin's name."""

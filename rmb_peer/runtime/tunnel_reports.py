@@ -29,13 +29,15 @@ class Outline:
         names: the names of all entries.
         allow: each served command, with who may call it. The file's groups are replaced by their members.
         digest: the same for files with the same tables and access rules; empty if there is no table.
-        sites: the site names to which the forwards and proxies lead.
+        sites: the site names to which the forwards lead.
+        proxied_sites: the site names in the proxies' `to`.
     """
 
     names: tuple[str, ...] = ()
     allow: tuple[tuple[str, tuple[str, ...]], ...] = ()
     digest: str = ""
     sites: tuple[str, ...] = ()
+    proxied_sites: tuple[str, ...] = ()
 
 
 class Report(NamedTuple):

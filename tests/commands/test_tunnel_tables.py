@@ -169,4 +169,5 @@ def test_the_gateway_checks_the_site_of_a_proxy_too(file):
         f"[[proxy]]\nlisten = {port}\n{to}\n" for port, to in enumerate(('to = "shopp/web"', 'to = "7/web"', ""), 1)
     ]
     file.write_text("".join(tables))
-    assert outline_of(read_entries(file)).sites == ("shopp",)
+    outline = outline_of(read_entries(file))
+    assert (outline.sites, outline.proxied_sites) == ((), ("shopp",))

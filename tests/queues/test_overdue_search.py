@@ -333,7 +333,7 @@ async def test_a_command_is_reported_while_its_requests_keep_expiring(site):
 
 
 @pytest.mark.parametrize("state", [None, "", "its port is in use"])
-async def test_a_stopped_tunnel_entry_is_the_only_problem_of_its_command(site, state):
+async def test_a_stopped_tunnel_entry_explains_the_problems_of_its_command(site, state):
     tunnels = new_rules(Reloads(GatewayConfig(tables=Outline(("serve work",)))), lambda: None).tunnels
     if state is not None:
         tunnels.on_report("program", Report("load", "", "", {"serve work": state}).encode())
@@ -343,8 +343,10 @@ async def test_a_stopped_tunnel_entry_is_the_only_problem_of_its_command(site, s
     for life_s in range(5, 90, 20):
         await arrive(site, f"{life_s}", life_s, tags=None)
         await left_at(site, 1000 + life_s)
-    reported = [tunnels.status()["problems"], list(calls.problems()), list(site.waiting.unserved())]
-    assert [*map(bool, reported)] == [state != "", state == "", state == ""]
+    status = site.waiting.status()
+    reported = [tunnels.status()["problems"], list(calls.problems()), status["entries_down"]]
+    assert [*map(bool, reported)] == [state != "", state == "", state != ""]
+    assert status["unserved"] == ["work"]
     assert not tunnels.is_down("other")
 
 

@@ -86,12 +86,13 @@ def outline_of(entries: Sequence[Entry]) -> Outline:
     """Return what the gateway needs of a file's entries."""
     texts = sorted(ascii((one.name, one.allow, one.rules, sorted(one.table.values.items()))) for one in entries)
     sites = {entry.arguments.site for entry in entries if entry.table.kind == FORWARD}
-    sites |= {entry.arguments.to[0] for entry in entries if entry.table.kind == PROXY and entry.arguments.to}
+    proxied = {entry.arguments.to[0] for entry in entries if entry.table.kind == PROXY and entry.arguments.to}
     return Outline(
         tuple(entry.name for entry in entries),
         tuple((entry.table.command, entry.allow) for entry in entries if entry.table.kind == SERVE),
         hashlib.sha256("".join(texts).encode()).hexdigest() if entries else "",
         tuple(sorted(site for site in sites if isinstance(site, str))),
+        tuple(sorted(site for site in proxied if isinstance(site, str))),
     )
 
 

@@ -98,7 +98,7 @@ class LiveRules:
         self.topics: Topics | None = None
         self._topic_problems = TopicProblems()
         self.refresher = NameRefresher(
-            lambda: reloads.config.site_names().union(reloads.config.tables.sites),
+            lambda: reloads.config.site_names().union(reloads.config.tables.sites, reloads.config.tables.proxied_sites),
             lambda: self._apply_names(reloads.config),
             self.groups.full_names,
         )

@@ -59,7 +59,10 @@ class NameRefresher:
         return set(names) - self._configured.ids.keys() - self._configured.failures.keys()
 
     def problems(self, config: GatewayConfig, names: SiteNames) -> Iterator[Problem]:
-        """Yield a warning for each name that matches no site. Tables, conflicts and outages have their own problems."""
+        """Yield a warning for each name that matches no site, and an error if requests for a proxy's site fail.
+
+        The names in other tables, conflicts and outages have their own problems.
+        """
         if not self.failures():
             return
         denied = config.access.denied_names
@@ -73,6 +76,9 @@ class NameRefresher:
             elif name not in denied and name not in reported:
                 cause = f"The name {name} in the settings matches no site: {reason}"
                 yield Problem("name_unknown", Severity.WARNING, cause, remedy)
+            if name in config.tables.proxied_sites and name not in reported and names.was_rejected(name):
+                cause = f"Requests fail for the site {name}, which a proxy's table names: {reason}"
+                yield Problem("tunnels_not_working", Severity.ERROR, cause, remedy)
 
     def wake(self) -> None:
         """Resolve the names again at once, because the settings or the guests have changed."""

@@ -116,11 +116,12 @@ class WaitingRequests:
 
     def status(self) -> dict[str, object]:
         """Return its fields of the gateway's published state."""
+        unserved = list(self.unserved())
         return {
-            "unserved": list(self.unserved()),
+            "unserved": unserved,
             "serving": self.serving,
             "mistyped": self.mistyped,
-            "entries_down": [command for command in self._stored_s if self.calls.is_entry_down(command)],
+            "entries_down": sorted(filter(self.calls.is_entry_down, {*self._stored_s, *unserved})),
         }
 
     async def run(self) -> None:
@@ -311,7 +312,5 @@ class WaitingRequests:
         self.unanswered.removed(mark_of(source, uid))
         self.calls.ended(mark_of(source, uid), NOT_TAKEN)
         self._journal.note(uid, cause, source=source, list=name)
-        if self.calls.is_entry_down(command):
-            return
         first_s, last_s = self._unserved_s.get(command) or (0, 0)
         self._unserved_s.put(command, (first_s if now_s - last_s < UNSERVED_S else now_s, now_s))

@@ -13,6 +13,9 @@ from rmb_peer.monitoring.failure_run import REPORTED_S, SPAN_S_MIN
 from rmb_peer.queues import keys
 from rmb_peer.queues.leasing.worker_reports import FAILING_HTTP, KILLED_CHILDREN, LATE_HANDLERS
 from rmb_peer.queues.lists.held_senders import GAP_S
+from rmb_peer.registry.site_names import REJECTED_S
+from rmb_peer.runtime.problem_levels import wakes
+from rmb_peer.runtime.tunnel_reports import Outline
 from tests.gateway.stories.steps import (
     WEEK_S,
     call,
@@ -28,7 +31,7 @@ from tests.gateway.stories.steps import (
 )
 from tests.support.ports import server_port
 from tests.support.processes import background, run_here, start_peer
-from tests.support.stepped.stories import clock, story
+from tests.support.stepped.stories import clock, eventually, story
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -83,6 +86,11 @@ async def test_workers_are_absent_or_lose_a_request(network):
     await healthy(hq)
 
 
+def waking(site):
+    """Return the subject and code of each problem, and whether it wakes somebody."""
+    return {(one.subject, one.code, wakes(one.code, one.severity)) for one in site.listed()}
+
+
 @story
 async def test_only_a_mistyped_call_wakes_nobody(network):
     hq, shop = await sites(network, "hq", "shop")
@@ -91,13 +99,43 @@ async def test_only_a_mistyped_call_wakes_nobody(network):
     for command in ("pirce", "price", "prices", "audit"):
         await hq.send("shop", command, exp=900)
     await hq.send("shop", "prize", keep=900, one_way=True)
-    assert "but 'price' has one" in (await comes(shop, "command_unknown")).cause
-    stuck = dict.fromkeys(("price", "prices", "audit", "prize"), "service_stuck")
-    assert {one.subject: one.code for one in shop.listed()} == {"pirce": "command_unknown", **stuck}
+    unknown = await comes(shop, "command_unknown")
+    assert "but 'price' has one" in unknown.cause
+    assert (await comes(shop, "service_stuck", "warning")).remedy == unknown.remedy
+    stuck = {(command, "service_stuck", True) for command in ("price", "prices", "audit", "prize")}
+    assert waking(shop) == {("pirce", "command_unknown", False), ("pirce", "service_stuck", False), *stuck}
     await hq.send("shop", "pirce", exp=900)
     await serve(shop, "pirce")
     await asyncio.sleep(60)
-    assert {one.subject: one.code for one in shop.listed()} == {"pirce": "service_stuck", **stuck}
+    assert waking(shop) == {("pirce", "service_stuck", True), *stuck}
+
+
+@story
+async def test_the_calls_of_a_stopped_tunnel_entry_are_listed_and_wake_nobody_a_second_time(network):
+    hq, shop = await sites(network, "hq", "shop")
+    reload(shop, tables=Outline(("serve web", "serve pg")))
+    await hq.send("shop", "web", exp=900)
+    for life_s in range(10, 200, 10):
+        await hq.send("shop", "pg", exp=life_s)
+    for code in ("service_stuck", "service_too_slow"):
+        assert "tunnels" in (await comes(shop, code, "warning")).remedy
+    assert {code for _, code, is_waking in waking(shop) if is_waking} == {"tunnels_not_working"}
+
+
+@story
+async def test_a_proxy_to_an_unknown_site_fails_the_checks_only_while_requests_fail(network):
+    (hq,) = await sites(network, "hq")
+    reload(hq, tables=Outline(proxied_sites=("later",)))
+    await comes(hq, "name_unknown")
+    assert hq.codes() == {"name_unknown"}
+    for end in (lambda: asyncio.sleep(REJECTED_S), lambda: network.site("later")):
+        await hq.send("later", "web")
+        assert (await pop(hq, "replies"))["err"]
+        assert "later" in (await comes(hq, "tunnels_not_working")).cause
+        assert "name_unknown" in hq.codes()
+        await end()
+        await eventually(lambda: "tunnels_not_working" in hq.codes(), equals=False, timeout_s=60)
+    await healthy(hq)
 
 
 @story
@@ -259,7 +297,10 @@ async def test_the_dropped_letters_of_rejected_calls_wake_nobody_and_hide_no_los
             assert (await pop(shop, "replies"))["err"]
         return await comes(hq, "caller_letters_dropped")
 
-    await paste(hq, await reject_calls(), "rmb-peer dead acknowledge")
+    rejected = await reject_calls()
+    assert (await comes(hq, "dead_letters_dropped", "warning")).remedy == rejected.remedy
+    assert not any(is_waking for _, _, is_waking in waking(hq))
+    await paste(hq, rejected, "rmb-peer dead acknowledge")
     await healthy(hq)
     await reject_calls()
     await hq.redis.lpush(keys.LOCAL_REQUESTS, *["x" * 3000] * 9)
