@@ -219,3 +219,40 @@ def test_a_bridge_without_its_server_wakes_somebody_once(check, code):
     inputs = {series("rmb_problems", **cause): "1x5 0x5", series("rmb_problems", **effect): "0 1x10"}
     first, second = (series(alertname="RmbProblem", level="wake", **labels) for labels in (cause, effect))
     check("1m", inputs, {"3m": [first], "5m": [first], "9m": [second]})
+
+
+def test_a_dead_bridge_wakes_somebody_only_while_its_shop_is_open(check):
+    shop = {"job": "rmb", "site": "shop", "may_be_off": "true"}
+    inputs = {
+        series("up", instance="gateway", **shop): "1x5 0x5",
+        series("up", instance="bridge", **shop): "0x11",
+        series("up", job="rmb", instance="always on", site="shop"): "1x11",
+        series("up", job="rmb", instance="off, without a site", may_be_off="true"): "0x11",
+        series("up", job="rmb", instance="on, without a site", may_be_off="true"): "1x11",
+    }
+    dead = series(
+        alertname="RmbDown", level="wake", severity="critical", instance="bridge", site="shop", may_be_off="true"
+    )
+    check("1m", inputs, {"1m": [], "2m": [dead], "5m": [dead], "6m": [], "11m": []})
+
+
+@pytest.mark.parametrize(("code", "severity"), [("relay_disconnected", "critical"), ("outbox_stuck", "error")])
+def test_sites_do_not_repeat_that_all_relays_of_their_network_are_down(check, code, severity):
+    acme, globex = ({"network": name, "code": code, "severity": severity} for name in ("acme", "globex"))
+    inputs = {
+        series("up", job="rmb-relays", network="acme", instance="a"): "0x5 1x5",
+        series("up", job="rmb-relays", network="globex", instance="b", replica_group="two"): "0x11",
+        series("up", job="rmb-relays", network="globex", instance="c", replica_group="two"): "1x11",
+        series("rmb_problems", **acme): "1x11",
+        series("rmb_problems", **globex): "1x11",
+    }
+    relay = series(alertname="RmbDown", level="wake", severity="critical", network="acme", instance="a")
+    at_acme, at_globex = (series(alertname="RmbProblem", level="wake", **labels) for labels in (acme, globex))
+    check("1m", inputs, {"2m": [relay, at_globex], "5m": [relay, at_globex], "8m": [at_acme, at_globex]})
+
+
+def test_a_relay_that_misses_some_scrapes_hides_nothing(check):
+    labels = {"code": "relay_disconnected", "severity": "critical"}
+    inputs = {series("up", job="rmb-relays"): "1 1 1 1 0 0 " * 5, series("rmb_problems", **labels): "1x30"}
+    wake = [series(alertname="RmbProblem", level="wake", **labels)]
+    check("15s", inputs, {f"{seconds}s": wake for seconds in range(120, 420, 15)})

@@ -40,6 +40,7 @@ groups:
           and on (job, replica_group) rmb:working_replicas)
       # A dead worker causes up to three problems of one command. Only a firing alert hides the others, so a problem
       # that comes and goes hides nothing. A bridge's lost NATS server or relay hides its failing entries once it is due.
+      # While no relay of a network responds, RmbDown hides that its sites have lost them, once it is due.
       - alert: RmbProblem
         expr: >-
           rmb:waking_problems
@@ -50,6 +51,9 @@ groups:
           unless ((rmb_problems{code="subscription_failing"} or rmb_problems{code="publication_failing"})
           and on (job, instance) (time() - (ALERTS_FOR_STATE{code="nats_disconnected", instance!=""}
           or ALERTS_FOR_STATE{code="relay_disconnected", instance!=""}) >= 120))
+          unless ((rmb_problems{code="relay_disconnected"} or rmb_problems{code="outbox_stuck"})
+          and on (network) (time() - ALERTS_FOR_STATE{alertname="RmbDown", job="rmb-relays"} >= 120)
+          unless on (network) up{job="rmb-relays"} == 1)
         for: 2m
         labels: {level: wake}
         annotations:
@@ -71,9 +75,12 @@ groups:
         annotations:
           summary: "{{ or $labels.instance $labels.site }} has had the warning {{ $labels.code }}{{ with $labels.subject }} ({{ . }}){{ end }} for three days"
           description: The program's status command shows the cause and the remedy.
-      # Give the target of a site that closes the label may_be_off="true".
+      # Give the target of a site that closes the label may_be_off="true". The site is open while another such target responds.
       - alert: RmbDown
-        expr: rmb:down{may_be_off!="true"} unless on (job, replica_group) rmb:working_replicas
+        expr: >-
+          (rmb:down{may_be_off!="true"}
+          or (rmb:down{site!=""} and on (network, site) up{job=~"rmb.*", may_be_off="true"} == 1))
+          unless on (job, replica_group) rmb:working_replicas
         for: 2m
         labels: {level: wake, severity: critical}
         annotations:
