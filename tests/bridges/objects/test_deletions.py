@@ -195,6 +195,60 @@ def test_one_of_several_old_objects_is_no_successor(database):
     assert copy.receive("a", "-") == ("", 1)
 
 
+def with_old_objects(database, contents):
+    """Store the objects in the order of `contents`, which has a character for each key."""
+    copy = Copy(database, "10%", "")
+    copy.receive(contents, contents.values())
+    copy.store()
+    copy.deletions.review(time.time() + NEW_FOR_S + 1)
+    return copy
+
+
+def folder(prefix):
+    """Return one object with its own content, and two equal ones."""
+    return {f"{prefix}1/data": "d", f"{prefix}1/mark": "=", f"{prefix}2/mark": "="}
+
+
+@pytest.mark.parametrize(("old", "new"), [("inbox/", "done/"), ("", "done/2026/"), ("a/inbox/", "")])
+def test_equal_objects_move_with_their_folder_at_any_age(database, old, new):
+    copy = with_old_objects(database, folder(old) | folder(new))
+    assert copy.receive(folder(old), "---") == ("".join(folder(old)), 0)
+
+
+@pytest.mark.parametrize("late", list(folder("done/")))
+def test_a_move_can_have_old_and_new_successors(database, late):
+    contents = folder("inbox/") | folder("done/")
+    content = contents.pop(late)
+    copy = with_old_objects(database, contents)
+    copy.receive([late], content)
+    copy.store()
+    assert copy.receive(folder("inbox/"), "---") == ("".join(folder("inbox/")), 0)
+
+
+@pytest.mark.parametrize(
+    ("contents", "deleted"),
+    [
+        pytest.param({f"{n}/consent": "=" for n in range(6)}, ["0/consent", "1/consent"], id="equal names"),
+        pytest.param(folder("a/") | folder("b/"), ["a/1/mark", "a/2/mark"], id="only equal objects"),
+        pytest.param(folder("a/") | folder("b/") | {"b/2/mark": "x"}, folder("a/"), id="a copy differs"),
+        pytest.param(folder("a/") | folder("b/"), folder("b/"), id="the copies are deleted"),
+        pytest.param(folder("a/") | folder("b/") | folder("c/"), folder("a/"), id="one of three snapshots"),
+        pytest.param(folder("a/") | folder("b/"), [*folder("a/"), "b/2/mark"], id="a copy is deleted too"),
+        pytest.param(
+            folder("a/") | {"b/1/data": "d", "c/1/mark": "=", "c/2/mark": "="}, folder("a/"), id="another folder"
+        ),
+        pytest.param(
+            {"a/x": "x", "a/mark": "=", "b/y": "y", "b/mark": "=", "c/x": "x", "c/y": "y", "c/mark": "="},
+            ["a/x", "a/mark", "b/y", "b/mark"],
+            id="one copy for two",
+        ),
+    ],
+)
+def test_old_equal_objects_do_not_pass_for_a_move(database, contents, deleted):
+    copy = with_old_objects(database, contents)
+    assert copy.receive(deleted, "-" * len(deleted)) == ("", len(deleted))
+
+
 @pytest.mark.parametrize(
     "batches",
     [
