@@ -29,7 +29,7 @@ from rmb_peer.bridges.messages.streams import Streams
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.problems import state_problems
 from rmb_peer.bridges.state.former_stores import TakingOver, is_own, leave, left_in
-from rmb_peer.bridges.state.local_copy import LocalCopy
+from rmb_peer.bridges.state.local_copy import LocalCopy, move_to_file
 from rmb_peer.bridges.state.positions import OWNER, SAVED_BY, STATUS_EVERY_S, Positions, open_positions
 from rmb_peer.bridges.state.positions import STATUS as STATUS
 from rmb_peer.bridges.state.store_note import StoreNote
@@ -196,11 +196,12 @@ class BridgeProcess:
         async with AsyncExitStack() as stack:
             if self.settings.redis is not None:
                 stack.push_async_callback(end_tasks, [asyncio.create_task(_check_replicas(self.settings.redis))])
+            await self._move_local_copies()
             if self._standby is None:
                 positions = await stack.enter_async_context(open_positions(self.settings.redis, self.settings.data))
                 self._unnoted_store = positions
                 if self.settings.redis is not None:
-                    positions = await stack.enter_async_context(self._with_local_copy(positions))
+                    positions = await stack.enter_async_context(self._with_local_copy(positions, self.settings.redis))
             if self.settings.http is not None:
                 await stack.enter_async_context(self._http(self.settings.http))
             if self._standby is None:
@@ -208,14 +209,23 @@ class BridgeProcess:
             else:
                 await self._standby.run(self._stop, self._serve_term, self.status)
 
+    async def _move_local_copies(self) -> None:
+        """Give a standby, or a bridge without Redis, the positions that it had in a former Redis."""
+        settings = self.settings
+        if settings.standby or settings.redis is None:
+            await move_to_file(settings.data, settings.redis, self.author)
+        if settings.standby and settings.configured_data:
+            await move_to_file(settings.configured_data, settings.redis, self.author)
+
     @asynccontextmanager
-    async def _with_local_copy(self, in_redis: Positions) -> AsyncIterator[Positions]:
+    async def _with_local_copy(self, in_redis: Positions, redis_url: str) -> AsyncIterator[Positions]:
         """Yield the store in Redis, completed from `data`, and keep a copy of it there."""
-        positions = in_redis
+        copy = LocalCopy(in_redis, redis_url, self.settings.data, self.author)
+        positions: Positions = copy
+        # The bridge has run without Redis before. Without those positions, it would copy everything again.
         if (former := left_in(self.settings.data)) and await is_own(former, self.author):
             await leave(former, self.author)
-            positions = TakingOver(in_redis, former)
-        copy = LocalCopy(in_redis, self.settings.data, self.author)
+            positions = TakingOver(copy, former)
         ending = asyncio.Event()
         copying = asyncio.create_task(copy.run(ending))
         try:
