@@ -22,7 +22,7 @@ LACKS_PROMTOOL = not shutil.which("promtool") and not os.environ.get("REQUIRE_TO
 NETWORKS = {"gateways": (Gateways, GATEWAY_ROWS), "bridges": (Bridges, BRIDGE_ROWS)}
 FIRST_FAILURE = list(COLUMNS).index("dead worker")
 HALVES = {"ordinary events": list(COLUMNS)[:FIRST_FAILURE], "failures": list(COLUMNS)[FIRST_FAILURE:]}
-"""A story of all columns computes for so long that it reaches the limit of a story on a busy machine."""
+"""Two shorter stories, because one of all columns comes near the limit of a story."""
 
 
 def test_every_cell_is_filled():

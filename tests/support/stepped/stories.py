@@ -2,10 +2,12 @@
 
 import asyncio
 import inspect
+import os
 import shutil
 import signal
 import subprocess
 import sys
+import time
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -16,7 +18,12 @@ from tests.support.processes import ROOT
 from tests.support.stepped.clock import Clock
 from tests.support.waiting import FACTOR, until
 
-REAL_S_MAX = 260 * max(FACTOR, 1)
+PROCESSOR_S_MAX = 260 * max(FACTOR, 1)
+"""A story computes instead of waiting, so this ends an endless one, however busy the machine is."""
+
+REAL_S_MAX = 4 * PROCESSOR_S_MAX
+"""Ends a story that is blocked, and so uses no processor."""
+
 _UNWINDING_S = 10
 
 eventually = partial(until, timeout_s=300, pause_s=2)
@@ -39,15 +46,32 @@ def story(function):
     network, *others = inspect.signature(function).parameters.values()
     test.__signature__ = inspect.Signature([network.replace(name="tmp_path_factory"), *others])
     test.__dict__.update(function.__dict__, story=function)
-    return pytest.mark.slow(test)
+    return pytest.mark.slow(pytest.mark.timeout(REAL_S_MAX + 2 * _UNWINDING_S)(test))
+
+
+def _processor_s(pid: int) -> float:
+    user, system = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
+
+def _exit_code(process: subprocess.Popen) -> int:
+    """Wait for a story. Raises `TimeoutError` at one of its limits."""
+    deadline_s = time.monotonic() + REAL_S_MAX
+    while True:
+        with suppress(subprocess.TimeoutExpired):
+            return process.wait(min(1, REAL_S_MAX))
+        if _processor_s(process.pid) > PROCESSOR_S_MAX:
+            raise TimeoutError(f"{PROCESSOR_S_MAX:g} s of processor time")
+        if time.monotonic() > deadline_s:
+            raise TimeoutError(f"{REAL_S_MAX:g} s")
 
 
 def _run(*arguments) -> None:
     with subprocess.Popen([sys.executable, "-m", __package__, *arguments], cwd=ROOT) as process:
         try:
-            failure = process.wait(REAL_S_MAX) and "the story failed: see its output"
-        except subprocess.TimeoutExpired:
-            failure = f"the story did not end within {REAL_S_MAX:g} s"
+            failure = _exit_code(process) and "the story failed: see its output"
+        except TimeoutError as limit:
+            failure = f"the story did not end within {limit}"
             process.send_signal(signal.SIGINT)  # it prints where it waits
             with suppress(subprocess.TimeoutExpired):
                 process.wait(_UNWINDING_S)

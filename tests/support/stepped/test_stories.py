@@ -44,7 +44,8 @@ def test_a_failure_reaches_pytest_whose_clock_stays_real(tmp_path_factory, capfd
     assert inspect.isbuiltin(time.monotonic)
 
 
-def test_an_endless_story_fails(tmp_path_factory, monkeypatch):
-    monkeypatch.setattr(stories, "REAL_S_MAX", 0.5)
-    with pytest.raises(pytest.fail.Exception, match="did not end"):
+@pytest.mark.parametrize("limit", ["REAL_S_MAX", "PROCESSOR_S_MAX"])
+def test_an_endless_story_fails(tmp_path_factory, monkeypatch, limit):
+    monkeypatch.setattr(stories, limit, 0.5)
+    with pytest.raises(pytest.fail.Exception, match=r"did not end within 0\.5 s"):
         endless(tmp_path_factory)
