@@ -236,19 +236,22 @@ def test_a_dead_bridge_wakes_somebody_only_while_its_shop_is_open(check):
     check("1m", inputs, {"1m": [], "2m": [dead], "5m": [dead], "6m": [], "11m": []})
 
 
-@pytest.mark.parametrize(("code", "severity"), [("relay_disconnected", "critical"), ("outbox_stuck", "error")])
-def test_sites_do_not_repeat_that_all_relays_of_their_network_are_down(check, code, severity):
-    acme, globex = ({"network": name, "code": code, "severity": severity} for name in ("acme", "globex"))
+def test_sites_do_not_repeat_that_all_relays_of_their_network_are_down(check):
+    lost = {"code": "relay_disconnected", "severity": "critical"}
+    acme, globex = ({"network": name, "instance": f"site of {name}"} for name in ("acme", "globex"))
     inputs = {
-        series("up", job="rmb-relays", network="acme", instance="a"): "0x5 1x5",
-        series("up", job="rmb-relays", network="globex", instance="b", replica_group="two"): "0x11",
-        series("up", job="rmb-relays", network="globex", instance="c", replica_group="two"): "1x11",
-        series("rmb_problems", **acme): "1x11",
-        series("rmb_problems", **globex): "1x11",
+        series("up", job="rmb-relays", network="acme", instance="a"): "1 0x19 1x20",
+        series("up", job="rmb-relays", network="globex", instance="b", replica_group="two"): "0x41",
+        series("up", job="rmb-relays", network="globex", instance="c", replica_group="two"): "1x41",
+        series("rmb_problems", **acme, **lost): "1x41",
+        series("rmb_problems", **globex, **lost): "1x41",
     }
+    for code in ("outbox_stuck", "subscription_failing", "publication_failing"):
+        inputs[series("rmb_problems", **acme, code=code, severity="error")] = "0x2 1x17 0x21"
     relay = series(alertname="RmbDown", level="wake", severity="critical", network="acme", instance="a")
-    at_acme, at_globex = (series(alertname="RmbProblem", level="wake", **labels) for labels in (acme, globex))
-    check("1m", inputs, {"2m": [relay, at_globex], "5m": [relay, at_globex], "8m": [at_acme, at_globex]})
+    at_acme, at_globex = (series(alertname="RmbProblem", level="wake", **site, **lost) for site in (acme, globex))
+    outage = {f"{seconds}s": [relay, at_globex] for seconds in range(135, 301, 15)}
+    check("15s", inputs, {"120s": [at_globex], **outage, "8m": [at_acme, at_globex]})
 
 
 def test_a_relay_that_misses_some_scrapes_hides_nothing(check):

@@ -38,9 +38,14 @@ groups:
           rmb_problems > 0 and on (code, severity) rmb:waking_codes
           unless ((rmb_problems{code="not_ready"} or rmb_problems{code="network_unknown"})
           and on (job, replica_group) rmb:working_replicas)
+      # This holds shortly before RmbDown fires, because a site can notice the outage before Prometheus does.
+      - record: rmb:lost_networks
+        expr: >-
+          count by (network) (time() - ALERTS_FOR_STATE{alertname="RmbDown", job="rmb-relays"} >= 90)
+          unless on (network) up{job="rmb-relays"} == 1
       # A dead worker causes up to three problems of one command. Only a firing alert hides the others, so a problem
       # that comes and goes hides nothing. A bridge's lost NATS server or relay hides its failing entries once it is due.
-      # While no relay of a network responds, RmbDown hides that its sites have lost them, once it is due.
+      # While no relay of a network responds, RmbDown hides what that causes at its sites.
       - alert: RmbProblem
         expr: >-
           rmb:waking_problems
@@ -51,9 +56,9 @@ groups:
           unless ((rmb_problems{code="subscription_failing"} or rmb_problems{code="publication_failing"})
           and on (job, instance) (time() - (ALERTS_FOR_STATE{code="nats_disconnected", instance!=""}
           or ALERTS_FOR_STATE{code="relay_disconnected", instance!=""}) >= 120))
-          unless ((rmb_problems{code="relay_disconnected"} or rmb_problems{code="outbox_stuck"})
-          and on (network) (time() - ALERTS_FOR_STATE{alertname="RmbDown", job="rmb-relays"} >= 120)
-          unless on (network) up{job="rmb-relays"} == 1)
+          unless ((rmb_problems{code="relay_disconnected"} or rmb_problems{code="outbox_stuck"}
+          or rmb_problems{code="subscription_failing"} or rmb_problems{code="publication_failing"})
+          and on (job, instance) (rmb_problems{code="relay_disconnected"} and on (network) rmb:lost_networks))
         for: 2m
         labels: {level: wake}
         annotations:
