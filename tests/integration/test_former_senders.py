@@ -117,7 +117,7 @@ async def test_a_failed_order_has_a_letter_whose_retry_books_it_once(tmp_path):
             unbooked = {name: job for name, job in (await jobs(shop)).items() if job not in booked}
             with_former = [office.twin for office, used in zip(offices, SENDERS, strict=True) if "0.8.0" in used]
             assert sorted(unbooked.values()) == [[twin, "long outage"] for twin in sorted(with_former)]
-            await retry(shop, *unbooked)
+            await retry(shop, *unbooked, "--take-over")
             await until(lambda: sorted(booked), equals=sorted([one.twin, name] for one in offices for name in KEEP_S))
         finally:
             may_fail.set()
