@@ -2,7 +2,6 @@
 
 import asyncio
 import inspect
-import os
 import shutil
 import signal
 import subprocess
@@ -14,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.benchmarks.machine import cpu_s
 from tests.support.processes import ROOT
 from tests.support.stepped.clock import Clock
 from tests.support.waiting import FACTOR, until
@@ -49,18 +49,13 @@ def story(function):
     return pytest.mark.slow(pytest.mark.timeout(REAL_S_MAX + 2 * _UNWINDING_S)(test))
 
 
-def _processor_s(pid: int) -> float:
-    user, system = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
-    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
-
-
 def _exit_code(process: subprocess.Popen) -> int:
     """Wait for a story. Raises `TimeoutError` at one of its limits."""
     deadline_s = time.monotonic() + REAL_S_MAX
     while True:
         with suppress(subprocess.TimeoutExpired):
             return process.wait(min(1, REAL_S_MAX))
-        if _processor_s(process.pid) > PROCESSOR_S_MAX:
+        if cpu_s(process.pid) > PROCESSOR_S_MAX:
             raise TimeoutError(f"{PROCESSOR_S_MAX:g} s of processor time")
         if time.monotonic() > deadline_s:
             raise TimeoutError(f"{REAL_S_MAX:g} s")
