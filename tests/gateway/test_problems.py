@@ -227,6 +227,6 @@ async def test_every_code_is_tested_and_documented():
     arguments = re.findall(r'\bProblem\(\s*("[^,]+),', "".join(path.read_text() for path in paths))
     assert set(re.findall(r'"(\w+)"', " ".join(arguments))) == set(SEVERITIES)
     stories = "".join(path.read_text() for path in ROOT.glob("tests/gateway/stories/test_*.py"))
-    told = re.findall(r'\bcomes\w*\(\w+, "(\w+)"', stories)
+    told = re.findall(r'\b(?:comes\w*|acknowledge)\(\w+, "(\w+)"', stories)
     assert {*told, *ELSEWHERE} ^ set(PATCHED) == set(SEVERITIES)
     assert not missing(test.partition("::")[::2] for test in ELSEWHERE.values())

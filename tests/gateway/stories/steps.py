@@ -1,4 +1,4 @@
-"""The steps of the stories about problems. `test_problems.py` collects the codes that are given to `comes`."""
+"""The steps of the stories about problems. `test_problems.py` collects the codes for `comes` and `acknowledge`."""
 
 import asyncio
 import json
@@ -82,6 +82,17 @@ async def paste(site, problem, start, **placeholders):
     words = offered(problem.remedy, start, **placeholders)
     ended = await run_here(main, *words[1:], "--redis", site.config.redis)
     assert ended.code == 0, ended
+
+
+async def acknowledge(site, code):
+    """Wait for a problem, and run the acknowledgement that it offers.
+
+    An offer covers only what the status has counted. One event can be counted in several steps, as when both the
+    status and the dequeuing notice a rollback, so the offer is read after the stepped clock has passed them all.
+    """
+    await comes(site, code)
+    await asyncio.sleep(30)
+    await paste(site, await comes(site, code, everywhere=False), "rmb-peer dead acknowledge")
 
 
 async def manage(network, *words):

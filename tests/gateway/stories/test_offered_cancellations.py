@@ -7,7 +7,19 @@ import pytest
 
 from rmb_peer.commands import cancel
 from rmb_peer.queues import keys
-from tests.gateway.stories.steps import WEEK_S, call, comes, healthy, paste, pop, restart, run, serve, sites
+from tests.gateway.stories.steps import (
+    WEEK_S,
+    acknowledge,
+    call,
+    comes,
+    healthy,
+    paste,
+    pop,
+    restart,
+    run,
+    serve,
+    sites,
+)
 from tests.integration.test_retry_later import give_back
 from tests.support.stepped.stories import eventually, story
 
@@ -30,7 +42,7 @@ async def test_requests_and_responses_wait_for_a_closed_site(network):
     assert "--site" not in problem.remedy  # it would also delete messages that are far from their deadlines
     await run(hq, cancel, "--site", "shop")
     await run(hq, cancel, "--site", "shop", "--responses")
-    await paste(hq, await comes(hq, "durable_failed"), "rmb-peer dead acknowledge")
+    await acknowledge(hq, "durable_failed")
     await healthy(hq)
     await depot.start()
     assert await serve(depot, "order") == "unrelated"

@@ -8,11 +8,11 @@ import pytest
 from rmb_peer.queues import keys
 from tests.gateway.stories.steps import (
     WEEK_S,
+    acknowledge,
     call,
     comes,
     comes_in_gauge,
     healthy,
-    paste,
     restart,
     serve,
     sites,
@@ -81,9 +81,7 @@ async def test_redis_is_set_up_badly_crashes_and_loses_data(network):
     await call(hq, "hq", hq)
     await asyncio.sleep(10)
     await put_back(hq.redis, backup)
-    problem = await comes(hq, "data_rolled_back")
-    await asyncio.sleep(30)  # the status and the dequeuing each notice it, and each report needs the acknowledgement
-    await paste(hq, problem, "rmb-peer dead acknowledge")
+    await acknowledge(hq, "data_rolled_back")
     await healthy(hq)
 
     clock().servers_ahead_s = -3600

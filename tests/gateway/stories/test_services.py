@@ -18,6 +18,7 @@ from rmb_peer.runtime.problem_levels import wakes
 from rmb_peer.runtime.tunnel_reports import Outline
 from tests.gateway.stories.steps import (
     WEEK_S,
+    acknowledge,
     call,
     comes,
     healthy,
@@ -300,7 +301,7 @@ async def test_the_dropped_letters_of_rejected_calls_wake_nobody_and_hide_no_los
     rejected = await reject_calls()
     assert (await comes(hq, "dead_letters_dropped", "warning")).remedy == rejected.remedy
     assert not any(is_waking for _, _, is_waking in waking(hq))
-    await paste(hq, rejected, "rmb-peer dead acknowledge")
+    await acknowledge(hq, "caller_letters_dropped")
     await healthy(hq)
     await reject_calls()
     await hq.redis.lpush(keys.LOCAL_REQUESTS, *["x" * 3000] * 9)
@@ -335,8 +336,8 @@ async def test_dead_letters_and_unfinished_messages_fill_their_room(network):
     await hq.redis.lpush(keys.LOCAL_REQUESTS, *["x" * 3000] * 6)
     await comes(hq, "dead_letters_near_limit")
     await hq.redis.lpush(keys.LOCAL_REQUESTS, *["x" * 3000] * 3)
-    await paste(hq, await comes(hq, "dead_letters_dropped"), "rmb-peer dead acknowledge")
-    await paste(hq, await comes(hq, "dead_letters_near_limit"), "rmb-peer dead acknowledge")
+    await acknowledge(hq, "dead_letters_dropped")
+    await acknowledge(hq, "dead_letters_near_limit")
     await healthy(hq)
 
     for _ in range(12):
