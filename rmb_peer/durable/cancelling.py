@@ -74,8 +74,10 @@ class Canceller:
         twin_of: Callable[[str], int],
         tell: Tell,
         batch: Sequence[Cancellation],
+        *,
+        spares_changed_repeats: bool,
     ) -> None:
-        """`twin_of` is that of the `Sender`."""
+        """`twin_of` is that of the `Sender`. `spares_changed_repeats` is the gateway's setting."""
         self._durable = durable
         self._queue = queue
         self._queued_keys = queued_keys
@@ -84,6 +86,7 @@ class Canceller:
         self._twin_of = twin_of
         self._tell = tell
         self._batch = batch
+        self._spares_changed_repeats = spares_changed_repeats
         self._accepted_at = {entry.accepted: at for at, entry in enumerate(batch) if entry.accepted}
         self._slots = asyncio.Semaphore(KEYS_AT_ONCE)
 
@@ -233,7 +236,7 @@ class Canceller:
         key = key_of(record.message)
         found = await self._queued_keys.messages(await self._aliases(site), key) if key else []
         messages = [one for one in found if await self._precedes(one.uid, at)]
-        repeats = await repeats_of(self._queue.call, uid, messages)
+        repeats = await repeats_of(self._queue.call, uid, messages, same_timing=self._spares_changed_repeats)
         for repeat in reversed(repeats):  # first, or one could take the freed key
             await self._cancel(site, repeat.record, None)
         result = await self._cancel(site, record, self._batch[at].confirm)

@@ -59,12 +59,17 @@ _ENDED = "it needs no further run"
 
 
 def failure_facts(
-    count: int, newest: Sequence[Letter], names: Mapping[int, str], restored_s: int, acknowledged: Sequence[Letter] = ()
+    count: int,
+    newest: Sequence[Letter],
+    names: Mapping[int, str],
+    restored_s: int,
+    acknowledged: Sequence[Letter] = (),
+    *,
+    one_command: bool = False,
 ) -> dict[str, Any]:
     """Return the field `failed_durable` of a status.
 
     Scripts pass its `selection` to `dead retry`, so that is always there, and selects no work that may be done.
-    They decide by `latest`, so it also selects no other command than that letter's.
 
     Args:
         count: the number of unacknowledged letters of durable messages.
@@ -72,17 +77,19 @@ def failure_facts(
         names: the site names, by twin id.
         restored_s: the time of the latest restore, or 0.
         acknowledged: the newest acknowledged letters. A replacement can fail long before its original does.
+        one_command: select only the command of the latest letter, for scripts that decide by `latest`.
     """
     replacements = RejectedReplacements([*newest, *acknowledged], names)
     may_have_outdated = len(newest) < count or any(map(replacements.outdates, newest))
     by_advice: dict[str, list[Letter]] = {_RETRY: [], _RETRY_WITH_WARNING: []}
     for letter in newest:
         by_advice.setdefault(_advice(letter, restored_s, replacements), []).append(letter)
+    for_scripts = _script_selection(newest[0], by_advice[_RETRY], names, one_command)
     facts: dict[str, Any] = {
         "count": count,
         "latest": failure_text(fields_of(newest[0]), newest[0].reason, names),
         "latest_id": newest[0].id,
-        "selection": _narrowed(_script_selection(newest[0], by_advice[_RETRY], names), may_have_outdated),
+        "selection": _narrowed(for_scripts, may_have_outdated),
         "advice": [],
         "without_advice": count,
     }
@@ -119,9 +126,11 @@ def dropped_mark(summary: Mapping[str, Any]) -> str:
     return str(sum(summary.get("dropped", {}).values()))
 
 
-def _script_selection(latest: Letter, plain: Sequence[Letter], names: Mapping[int, str]) -> str:
-    """Narrow the offer for the letters `plain`, whose retry needs no warning, to the command of the latest letter."""
+def _script_selection(latest: Letter, plain: Sequence[Letter], names: Mapping[int, str], one_command: bool) -> str:
+    """Return the offer for the letters `plain`, whose retry needs no warning, or its part for the latest command."""
     offer = selection_text(plain[0], names, latest.id) if plain else offer_selection("retry", latest.id)
+    if not one_command:
+        return offer
     if offer == latest.id:  # it may be a response, which has no command
         return f"{offer} --unacknowledged"
     if plain and offer == plain[0].id:

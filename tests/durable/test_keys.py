@@ -193,17 +193,11 @@ async def test_a_correction_that_the_cancelled_message_has_kept_out_can_be_retri
     assert await jobs(hub) == ["right"]
 
 
-@pytest.mark.parametrize("replace", [False, True])
-@pytest.mark.parametrize("state", ["queued", "first delivered", "unacknowledged", "delivered"])
-@pytest.mark.parametrize(
-    "change",
-    [{"keep": 2 * KEEP_S}, {"ordering_key": "lane"}, {"one_way": {"not_before": "2020-01-01T00:00:00Z"}}],
-    ids=["keep", "ordering key", "time"],
-)
-async def test_a_message_with_other_options_runs_or_leaves_a_letter_if_the_first_is_cancelled(
-    sites, change, state, replace
-):
-    shop, hub = sites
+_STATES = ["queued", "first delivered", "unacknowledged", "delivered"]
+
+
+async def cancel_after_a_changed_repeat(shop, hub, change, state, replace):
+    """Send a message, repeat it with other options, and cancel the first by its uid. Return that uid."""
 
     async def send(fields):
         request = {"cmd": "work", "dst": HUB, "json": "job", "key": "k", "keep": KEEP_S} | fields
@@ -219,6 +213,30 @@ async def test_a_message_with_other_options_runs_or_leaves_a_letter_if_the_first
         await shop.transfer(hub, loses_ack=state == "unacknowledged")
     await shop.cancel(uid=first)
     await settle(shop, hub)
+    return first
+
+
+@pytest.mark.parametrize("state", _STATES)
+@pytest.mark.parametrize("change", [{"keep": KEEP_S - 5}, {"keep": 2 * KEEP_S}, {"ordering_key": "lane"}], ids=str)
+async def test_a_repeat_with_other_options_is_cancelled_with_the_first(sites, change, state):
+    """A program may compute `keep` from a deadline."""
+    shop, hub = sites
+    await cancel_after_a_changed_repeat(shop, hub, change, state, replace=False)
+    assert (await jobs(hub), await endings(shop)) == ([], [])
+
+
+@pytest.mark.parametrize("replace", [False, True])
+@pytest.mark.parametrize("state", _STATES)
+@pytest.mark.parametrize(
+    "change",
+    [{"keep": 2 * KEEP_S}, {"ordering_key": "lane"}, {"one_way": {"not_before": "2020-01-01T00:00:00Z"}}],
+    ids=["keep", "ordering key", "time"],
+)
+async def test_a_spared_repeat_runs_or_leaves_a_letter_if_the_first_is_cancelled(sites, change, state, replace):
+    shop, hub = sites
+    shop.spare_changed_repeats = True
+    shop.restart()
+    first = await cancel_after_a_changed_repeat(shop, hub, change, state, replace)
     assert (await jobs(hub), await endings(shop)) in ((["job"], []), ([], ["key-taken"]))
     await shop.dead("retry", "--all")
     await settle(shop, hub)

@@ -108,6 +108,20 @@ def test_each_site_gets_one_offer_that_keeps_the_order_across_commands_and_endin
     assert "dead retry" not in site.remedy()
 
 
+@pytest.fixture
+def one_command(site):
+    site.redis.hset(keys.STATUS, keys.ONE_COMMAND_FIELD, 1)
+
+
+def test_the_selection_for_scripts_keeps_the_order_of_a_sites_commands(site):
+    site.fail("create", command="create")
+    site.fail("may be done", "interrupted", command="create")
+    site.fail("pay", command="pay")
+    site.fail("ship", command="ship")
+    assert site.resent_by(site.selection()) == ["create", "pay", "ship"]
+
+
+@pytest.mark.usefixtures("one_command")
 @pytest.mark.parametrize("command", ["upload", "new order", "it's `a` $(b) *", "--all", "-x y", "größe"])
 def test_the_selection_for_scripts_has_only_the_latest_command(site, command):
     site.fail("acknowledged", command=command)
@@ -128,6 +142,7 @@ _RESPONSE = {"ending": "", "kind": "response", "group": keys.DEAD_RESPONSE, "raw
 _TWO_SITES = {"raw": json.dumps({"dst": [7, 8], "cmd": "upload", "json": "two sites"})}
 
 
+@pytest.mark.usefixtures("one_command")
 @pytest.mark.parametrize("payment", [{}, {"raw": json.dumps({"dst": [7, 8], "cmd": "pay", "json": "payment"})}])
 @pytest.mark.parametrize(
     "latest",
@@ -153,6 +168,7 @@ def test_the_selection_has_no_other_command_if_it_lacks_the_latest_letter(site, 
     assert (site.run("dead", "retry", *selection), site.resent()) == (int(is_reported), [])
 
 
+@pytest.mark.usefixtures("one_command")
 def test_the_selection_has_only_the_latest_command_among_unexamined_letters(site):
     site.fail("payment", command="pay")
     site.fail("upload", command="upload")
@@ -161,6 +177,7 @@ def test_the_selection_has_only_the_latest_command_among_unexamined_letters(site
     assert site.resent_by(site.selection()) == ["upload"]
 
 
+@pytest.mark.usefixtures("one_command")
 @pytest.mark.parametrize("is_acknowledged", [False, True])
 @pytest.mark.parametrize("fields", [_RESPONSE, _TWO_SITES])
 def test_the_selection_of_a_single_letter_holds_until_it_is_acknowledged(site, fields, is_acknowledged):

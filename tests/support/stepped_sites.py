@@ -72,6 +72,7 @@ class Site:
         self.cancelled = Cancelled(CancelMarks(), Journal())
         self.at_relay = []
         self.unread_age = 0
+        self.spare_changed_repeats = False
         self.restart()
 
     def restart(self):
@@ -93,6 +94,7 @@ class Site:
             durable_bytes_max=2**24,
             durable_share=50,
             keep_copies=False,
+            spare_changed_repeats=self.spare_changed_repeats,
             redis=self.url,
             metered=False,
             unread_age=self.unread_age,

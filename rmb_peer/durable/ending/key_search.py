@@ -65,13 +65,18 @@ async def uid_that_ran(call: Call, site: int | str, key: bytes) -> str | None:
     return None if report.error_code == CANCELLED or report.untaken else report.uid
 
 
-async def repeats_of(call: Call, uid: str, messages: Sequence[KeyedMessage]) -> list[KeyedMessage]:
-    """Return those of one key's messages that are known to equal the message `uid`; none if that is a repeat."""
+async def repeats_of(
+    call: Call, uid: str, messages: Sequence[KeyedMessage], *, same_timing: bool = False
+) -> list[KeyedMessage]:
+    """Return those of one key's messages that are known to equal the message `uid`; none if that is a repeat.
+
+    With `same_timing`, they also need its `timing`.
+    """
     while messages:
         first = messages[0]
         repeats = list(takewhile(lambda one: one.repeats(first), messages[1:]))  # noqa: B023 - used at once
         if first.uid == uid:
-            alike = [one for one in repeats if one.timing == first.timing]
+            alike = [one for one in repeats if not same_timing or one.timing == first.timing]
             content = await _content(call, first) if alike else None
             return [one for one in alike if await _has_content(call, one, content)]
         messages = messages[1 + len(repeats) :]

@@ -163,6 +163,8 @@ class GatewayConfig:
     durable_bytes_max: int | None = None
     durable_share: int = 50
     keep_copies: bool = field(default=False, kw_only=True)
+    spare_changed_repeats: bool = field(default=False, kw_only=True)
+    select_one_command: bool = field(default=False, kw_only=True)
     standby: bool = False
     redis_replicas: int | None = None
     follow_names: bool = field(default=False, kw_only=True)

@@ -350,6 +350,18 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
             "and --durable-share (default: copies are deleted to make room, so a dead letter can lack its content)",
         ),
         Setting(
+            "spare_changed_repeats",
+            _SWITCH,
+            "when a message is cancelled by its uid, spare later ones with its key that have another keep, ordering "
+            "key or scheduled time (default: those with the same content are cancelled too)",
+        ),
+        Setting(
+            "select_one_command",
+            _SWITCH,
+            "limit failed_durable.selection of `status --json` to the command of the latest failure (default: all "
+            "commands for one site)",
+        ),
+        Setting(
             "dead_bytes",
             _SIZE,
             "size limit of the dead letters (default 256 MiB, at most a sixteenth of Redis's memory, plus those from "
