@@ -1,6 +1,5 @@
 """A gateway with `--workers`, as real processes."""
 
-import asyncio
 import json
 import os
 import signal
@@ -11,7 +10,7 @@ from aiohttp import ClientSession
 
 from rmb_peer.queues import keys
 from tests.support.programs import Site, network, payload
-from tests.support.waiting import PATIENCE_S, until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -60,10 +59,7 @@ async def test_round_trips_while_a_worker_dies_and_a_killed_gateway_leaves_none(
         await near.gateway.event("worker started", worker=ended["worker"])
         workers = workers_of(near.gateway.pid)
         assert len(workers) == 2
-        async with asyncio.timeout(PATIENCE_S):
-            while (status := await status_of(near))["replaced"] == 0:
-                await asyncio.sleep(0.2)  # it is published every five seconds
-        assert status == {"wanted": 2, "running": 2, "jobs": 0, "replaced": 1}
+        await until(lambda: status_of(near), equals={"wanted": 2, "running": 2, "jobs": 0, "replaced": 1})
         address = (await near.gateway.event("http listening"))["address"]
         async with ClientSession() as http, http.get(f"http://{address}/metrics") as answer:
             lines = (await answer.text()).splitlines()
