@@ -15,7 +15,7 @@ from aiohttp import ClientSession
 from rmb_peer.commands import status as status_command
 from rmb_peer.commands import topic
 from rmb_peer.queues import keys
-from rmb_peer.queues.codec.topic_messages import NewPublication, write_publication
+from rmb_peer.queues.codec.topic_messages import NewPublication, Subscription, write_publication, write_subscription
 from rmb_peer.sdk import Client, GatewayError
 from tests.support.processes import background, run_here, start_peer
 from tests.support.programs import Network, payload
@@ -296,9 +296,11 @@ async def test_a_flush_under_a_running_gateway(net: Network) -> None:
 async def test_an_expired_subscription(net: Network) -> None:
     """Its list is told, and learns what it missed when it subscribes again."""
     a = net.sites[0]
-    await subscribe(a, "expired", "short", lives_s=2)
+    await subscribe(a, "expired", "short")
     await publish(a, "expired", "1")
     assert len(await heard(a, 1, "short")) == 1
+    last_renewal = Subscription(None, "expired", "short", lives_s=1)
+    await a.redis.lpush(keys.SUBSCRIPTIONS, write_subscription(last_renewal))
     assert (await a.pop("short"))["err"]["code"] == 410
     await subscribe(a, "expired", "witness")
     await publish(a, "expired", "2")
