@@ -15,9 +15,10 @@ from rmb_peer.protocol.link.outcomes import IS_SAFE
 from rmb_peer.queues import keys
 from tests.support.gateways import new_identity, request_json
 from tests.support.linked_relay import LinkedRelay, linked_relay
+from tests.support.processes import with_constants
 from tests.support.programs import GatewayProgram, new_secret
 from tests.support.services import valkey
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import NEVER_S, PATIENCE_S
 
 OTHER = 2
 
@@ -49,8 +50,10 @@ async def gateway_and_relay(folder: Path) -> AsyncIterator[tuple[GatewayProgram,
 
 
 @pytest.mark.slow
-async def test_stopping_waits_for_the_relay(tmp_path: Path) -> None:
+async def test_stopping_waits_for_the_relay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """What is acknowledged in time is forgotten, and the end is an orderly one."""
+    for name, value in with_constants(tmp_path, {"rmb_peer.gateway.app.DRAIN_S_MAX": NEVER_S}).items():
+        monkeypatch.setenv(name, value)
     async with gateway_and_relay(tmp_path) as (gateway, relay, redis):
         os.kill(gateway.pid, signal.SIGTERM)
         await gateway.event("stopping")
