@@ -72,11 +72,15 @@ async def test_registry_unavailable() -> None:
 
 
 @pytest.mark.slow
-async def test_expired_while_relays_are_down() -> None:
+async def test_expired_while_relays_are_down(monkeypatch: pytest.MonkeyPatch) -> None:
     """Code 500 with the known text, for requests too, once the lifetime is over without a relay (C 15)."""
+    now_s = float(int(time.time()))
+    monkeypatch.setattr(time, "time", lambda: now_s)
     registry = MemoryRegistry()
     async with running_node(registry, [f"ws://localhost:{CLOSED_2}"], wait_connected=False) as a:
         a.request(a.twin.id, exp=3)
+        await a.until(lambda: a.pool.pending)
+        now_s += 3
         assert await a.popped("my-ret") == error(500, "other: response has expired before sending!")
         await a.until_idle()
         assert not a.database.outbox
