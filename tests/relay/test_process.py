@@ -32,8 +32,12 @@ def registry(tmp_path: Path) -> str:
 
 @pytest.fixture
 def patient(tmp_path: Path) -> dict[str, str]:
-    """The environment of a relay that logs no warning when the machine stalls."""
-    names = ("relay.store.client.CONNECT_S_MAX", "relay.redis_setup.STORE_TIMEOUT_S")
+    """The environment of a relay that logs no warning, and misses no last pong, when the machine stalls."""
+    names = (
+        "relay.store.client.CONNECT_S_MAX",
+        "relay.redis_setup.STORE_TIMEOUT_S",
+        "relay.connections.rmb1.FLUSH_S_MAX",
+    )
     return environment(**with_constants(tmp_path, dict.fromkeys(names, NEVER_S)))
 
 
@@ -75,10 +79,10 @@ async def test_it_starts_answers_and_stops(tmp_path: Path, number: signal.Signal
 
 
 @pytest.mark.slow
-async def test_nothing_is_lost_across_a_restart(tmp_path: Path, registry: str) -> None:
+async def test_nothing_is_lost_across_a_restart(tmp_path: Path, registry: str, patient: dict[str, str]) -> None:
     """What waited before an orderly stop is delivered after the next start; what was read is not delivered again."""
     arguments = ("--domain", "relay.test", "--registry", registry)
-    relay = await RelayProcess.start(tmp_path / "data", *arguments, "-d")
+    relay = await RelayProcess.start(tmp_path / "data", *arguments, "-d", env=patient)
     await send_many(relay, ["m0", "m1"])
     async with client(relay, 9) as receiver:
         assert await take(receiver, 2) == ["m0", "m1"]
@@ -100,7 +104,7 @@ async def test_nothing_is_lost_across_a_restart(tmp_path: Path, registry: str) -
 
 
 @pytest.mark.slow
-async def test_nothing_is_lost_when_it_is_killed(tmp_path: Path, registry: str) -> None:
+async def test_nothing_is_lost_when_it_is_killed(tmp_path: Path, registry: str, patient: dict[str, str]) -> None:
     """After SIGKILL, and a start in the same folder, what was stored is there."""
     arguments = ("--domain", "relay.test", "--registry", registry)
     for round_number in range(2):
@@ -108,7 +112,7 @@ async def test_nothing_is_lost_when_it_is_killed(tmp_path: Path, registry: str) 
         uids = [f"{round_number}-{n}" for n in range(20)]
         await send_many(relay, uids)
         await relay.stop(signal.SIGKILL)
-        relay = await RelayProcess.start(tmp_path / "data", *arguments)
+        relay = await RelayProcess.start(tmp_path / "data", *arguments, env=patient)
         async with client(relay, 9) as receiver:
             assert await take(receiver, 20) == uids
             await next_is_marker(receiver, "9")
