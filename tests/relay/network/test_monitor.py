@@ -9,7 +9,7 @@ import pytest
 from relay.cli import main
 from relay.directory import contacts
 from relay.directory.contacts import RENEW_S, Contact, ContactBook, read_contacts, version_in
-from relay.network import monitor
+from relay.network import fleet_reader, monitor
 from relay.network.peer_state import RETIRED, PeerReport, PeerState, PeerStates
 from relay.network.status import ListedRelay, NetworkStatus
 from relay.processes.metrics_sum import MetricsSum
@@ -17,7 +17,7 @@ from rmb_peer.protocol.directory.facts import Relay
 from tests.support.directory import key_of
 from tests.support.named_network import named_relay
 from tests.support.services import emptied
-from tests.support.waiting import until
+from tests.support.waiting import NEVER_S, until
 
 
 @pytest.mark.parametrize(
@@ -71,6 +71,7 @@ def test_a_silent_primary_is_a_problem_and_processes_do_not_add_up():
 async def test_a_running_relay_shows_its_network(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(contacts, "WRITE_S", 0.01)
     monkeypatch.setattr(monitor, "GAUGES_S", 0.01)
+    monkeypatch.setattr(fleet_reader, "FIRST_S", NEVER_S)  # the first view of the page must have all sites
     async with named_relay(tmp_path, "--admin-listen", "127.0.0.1:0") as relay:
         admin = f"http://{relay.app.admin_address}"
         porto, _, _ = [await relay.join(name, "shops") for name in ("porto", "faro", "gone")]
