@@ -35,7 +35,15 @@ async def test_two_sites_with_trouble_are_on_the_first_screen(tmp_path, monkeypa
         clients = [relay.client(slow), relay.client(failed)]
         for client in clients:
             client.user_agent_header = "rmb-peer/0.8.0 (directory)"
-        await relay.redis.hset(keys.PROBLEMS_SINCE, failed.id, f'{{"durable_failed": {int(time.time()) - 720}}}')
+
+        async def backdate():
+            await relay.redis.hset(keys.PROBLEMS_SINCE, failed.id, f'{{"durable_failed": {int(time.time()) - 720}}}')
+
+        async def shows_age():
+            await backdate()  # after 30 s, the age is rounded to 13 min
+            return "failed (durable_failed)12 min ago" in await tab.run("byId('listed').textContent")
+
+        await backdate()
         async with clients[0] as first, clients[1] as second:
             for client, code in ((first, b"disk_low"), (second, b"durable_failed")):
                 await client.pong(b"problem %s warning" % code)
@@ -52,7 +60,7 @@ async def test_two_sites_with_trouble_are_on_the_first_screen(tmp_path, monkeypa
                 assert (await tab.run(NAMES))[:3] == ["warehouse", "office", "shop-01"]
                 assert await tab.run(f"scrollY === 0 && {FIRST_TWO_END} <= {height}")
                 assert await tab.run("document.documentElement.scrollWidth") <= width
-            assert "failed (durable_failed)12 min ago" in await tab.run("byId('listed').textContent")
+            await until(shows_age)
 
             async def shows(*names):
                 await until(lambda: tab.run(NAMES), equals=list(names))
