@@ -13,6 +13,7 @@ from relay.monitoring.probe import PROBE_TWIN, Probe, ProbeFailed, ProbeIdentity
 from rmb_peer.protocol.address import Address
 from tests.support.proxy import proxy
 from tests.support.relay import Directory, TestBed, receive_error, relay, request, send, token
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -82,6 +83,7 @@ async def test_processes_of_one_relay_share_an_identity(bed: TestBed) -> None:
 
 
 @pytest.mark.slow
+@steady_clock()
 async def test_the_step_that_failed_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A store that is away: it cannot be stored. A relay that is away: no connection."""
     async with relay(tmp_path, Directory(7), through=proxy, store_patience_s=600.0) as bed:
