@@ -60,7 +60,7 @@ async def test_records_that_can_never_be_stored_are_skipped_and_named(nats):
     author.add("plant.a")
     async with subscribed(nats, author, "plant.>", positions=positions) as follower:
         await reaches(follower, 5)
-        assert (follower.counts["skipped"], follower.last_error) == (3, "")
+        await until(lambda: (follower.counts["skipped"], follower.last_error), equals=(3, ""))
     async with subscribed(nats, author, "plant.>", positions=positions) as restarted:
         await reaches(restarted, 5)
     assert await payloads(nats) == [2, 5]
