@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import re
 import time
 from dataclasses import replace
@@ -283,6 +284,7 @@ async def test_an_idle_bridge_saves_its_status_only_for_readers_without_its_sock
         return status["time_s"] > since_s and not status["problems"]
 
     monkeypatch.setattr(app, "STATUS_EVERY_S", 0.05)
+    monkeypatch.setattr(app, "UNREAD_STATUS_EVERY_S", math.inf)  # any finite period can end during the test
     relay = await RelayProcess.start(tmp_path / "relay")
     settings = BridgeSettings(relays=(relay.url,), register=True, data=tmp_path / "bridge")
     rounds = []
