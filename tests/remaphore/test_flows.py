@@ -39,6 +39,11 @@ def message(nodes: Nodes, sender: str, *, to: bytes = b"**", uuid: bytes = b"u",
     return envelopes.sign(nodes.identities[sender], MessageDraft(to, verb, b"", wants, uuid), at_ns or time.time_ns())
 
 
+def patient_start(folder: Path) -> dict[str, str]:
+    """The variables with which a short `-t` does not limit connecting, publishing and reading stored messages."""
+    return with_constants(folder, {"rmb_peer.remaphore.timeouts.CONNECT_S_MIN": NEVER_S})
+
+
 # --- the README of the Go program -------------------------------------------------------------------------------------
 
 
@@ -186,8 +191,10 @@ async def a_retention_has_an_end(tmp_path: Path) -> None:
         sent = time.time()  # not before: on a loaded machine the program takes as long as the message lives
         while time.time() < sent + 2.1:  # the age is what is tested
             await asyncio.sleep(0.05)
+        patient = patient_start(tmp_path)
         found = [
-            (await nodes.run(B, "--durable", "-u", u, "-t", "500ms")).code for u in ("short", "short again", "long")
+            (await nodes.run(B, "--durable", "-u", u, "-t", "500ms", **patient)).code
+            for u in ("short", "short again", "long")
         ]
         assert found == [1, 1, 0]
 
@@ -241,7 +248,7 @@ async def test_a_store_cannot_make_old_messages_new(tmp_path: Path) -> None:
         bucket = await client.jetstream().key_value("remaphore-remaphore-kept")
         await bucket.put(subjects.kept_key("remaphore.all", opened, old), old)
         await client.close()
-        ended = await nodes.run(B, "--durable", "-u", "late", "-t", "1s")
+        ended = await nodes.run(B, "--durable", "-u", "late", "-t", "1s", **patient_start(tmp_path))
         assert ended.code == 1
         assert "Message error (kept): message outside of time window" in ended.err
 
@@ -456,12 +463,13 @@ async def test_refused_publish_and_subscribe_are_errors(tmp_path: Path) -> None:
             Nodes(tmp_path / user, server.url.replace("//", f"//{user}:p@"), [A, B]) for user in ("mute", "deaf", "all")
         )
         receiver = await (await mute.start(B)).ready()
+        patient = patient_start(tmp_path)
         *ended, unanswered = await asyncio.gather(
             mute.run(A, "-s", "x"),
-            mute.run(A, "-r", "-t", "5s", "x"),
-            deaf.run(A, "-t", "5s"),
+            mute.run(A, "-r", "-t", "5s", "x", **patient),
+            deaf.run(A, "-t", "5s", **patient),
             deaf.run(A, "-r", "x"),
-            free.run(A, "-r", "-t", "1s"),
+            free.run(A, "-r", "-t", "1s", **patient),
         )
         for end in ended:
             assert (end.code, "permissions violation" in end.err) == (3, True), end
