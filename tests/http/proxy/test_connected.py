@@ -308,9 +308,10 @@ async def test_the_proxy_limits_its_connections(setup):
 
 
 async def test_explicit_workers_limit_uploads_too(setup):
-    await start(setup, workers_limit_load=True, timeout_s=1)
+    await start(setup, workers_limit_load=True)
     setup.server.scripts = [Events()]
     async with setup.http.put(setup.url, data=BytesIO(DATA)):
+        setup.service._upstream.timeout_s = 1  # only for the wait for a worker
         status, _, body = await setup.fetch()
     assert status == 429 and b"--workers" in body and len(setup.server.requests) == 1
 
@@ -385,7 +386,7 @@ async def test_a_service_without_connections_gets_messages_or_the_client_a_clear
 
 
 async def test_a_caller_that_breaks_the_format_is_reset(setup):
-    await start(setup, timeout_s=1)
+    await start(setup)
     url = setup.network.sites[0].store.url
     async with Client(url) as client, Connections(url) as connections:
         with pytest.raises(RemoteError, match="use `rmb-peer proxy`"):
@@ -396,6 +397,7 @@ async def test_a_caller_that_breaks_the_format_is_reset(setup):
             (b'{"method": "GET", "target": "/../x", "upgrade": "websocket"}\n', "the path must not"),
             (b'{"method": "PUT", "target": "/", "length": 1}\nab', "differs from `length`"),
         ]:
+            setup.service._upstream.timeout_s = 1 if words == "did not arrive" else NEVER_S
             connection = await connections.open(client, setup.twin, "app", "http", PATIENCE_S)
             await connection.write(sent)
             with pytest.raises(Reset, match=words):

@@ -43,6 +43,16 @@ class Endless:
         self.closed.set()
 
 
+def with_short_timeout(setup, script):
+    """Give `serve` a timeout of 1 s, but only once the request has reached the server."""
+
+    async def shorten(reader, writer):
+        setup.service._upstream.timeout_s = 1
+        await script(reader, writer)
+
+    return shorten
+
+
 async def opened(setup, head, site=0):
     url = setup.network.sites[site].store.url
     client = await setup.stack.enter_async_context(Client(url))
@@ -69,8 +79,8 @@ async def test_the_uploads_of_one_site_leave_the_spare_worker_to_others(setup):
 
 @pytest.mark.parametrize("way", ["whole exchange", "rest of a response"])
 async def test_a_download_that_is_not_read_times_out(setup, way):
-    await start(setup, timeout_s=1)
-    setup.server.scripts = [endless := Endless()]
+    await start(setup)
+    setup.server.scripts = [with_short_timeout(setup, endless := Endless())]
     if way == "whole exchange":
         with pytest.raises(Reset, match="read nothing of the response for 1 s"):
             await asyncio.wait_for((await opened(setup, GET)).wait_ended(), PATIENCE_S)
@@ -82,8 +92,8 @@ async def test_a_download_that_is_not_read_times_out(setup, way):
 
 
 async def test_a_websocket_whose_head_is_not_accepted_times_out(setup):
-    await start(setup, timeout_s=1)
-    setup.server.scripts = [endless := Endless(SWITCH)]
+    await start(setup)
+    setup.server.scripts = [with_short_timeout(setup, endless := Endless(SWITCH))]
     connection = await opened(setup, b"")
     connection._send(connection._head, ConnectionFrame(window_number=2**30, window_end=0).SerializeToString())
     await until(lambda: connection._core.progress)
