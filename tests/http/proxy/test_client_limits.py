@@ -15,6 +15,7 @@ from tests.http.proxy.proxied import Events, response
 from tests.http.proxy.proxied import setup as setup
 from tests.support.shared_network import shared_network
 from tests.support.slow_redis import slow_redis_is_no_outage as slow_redis_is_no_outage
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import PATIENCE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -22,6 +23,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 shared = shared_network((), ("--allow", "*:web", "--allow", "*:raw"))
 
 
+@steady_clock()
 async def test_a_client_that_reads_slowly_is_not_disconnected(setup):
     """One part takes longer than the timeout, and so does a third of the kernel's default buffer."""
     await setup.start(client_timeout_s=2)

@@ -12,6 +12,7 @@ from tests.http.proxy.proxied import setup as setup
 from tests.http.proxy.test_connected import DATA, SWITCH, UPGRADE, raw, start
 from tests.support.scripted_http import OK, sends
 from tests.support.shared_network import shared_network
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -135,6 +136,7 @@ async def test_an_allowed_origin_arrives_unchanged_and_via_is_added(setup):
     assert request.index(b"\r\nVia: 1.0 front\r\n") < request.index(b"\r\nVia: 1.1 rmb-peer\r\n")
 
 
+@steady_clock()
 async def test_a_service_that_reads_an_upload_steadily_may_take_longer_than_the_timeout(setup):
     async def read_slowly(reader, writer):
         await reader.readuntil(b"\r\n\r\n")

@@ -12,6 +12,7 @@ from rmb_peer.sdk.payloads import Payload
 from tests.http.proxy.proxied import setup as setup
 from tests.http.proxy.test_connected import DATA, carried, raw, start
 from tests.support.shared_network import shared_network
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -88,6 +89,7 @@ async def test_a_chunked_upload_within_the_timeout_gets_a_length(setup):
 
 
 @pytest.mark.parametrize("path", ["/x", "/"])
+@steady_clock()
 async def test_only_the_pauses_of_an_upload_are_limited(setup, path):
     await start(setup, proxy={"client_timeout_s": 2})
     setup.connections._idle_s = 60
@@ -106,6 +108,7 @@ async def test_only_the_pauses_of_an_upload_are_limited(setup, path):
     [{"workers_limit_load": True}, {"retries": 1}, {"connections_max": 0}, {"proxy": {"connections": 0}}],
     ids=str,
 )
+@steady_clock()
 async def test_a_slow_upload_is_collected_if_it_gets_no_connection(setup, options):
     await start(setup, **options | {"proxy": {"client_timeout_s": 2} | options.get("proxy", {})})
     setup.connections._idle_s = 60

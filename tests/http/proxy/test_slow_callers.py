@@ -17,6 +17,7 @@ from rmb_peer.sdk import Client
 from tests.http.proxy.proxied import setup as setup
 from tests.http.proxy.test_connected import SWITCH, UPGRADE, raw, start
 from tests.support.shared_network import shared_network
+from tests.support.steady_clock import steady_clock
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -103,6 +104,7 @@ async def test_a_websocket_whose_head_is_not_accepted_times_out(setup):
     await asyncio.wait_for(endless.closed.wait(), PATIENCE_S)
 
 
+@steady_clock()
 async def test_a_slow_reader_with_a_closed_window_does_not_time_out(setup, monkeypatch):
     monkeypatch.setattr(limits, "BUFFERED_BYTES", 8 * 2**20)  # as if it had read fast until now
     monkeypatch.setattr(limits, "LATE_S", PATIENCE_S)
