@@ -30,7 +30,8 @@ def cut_after(source, reader, count):
     end, is_cut = source.sent_bytes + count, asyncio.Event()
 
     def spoil(answer):
-        if source.sent_bytes + len(answer) >= end:
+        # A request from before `reconnect` still passes through here, and must not cut the link again.
+        if source.sent_bytes + len(answer) >= end and not is_cut.is_set():
             reader.cut_off = {source.twin}
             is_cut.set()
         return answer
