@@ -16,7 +16,7 @@ from rmb_peer.commands import app, dev
 from rmb_peer.gateway.configuration.config import load_site
 from tests.integration.test_dev import processes_of
 from tests.support.processes import background, run_peer, start_peer
-from tests.support.waiting import GROWING_S, PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="processes are found by /proc"),
@@ -69,10 +69,7 @@ async def test_two_days_of_a_network(here):
         assert "rmb-peer --config office\n" in shown
         assert "already running" in (await run_peer("dev", "--sites", "office")).err
         assert (await run_peer("send", "office", "note", "waited", "--config", "shop")).code == 0
-        for timeout_s in GROWING_S[1:]:  # it must end after the gateway has noted why the request waits
-            called = await run_peer("call", "office", "note", "--config", "shop", "--timeout", str(timeout_s))
-            if "office was offline" in called.err:
-                break
+        called = await run_peer("call", "office", "note", "--config", "shop", "--timeout", "3")
         assert "office was offline" in called.err
         status = (await run_peer("status", "--config", "shop")).out.decode()
         assert "destination offline" in status and "e2e error" not in status, status

@@ -19,7 +19,7 @@ from tests.support.holding_proxy import HoldingProxy
 from tests.support.ports import CLOSED, CLOSED_2
 from tests.support.processes import environment, with_constants
 from tests.support.remaphore import Nodes, nats, open_gate
-from tests.support.waiting import GROWING_S, NEVER_S, PATIENCE_S, until
+from tests.support.waiting import NEVER_S, PATIENCE_S
 
 A, B, C = "com.example.us.a", "com.example.us.b", "com.example.eu.c"
 
@@ -136,11 +136,9 @@ async def a_silent_responder_is_waited_for_until_the_end(tmp_path: Path) -> None
     async with nats(tmp_path) as server:
         nodes = Nodes(tmp_path, server.url, ["a", "b", "silent"])
         responder = await (await nodes.start("b")).ready()
-        for timeout_s in GROWING_S:  # both requests must go out, and the reply arrive, before it ends
-            request = ("a", "-r", "-t", f"{timeout_s}s")
-            some, none = await asyncio.gather(nodes.run(*request), nodes.run(*request, "-D", "silent"))
-            if some.out and none.code != 3:
-                break
+        some, none = await asyncio.gather(
+            nodes.run("a", "-r", "-t", "1500ms"), nodes.run("a", "-r", "-t", "500ms", "-D", "silent")
+        )
         assert (some.code, some.out) == (0, b"b,0,NO_DATA\n")
         assert (none.code, none.out) == (1, b"")
         assert some.err == none.err == "remaphore: no response in time from: silent"
@@ -345,22 +343,21 @@ async def test_hostile_answers_are_not_printed(tmp_path: Path) -> None:
 async def a_long_running_command_does_not_let_others_expire(tmp_path: Path) -> None:
     """Messages are judged when they arrive, so one that waits longer than allow_skew is still handled."""
     async with nats(tmp_path) as server:
-        for skew_s in GROWING_S:  # each message must arrive within it
-            nodes = Nodes(tmp_path, server.url, [A, B], skew_ns=int(skew_s * 1e9))
-            gate = tmp_path / f"gate-{skew_s}"
-            script = f'until [ -e {gate} ]; do sleep 0.05; done; echo "$1"'
-            receiver = await (await nodes.start(B, "sh", "-c", script)).ready()
-            for payload in ("first", "second"):
-                assert (await nodes.run(A, "-s", payload)).code == 0
-            sent = time.time()
-            while time.time() < sent + skew_s + 1.2:  # the age of the message is what is tested
-                await asyncio.sleep(0.05)
-            gate.touch()
-            await until(lambda one=receiver: one.err.count("Exec (0)") == 2 or "Message error" in one.err)
-            await receiver.kill()
-            if "Message error" not in receiver.err:
-                break
+        nodes = Nodes(tmp_path, server.url, [A, B], skew_ns=1_000_000_000)
+        gate = tmp_path / "gate"
+        os.mkfifo(gate)
+        receiver = await (await nodes.start(B, "sh", "-c", f'read x < {gate}; echo "$1"')).ready()
+        assert (await nodes.run(A, "-s", "first")).code == 0
+        await receiver.says("Incoming message")
+        sent = time.time()
+        assert (await nodes.run(A, "-s", "second")).code == 0
+        while time.time() < sent + 2.2:  # the age of the message is what is tested
+            await asyncio.sleep(0.05)
+        for number in (1, 2):
+            await open_gate(gate)
+            await receiver.says("Exec (0)", times=number)
         assert "Message error" not in receiver.err
+        await receiver.kill()
 
 
 @pytest.mark.slow
@@ -508,20 +505,13 @@ async def a_time_limit_ends_receiver_and_command(tmp_path: Path) -> None:
     async with nats(tmp_path) as server:
         nodes = Nodes(tmp_path, server.url, [A, B])
         client = await nats_library.connect(server.url)
-        payload = b""
-        for timeout_s in GROWING_S:  # the command must have begun before it ends
-            receiver = await nodes.start(B, "-t", f"{timeout_s}s", "sh", "-c", "echo begun; sleep 60; echo never")
-            await until(lambda one=receiver: "Ready" in one.err or one.process.returncode is not None)
-            request = message(nodes, A, wants=True)
-            answers = await client.subscribe(subjects.reply_subject("remaphore", request))
-            await client.publish("remaphore.all", request)
-            ended = await receiver.end()
-            if "Incoming message" in ended.err:
-                answer = await answers.next_msg(timeout=PATIENCE_S)
-                payload = envelopes.open_reply(nodes.settings(A), answer.data, time.time_ns()).payload
-            if b"begun" in payload:
-                break
-        assert payload == b"-1,begun\n"
+        receiver = await (await nodes.start(B, "-t", "3s", "sh", "-c", "echo begun; sleep 60; echo never")).ready()
+        request = message(nodes, A, wants=True)
+        answers = await client.subscribe(subjects.reply_subject("remaphore", request))
+        await client.publish("remaphore.all", request)
+        answer = await answers.next_msg(timeout=PATIENCE_S)
+        assert envelopes.open_reply(nodes.settings(A), answer.data, time.time_ns()).payload == b"-1,begun\n"
+        ended = await receiver.end()
         await client.close()
     assert ended.code == 0
     assert "ERROR: signal: killed" in ended.err

@@ -13,7 +13,7 @@ import pytest
 
 from rmb_peer.remaphore.core.configuration import show
 from tests.support.ports import CLOSED
-from tests.support.processes import Ended, with_constants
+from tests.support.processes import Ended
 from tests.support.remaphore import Nodes, Running, nats
 from tests.support.waiting import GROWING_S, NEVER_S, until
 
@@ -287,10 +287,9 @@ async def test_buckets_of_others(tmp_path: Path) -> None:
 async def test_check_reports_permissions_and_clocks(tmp_path: Path) -> None:
     """All is well, a peer tells its time, and its command does not run."""
     async with nats(tmp_path) as server:
-        nodes = Nodes(tmp_path, server.url, ["a", "b"], skew_ns=NEVER_S * 10**9)  # a delay looks like a wrong clock
+        nodes = Nodes(tmp_path, server.url, ["a", "b"])
         receiver = await (await nodes.start("b", "false")).ready()
-        patient = with_constants(tmp_path, {"rmb_peer.remaphore.checking.ANSWER_S": NEVER_S})
-        ended = await (await Running.start("check", "-c", str(nodes.path("a")), **patient)).end()
+        ended = await run(nodes, "a", "check")
         lines = ended.out.decode().splitlines()
         assert ended.code == 0, ended
         assert all(line.startswith("ok   ") for line in lines)

@@ -2,17 +2,14 @@
 
 import asyncio
 import json
-from contextlib import suppress
 
 import pytest
-from redis.exceptions import ResponseError
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.cancel_messages import CancelResult, confirmation_json
 from rmb_peer.sdk import Client, GatewayError
 from rmb_peer.sdk.cancelling import NOT_TAKEN
 from tests.support.schemas import faults
-from tests.support.slow_redis import slow_redis_is_no_outage as slow_redis_is_no_outage
 from tests.support.waiting import PATIENCE_S, until_slowly
 
 
@@ -59,13 +56,7 @@ async def test_it_waits_for_the_outcome_at_each_site(redis_url, redis, step):
 
 @pytest.mark.slow
 async def test_what_is_open_at_the_timeout_is_unconfirmed(redis_url, redis):
-    results = []
-    for timeout_s in (2, 20):  # the next one, if the confirmation came too late
-        with suppress(ResponseError):  # the client has already closed its list
-            results = await cancel(redis_url, redis, [7, 8], confirmations(CancelResult("u", 7, "sent")), timeout_s)
-        if len(results) > 1:
-            break
-    sent, silent = results
+    sent, silent = await cancel(redis_url, redis, [7, 8], confirmations(CancelResult("u", 7, "sent")), timeout_s=2)
     assert (sent.site, sent.outcome) == (7, "unconfirmed")
     assert silent == CancelResult(None, None, "unconfirmed", NOT_TAKEN)
 

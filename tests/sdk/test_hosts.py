@@ -123,21 +123,18 @@ async def test_a_batch_keeps_its_responses_when_redis_hangs(redis_url, redis):
     def pause(*_):
         asyncio.run_coroutine_threadsafe(redis.client_pause(600_000, all=False), loop).result()
 
-    def use(timeout_s):
+    def use():
         with SyncClient(f"{redis_url}?client_name=hung") as client:
-            outcomes = client.call_many([Call(7, "x", 1), Call(8, "x", "ignore")], timeout_s=timeout_s, progress=pause)
+            outcomes = client.call_many([Call(7, "x", 1), Call(8, "x", "ignore")], timeout_s=3, progress=pause)
             with pytest.raises(StoreUnavailable, match="no result after 4 s"):
                 client.cancel("a" * 32, timeout_s=1)
             return outcomes
 
     async with scripted_gateway(redis, echo):
-        for timeout_s in (3, 30):  # the next one, if the response came too late
-            try:
-                answer, error = await asyncio.to_thread(use, timeout_s)
-            finally:
-                await redis.client_unpause()
-            if not isinstance(answer, NoAnswer):
-                break
+        try:
+            answer, error = await asyncio.to_thread(use)
+        finally:
+            await redis.client_unpause()
     assert (answer.json(), type(error)) == (1, NoAnswer)
 
     async def has_disconnected():

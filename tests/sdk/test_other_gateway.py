@@ -33,10 +33,7 @@ async def test_what_needs_our_gateway_fails_before_the_timeout(redis_url, redis)
 async def test_our_own_silent_gateway_is_not_taken_for_another(redis_url, redis):
     await redis.set(keys.UID_KEY, "key")
     async with scripted_gateway(redis, lambda _: []):
-        for timeout_s in (2.5, 25):  # the next one, if the gateway was too slow to take the requests
-            if NotTaken not in (kinds := list(map(type, await _errors(redis_url, timeout_s)))):
-                break
-    assert kinds == [NoAnswer] * 3
+        assert list(map(type, await _errors(redis_url, 2.5))) == [NoAnswer] * 3
 
 
 async def test_a_gateway_that_has_not_started_is_not_taken_for_another(redis_url, redis):

@@ -63,14 +63,9 @@ async def test_lasting_failures_are_reported_until_the_server_gives_an_own_answe
 
 @BODIES
 async def test_the_timeout_of_serve_is_a_failure(setup, counted, body):
-    await start(setup)
+    await start(setup, timeout_s=1.5)
     setup.server.scripts.append(hangs)
-    for timeout_s in (1.5, 15):  # the next one, if it expired before the request had reached serve
-        setup.service._timeout_s = setup.service._upstream.timeout_s = timeout_s
-        status, _, _ = await setup.fetch("POST", data=body)
-        if counted:
-            break
-    assert status == 504
+    assert (await setup.fetch("POST", data=body))[0] == 504
     assert counted == ["no response"]
 
 

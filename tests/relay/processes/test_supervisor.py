@@ -71,16 +71,10 @@ async def test_two_processes_are_one_relay(tmp_path: Path, registry: str) -> Non
             assert (await receive(receiver)).uid == f"to {name}"
         admins = {line["admin"] for line in relay.events if line.get("event") == "listening"}
         assert len(admins) == 1  # all processes share that port, too
-
-        async def counts() -> tuple[int, float] | None:
-            """A scrape has no sample, or an earlier one, of a process that is late."""
-            text = await scrape(relay)
-            sessions = workers(text).values()
-            return (sum(sessions), metric(text, "relay_message_rx")) if sessions else None
-
-        await until(counts, equals=(SESSIONS + 1, SESSIONS))
         text = await scrape(relay)
+        assert sum(workers(text).values()) == SESSIONS + 1
         assert len(workers(text)) == 2 and all(workers(text).values())
+        assert metric(text, "relay_message_rx") == SESSIONS
         assert text.count("# TYPE relay_message_rx counter") == 1
         for _ in range(4):  # whichever process answers, and whichever its probe reaches
             assert '"ready"' in await get(relay, "readyz")
@@ -99,11 +93,7 @@ async def test_two_processes_are_one_relay(tmp_path: Path, registry: str) -> Non
             for name, receiver in receivers.items():
                 while (uid := (await receive(receiver)).uid) != f"again {name}":
                     assert uid == f"to {name}"  # it had been read, and the process died before it was confirmed
-
-        async def has_all_signins() -> bool:
-            return metric(await scrape(relay), "relay_signins_total") >= SESSIONS + 2
-
-        await until(has_all_signins)
+        assert metric(await scrape(relay), "relay_signins_total") >= SESSIONS + 2
         assert await relay.stop() == 0
 
 
@@ -122,9 +112,6 @@ async def test_a_dead_process_is_reported_and_returns_with_the_settings_in_effec
     async def down() -> float:
         return metric(await scrape(relay), "relay_processes_down")
 
-    async def is_reported() -> bool:
-        return 'code="process_down"' in await scrape(relay)
-
     async with running(relay):
         await until(lambda: find_sockets("relay", [], relay.pid))
         assert "operating.drain_s" in await reload()
@@ -132,11 +119,11 @@ async def test_a_dead_process_is_reported_and_returns_with_the_settings_in_effec
         admitted.unlink()
         os.kill((await relay.event("process started"))["pid"], signal.SIGKILL)
         await relay.event("process died, starting it again")
-        await until(is_reported)
         assert await down() == 1
+        assert 'code="process_down"' in await scrape(relay)
         admitted.write_text("7")
         await until(down, equals=0)
-        assert not await is_reported()
+        assert 'code="process_down"' not in await scrape(relay)
         assert "operating.drain_s" not in await reload()
         assert not any("later.test" in line.get("domains", ()) for line in relay.events)
 
