@@ -7,6 +7,7 @@ from pathlib import Path
 
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection
 from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.nats.stream import nanoseconds
 from rmb_peer.embedded.nats import EmbeddedNats
 from tests.support.waiting import PATIENCE_S
 
@@ -37,12 +38,25 @@ async def nats_server(folder: Path, settings: str = "", domain: str = "") -> Asy
 
 
 async def make_stream(connection: NatsConnection, name: str, *subjects: str, **config: object) -> None:
-    """A stream in files unless `config` says otherwise."""
+    """A stream in files unless `config` says otherwise.
+
+    NATS removes a deleted stream's files late. So the next creation can fail, or inherit the deleted stream's messages.
+    """
     request = {"name": name, "subjects": list(subjects), "storage": "file"} | config
-    for attempts_left in (2, 1, 0):
+    for _ in range(5):
         try:
-            await connection.api(f"STREAM.CREATE.{name}", request)
-            return
-        except JetStreamRefused as error:  # after the last stream's deletion, NATS removes two directories late
-            if "error creating store" not in str(error) or not attempts_left:
+            info = await connection.api(f"STREAM.CREATE.{name}", request)
+        except JetStreamRefused as error:
+            if "error creating store" not in str(error):
                 raise
+            continue
+        if not _has_inherited(info):
+            return
+        await connection.api(f"STREAM.DELETE.{name}")
+    raise AssertionError(f"NATS does not create a new stream {name}")
+
+
+def _has_inherited(info: dict) -> bool:
+    """Whether a stream's last message is older than the stream. The copies in a mirror keep their times."""
+    is_copy = "mirror" in info["config"] or "sources" in info["config"]
+    return not is_copy and 0 < nanoseconds(info["state"]["last_ts"]) < nanoseconds(info["created"])

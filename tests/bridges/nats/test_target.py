@@ -61,7 +61,7 @@ async def test_the_subject_behind_a_transform_is_predicted_as_the_server_stores_
         {"src": "plant.*.*", "dest": "t.{{sliceFromLeft(1,2)}}.{{sliceFromRight(1,4)}}.{{slicefromright(2,2)}}"},
     )
     for number, transform in enumerate(transforms):
-        name = f"PLANT{number}"  # a stream with the name of a deleted one can get its messages back
+        name = f"PLANT{number}"
         await make_stream(nats, name, "plant.>", subject_transform=transform)
         for subject in subjects:
             await nats.request(subject, b"")
