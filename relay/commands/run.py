@@ -142,12 +142,12 @@ async def _run_worker(config: RelayConfig, words: Sequence[str], worker: WorkerI
     reload = _watch(
         relay, stop_or_give_up(stop, started), lambda: worker.configure(parse_arguments(words, raises=True))
     )
+    control = await SupervisorConnection.open(worker, relay.metrics.text, stop.set, reload=reload)
+    relay.metrics.processes_down = lambda: control.processes_down
+    relay.metrics.disk_state = lambda: control.disk_state
+    relay.scrape_with(control.scrape)  # before it listens: its own counters alone would look like a reset
     async with relay:
         started.set()
-        control = await SupervisorConnection.open(worker, relay.metrics.text, stop.set, reload=reload)
-        relay.metrics.processes_down = lambda: control.processes_down
-        relay.metrics.disk_state = lambda: control.disk_state
-        relay.scrape_with(control.scrape)
         control.ready(relay.address)
         collect_seldom()
         reuse_memory()
