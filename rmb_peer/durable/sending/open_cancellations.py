@@ -13,9 +13,12 @@ from itertools import islice
 
 from rmb_peer.durable.backlog import Call
 from rmb_peer.durable.keys import NEWER_PREFIX
-from rmb_peer.durable.link import Link
+from rmb_peer.durable.link import Link, Response
 from rmb_peer.durable.sending.rejected_cancellations import AT_ONCE, RETRY_S, STALL_S_MAX, has_decided
+from rmb_peer.durable.wire import LIFETIME_S
+from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, CancelRequest
+from rmb_peer.protocol.errors import RmbError
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
 
 LOCAL_S_MAX = 60.0
@@ -27,7 +30,10 @@ OVERDUE_S = 30.0
 
 @dataclass(slots=True)
 class _Open:
-    """A cancellation without a response. `outlasted_s` is the monotonic time at which a wait for it first ended."""
+    """A cancellation without a response.
+
+    `outlasted_s` is the monotonic time at which a wait for it first ended although its site was online.
+    """
 
     request: CancelRequest
     outlasted_s: float | None = None
@@ -51,6 +57,10 @@ class OpenCancellations:
             self.note_progress()
         if not its_own:
             self._by_site.pop(str(site), None)
+
+    def has(self, site: int | str, uid: str) -> bool:
+        """Return whether a site has yet to process the cancellation of a message."""
+        return uid in self._by_site.get(str(site), ())
 
     def note_progress(self) -> None:
         """Let the waiting messages check again."""
@@ -84,10 +94,26 @@ class OpenCancellations:
         for site in {str(twin), name}:
             awaited = [uid for uid in self._by_site.get(site, ()) if uid not in waived]
             await self._await_responses(link, twin, site, awaited)
-            for uid, one in self._among(site, awaited):
-                one.outlasted_s = one.outlasted_s or time.monotonic()
-                outlasting.append(uid)
+            if left := [uid for uid, _ in self._among(site, awaited)]:
+                self._mark_if_online(link, twin, site, left)
+                outlasting += left
         return outlasting
+
+    def _mark_if_online(self, link: Link, twin: int, site: str, uids: Sequence[str]) -> None:
+        """Mark these cancellations as outlasted once their site responds to another request.
+
+        Its relay cannot tell: for a while, it takes a site that has lost its power for online.
+        """
+
+        def mark(response: Response) -> None:
+            timeout.cancel()
+            if not response.cancelled() and _is_from_site(response.result()):
+                for _, one in self._among(site, uids):
+                    one.outlasted_s = one.outlasted_s or time.monotonic()
+
+        response = link.request(twin, "rmb.version", b"")
+        timeout = asyncio.get_running_loop().call_later(LIFETIME_S, response.cancel)
+        response.add_done_callback(mark)
 
     async def _await_responses(self, link: Link, twin: int, site: str, uids: Sequence[str]) -> None:
         """Wait while the responses to these cancellations keep coming. After a pause in them, also repeat them."""
@@ -134,3 +160,7 @@ class OpenCancellations:
     def _among(self, site: str, uids: Iterable[str]) -> Iterable[tuple[str, _Open]]:
         its_own = self._by_site.get(site, {})
         return ((uid, its_own[uid]) for uid in uids if uid in its_own)
+
+
+def _is_from_site(result: bytes | RmbError) -> bool:
+    return isinstance(result, bytes) or (isinstance(result, ErrorAnswer) and not result.from_relay)

@@ -8,6 +8,8 @@ import pytest
 from relay.store.keys import mailbox_key
 from rmb_peer.cli import main
 from rmb_peer.durable.keys import DESTINATIONS, RECEIVERS
+from rmb_peer.durable.sending.open_cancellations import OVERDUE_S
+from rmb_peer.durable.sending.rejected_cancellations import STALL_S_MAX
 from rmb_peer.gateway.cancellation import cancel_command, cancellations
 from rmb_peer.gateway.monitoring.status_source import GatewaySource
 from rmb_peer.protocol.address import Address
@@ -59,6 +61,18 @@ async def test_a_site_that_rejects_cancellations_delays_only_superseding_message
     await asyncio.sleep(cancellations.PAUSE_S)
     await eventually(lambda: shop.redis.zcard(keys.LATER), equals=0)
     await healthy(hq)
+
+
+@story
+async def test_a_cancellation_without_a_response_is_a_problem_only_if_its_site_is_online(network):
+    hq, shop = await schedule_old(network)
+    await shop.stop()
+    await supersede(hq, "new")
+    await asyncio.sleep(2 * (STALL_S_MAX + OVERDUE_S))
+    assert hq.listed() == []
+    cancel_command.CancelCommand._cancel = lambda *_: asyncio.Event().wait()
+    await shop.start()
+    assert (await comes(hq, "cancellation_waiting", everywhere=False)).subject == "shop"
 
 
 @story
