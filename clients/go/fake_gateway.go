@@ -10,9 +10,10 @@ import (
 )
 
 const (
-	codeKeyTaken = 409
-	keepMax      = 30 * 24 * time.Hour
-	hasRunText   = "the last message with this key has already run"
+	codeKeyTaken        = 409
+	keepMax             = 30 * 24 * time.Hour
+	hasRunText          = "the last message with this key has already run"
+	stillSupersedesText = "Earlier messages with this key are cancelled, unless they equal this one"
 )
 
 // Canceller is a Caller that can also cancel, as a *Client and a *FakeGateway can.
@@ -29,10 +30,15 @@ type FakeGateway struct {
 	Fake
 	mutex       sync.Mutex // guards the fields below, and the state of the messages
 	sent        []*sentMessage
-	generations map[siteAndKey]int
+	generations map[siteAndKey]generation
 }
 
 type siteAndKey struct{ site, key string }
+
+type generation struct {
+	number   int
+	finished *CancelResult // set if the key's last message has run, and only cancellations have followed
+}
 
 type sentMessage struct {
 	SendOptions
@@ -94,8 +100,16 @@ func (g *FakeGateway) CancelKey(_ context.Context, site, key string, options *Ca
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
 	result := g.cancelHolder(site, key, options.isInOrder())
-	if options.isInOrder() {
-		g.beginGeneration(site, key)
+	if !options.isInOrder() {
+		return result, nil
+	}
+	finished := g.generations[siteAndKey{site, key}].finished
+	if result.Outcome == "finished" {
+		finished = &result
+	}
+	g.beginGeneration(site, key, finished)
+	if finished != nil {
+		return *finished, nil
 	}
 	return result, nil
 }
@@ -112,26 +126,32 @@ func (g *FakeGateway) cancelHolder(site, key string, isInOrder bool) CancelResul
 }
 
 // beginGeneration removes the key's waiting message, and frees the key.
-func (g *FakeGateway) beginGeneration(site, key string) {
+func (g *FakeGateway) beginGeneration(site, key string, finished *CancelResult) {
 	if holder := g.holderOf(site, key); holder != nil {
 		holder.cancel()
 	}
 	if g.generations == nil {
-		g.generations = map[siteAndKey]int{}
+		g.generations = map[siteAndKey]generation{}
 	}
-	g.generations[siteAndKey{site, key}]++
+	name := siteAndKey{site, key}
+	g.generations[name] = generation{g.generations[name].number + 1, finished}
 }
 
-// add lets a message wait, unless it is a repeat. It fails if the receiver would reject it.
+// add lets a message wait, unless it is a repeat. It fails if either gateway would reject it.
 func (g *FakeGateway) add(one *sentMessage) error {
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
 	one.first = one
 	if one.Supersede && !one.repeatsVersion(g.holderOf(one.site, one.Key)) {
-		g.beginGeneration(one.site, one.Key)
+		g.beginGeneration(one.site, one.Key, nil)
 	}
-	if generation := g.generations[siteAndKey{one.site, one.Key}]; generation > 0 {
-		one.fields["key"] = fmt.Sprintf("%s#%016x", one.Key, generation)
+	if err := one.checkTime(); err != nil {
+		return err
+	}
+	name := siteAndKey{one.site, one.Key}
+	if number := g.generations[name].number; number > 0 {
+		g.generations[name] = generation{number: number}
+		one.fields["key"] = fmt.Sprintf("%s#%016x", one.Key, number)
 	}
 	switch first := g.holderOf(one.site, one.Key); {
 	case first == nil:
@@ -174,7 +194,7 @@ func (g *FakeGateway) runIfDue(ctx context.Context, one *sentMessage, until time
 	return err
 }
 
-// newSentMessage fails if the client or its own gateway would reject the message.
+// newSentMessage fails if the message is malformed, or its context has ended.
 func newSentMessage(ctx context.Context, site, command string, payload any, options *SendOptions) (*sentMessage, error) {
 	if options == nil {
 		options = &SendOptions{}
@@ -190,14 +210,25 @@ func newSentMessage(ctx context.Context, site, command string, payload any, opti
 		return nil, err
 	case ctx.Err() != nil:
 		return nil, notSent(ctx, "it had passed already")
-	case options.Keep > keepMax || time.Until(options.NotBefore) > options.keep():
-		return nil, invalid("NotBefore must be within Keep, and Keep within 30 days")
+	case options.Keep > keepMax:
+		return nil, invalid("Keep must be within 30 days")
 	case options.Replace && options.Key == "":
 		return nil, invalid("a replacement needs a key")
 	case options.Supersede && (options.Replace || options.Key == ""):
 		return nil, invalid("Supersede needs a key, and excludes Replace")
 	}
 	return &sentMessage{SendOptions: *options, request: durable, site: site, command: command, payload: sent.Payload}, nil
+}
+
+func (m *sentMessage) checkTime() error {
+	switch {
+	case time.Until(m.NotBefore) <= m.keep():
+		return nil
+	case m.Supersede:
+		return invalid("NotBefore must be within Keep. " + stillSupersedesText)
+	default:
+		return invalid("NotBefore must be within Keep")
+	}
 }
 
 func (m *sentMessage) repeats(first *sentMessage) bool {

@@ -17,6 +17,7 @@ from rmb_peer.durable.ending.key_search import (
     QueuedKeys,
     read_messages,
     repeats_of,
+    uid_that_ended,
     uid_that_ran,
 )
 from rmb_peer.durable.ending.keyed_letters import KeyedLetter, KeyedLetters
@@ -41,6 +42,7 @@ Tell = Callable[[CancelRequest, int | str, int, str | None], Awaitable[None]]
 _REPEAT = "it only repeated the key of an earlier message, which may still run: cancel that one"
 _SHARED_KEY = "it was removed, but another message has its key and may still run: cancel it too, unless it is wanted"
 _LETTER = "it had failed, and its dead letter is now deleted"
+_STILL_OPEN = "it was cancelled before, but its site has not confirmed that yet; the gateway keeps trying"
 
 KEYS_AT_ONCE = 16
 """Keys that are cancelled concurrently. That pipelines their commands, and each may hold a record in memory."""
@@ -201,11 +203,21 @@ class Canceller:
         return CancelResult(letter.uid, job.site, "sent")
 
     async def _look_for_outcome(self, job: _Job) -> None:
-        """Tell a cancellation in order that its key has run. To a plain one, `finished` means a deleted letter."""
+        """Tell a cancellation in order that its key has run, or may still run despite an earlier cancellation.
+
+        To a plain one, `finished` means a deleted letter.
+        """
         if not (job.entry.is_exact and job.entry.confirm) or job.result.outcome != "unknown":
             return
-        if uid := await uid_that_ran(self._queue.call, job.site, job.key):
-            job.result = CancelResult(uid, job.site, "finished", HAS_RUN)
+        call = self._queue.call
+        open_cancellations = self._durable.open_cancellations
+        for key in filter(None, (job.key, (job.entry.cancelled_key or "").encode())):
+            if uid := await uid_that_ran(call, job.site, key):
+                job.result = CancelResult(uid, job.site, "finished", HAS_RUN)
+                return
+            if (uid := await uid_that_ended(call, job.site, key)) and open_cancellations.has(job.site, uid):
+                job.result = CancelResult(uid, job.site, "unconfirmed", _STILL_OPEN)
+                return
 
     async def _letters_of(self, job: _Job) -> list[KeyedLetter]:
         """Return the dead letters that had the job's key when it was made."""

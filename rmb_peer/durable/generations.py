@@ -64,21 +64,35 @@ class SiteKey(NamedTuple):
 
 
 class Generation(NamedTuple):
-    """One generation of a key. Its stored form is both attributes, one after the other.
+    """One generation of a key. Its stored form is its attributes, one after the other.
 
     Attributes:
         number: the bytes of its suffix; empty before the first generation.
         version: a hash of the content that its messages have; empty if they differ, or if a cancellation has begun it.
+        cancelled: set if a cancellation has begun it, and no message has followed. It is `-` and the number of the
+            generation before the first such cancellation, so it never has the length of a `version`.
     """
 
     number: bytes = b""
     version: bytes = b""
+    cancelled: bytes = b""
+
+    @classmethod
+    def parse(cls, stored: bytes) -> Self:
+        """Read the stored form."""
+        number = stored[:_HASH_BYTES]
+        rest = stored[_HASH_BYTES:]
+        return cls(number, version=rest) if len(rest) == _HASH_BYTES else cls(number, cancelled=rest)
 
     def key_for(self, key: bytes) -> bytes:
         """Return the key that its messages carry. A long key loses its end, which the suffix still depends on."""
         if not self.number:
             return key
         return f"{kept_start(key)}#{self.number.hex()}".encode()
+
+    def cancelled_key(self, key: bytes) -> bytes | None:
+        """Return the key that the last messages carried, if only cancellations have followed them."""
+        return Generation(self.cancelled[1:]).key_for(key) if self.cancelled else None
 
     def has_version(self, content: bytes) -> bool:
         """Return whether all its messages have the content with this hash."""
@@ -87,7 +101,9 @@ class Generation(NamedTuple):
     def next(self, key: bytes, content: bytes = b"") -> "Generation":
         """Return the generation that follows, for a message whose content has this hash, or for a cancellation."""
         number = hashlib.blake2b(key_digest(key) + self.number + content, digest_size=_HASH_BYTES).digest()
-        return Generation(number, content[:_HASH_BYTES])
+        if content:
+            return Generation(number, content[:_HASH_BYTES])
+        return Generation(number, cancelled=self.cancelled or b"-" + self.number)
 
 
 class Generations:
@@ -108,8 +124,7 @@ class Generations:
 
     def of(self, site_key: SiteKey) -> Generation:
         """Return the current generation of a key."""
-        value = next(filter(None, map(self._stored.get, site_key.fields)), b"")
-        return Generation(value[:_HASH_BYTES], value[_HASH_BYTES:])
+        return Generation.parse(next(filter(None, map(self._stored.get, site_key.fields)), b""))
 
     def current(self, site_key: SiteKey) -> bytes:
         """Return the key that messages carry now."""

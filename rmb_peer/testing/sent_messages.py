@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import NamedTuple
 
 from rmb_peer.queues.codec.cancel_messages import HAS_RUN
-from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX
+from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX, STILL_SUPERSEDES
 from rmb_peer.sdk.calls import Outcome
 from rmb_peer.sdk.cancelling import CancelResult
 from rmb_peer.sdk.errors import BAD_REQUEST, ServiceError
@@ -45,11 +45,13 @@ class SentMessage:
 class _Generation(NamedTuple):
     """The key that messages carry at present, and their version if `supersede` has set it and they all have it.
 
+    `finished` is the result that a cancellation repeats, if the last message has run and only cancellations followed.
     The gateway's `durable/generations.py` needs protobuf, which rmb-peer-client does not install.
     """
 
     key: str
     version: bytes = b""
+    finished: CancelResult | None = None
 
 
 class SentMessages:
@@ -71,10 +73,15 @@ class SentMessages:
         Raises:
             ServiceError: a gateway would reject it: the sender's with code 400, or the receiver's with 409.
         """
+        key = message.request.key
         ahead_s = math.ceil(message.due_s - time.time())
         if ahead_s > keep_s:
-            raise ServiceError(BAD_REQUEST, f"`not_before` is {ahead_s} s ahead, but `keep` ends in {keep_s} s")
-        if (key := message.request.key) is not None:
+            text = f"`not_before` is {ahead_s} s ahead, but `keep` ends in {keep_s} s"
+            if supersedes and key is not None:
+                self._key_for(message, key, supersedes)
+                text += f". {STILL_SUPERSEDES}"
+            raise ServiceError(BAD_REQUEST, text)
+        if key is not None:
             message.request = replace(message.request, key=self._key_for(message, key, supersedes))
         request = message.request
         holder = self._by_key.get((message.site, request.key), message)
@@ -127,14 +134,15 @@ class SentMessages:
 
     def _begin_generation(self, site: int | str, key: str, version: bytes) -> CancelResult:
         """Give a key a new suffix, and return the result of cancelling the message with the previous one."""
-        last = self._by_key.get((site, self._generation(site, key).key))
+        ended = self._generation(site, key)
+        last = self._by_key.get((site, ended.key))
+        finished = ended.finished
         if last is not None and _has_run(last):
-            result = CancelResult(last.request.uid, site, "finished", HAS_RUN)
-        else:
-            result = self.cancel_key(site, key)
+            finished = CancelResult(last.request.uid, site, "finished", HAS_RUN)
+        result = finished or self.cancel_key(site, key)
         suffix = "#" + secrets.token_hex(8)
         start = key.encode()[: KEY_BYTES_MAX - len(suffix)].decode(errors="ignore")
-        self._generations[site, key] = _Generation(start + suffix, version)
+        self._generations[site, key] = _Generation(start + suffix, version, None if version else finished)
         return result
 
     def _cancel(self, message: SentMessage) -> CancelResult:

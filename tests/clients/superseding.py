@@ -34,9 +34,16 @@ async def _supersede_and_cancel(bench, expect_run, in_time):
     ran = await send_keyed(bench, "again", "visit")
     await expect_run("again")
     assert await cancel_one(bench, key="visit") == (None, "unknown")
-    assert await cancel_one(bench, key="visit", in_order=True) == (ran, "finished")
+    for _ in range(3):
+        assert await cancel_one(bench, key="visit", in_order=True) == (ran, "finished")
     await send_keyed(bench, "again", "visit")
     await expect_run("again")
+
+    await send_keyed(bench, "outdated", "visit", 3600, supersede=True)
+    too_far = await bench.ask("send", json=1, key="visit", supersede=True, not_before=time_in(45 * 86400).isoformat())
+    assert failure(too_far) == (400, False)
+    assert "with this key are cancelled" in too_far["error"]["message"]
+    assert await cancel_one(bench, key="visit", in_order=True) == (None, "unknown")
 
     assert "key" in (await bench.ask("send", json=1, supersede=True))["error"]["message"]
     both = await bench.ask("send", json=1, key="k", supersede=True, replace=True)

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 import pytest
 
 from rmb_peer.durable import keys, wire
-from rmb_peer.queues.keys import LOCAL_REQUESTS
+from rmb_peer.queues.keys import DEAD, LOCAL_REQUESTS
 from tests.support.stepped_sites import HUB, KEEP_S, SHOP, in_seconds, job_of, settle, stepped_sites
 
 SEEDS = int(os.environ.get("LIFE_CYCLE_SEEDS", "12"))
@@ -219,7 +219,7 @@ async def test_no_job_is_lost_repeated_or_revived(store_of_worker, seed):
 
 LAST_WORD_WEIGHTS = {
     "supersede": 10, "say_again": 6, "cancel_in_order": 4, "process_cancellations": 4, "deliver": 10, "report": 6,
-    "start": 8, "end": 6, "release": 2, "restart": 1,
+    "start": 8, "end": 6, "release": 2, "restart": 1, "move_too_far": 2, "cancel_twice": 3,
 }  # fmt: skip
 
 
@@ -262,6 +262,30 @@ class LastWord(Machine):
         self.words[key].append(Word(None))
         await self.shop.redis.lpush(LOCAL_REQUESTS, json.dumps({"dst": HUB, "cancel": key}))
         await self.shop.take_input()
+
+    async def move_too_far(self):
+        """The new version is rejected, and acts as a cancellation."""
+        key = self.pick(list(self.words))
+        self.words[key].append(Word(None))
+        request = {"cmd": "work", "dst": HUB, "json": 0, "keep": 60, "key": key}
+        request["one_way"] = {"supersede": True, "not_before": in_seconds(3600)}
+        await self.shop.redis.lpush(LOCAL_REQUESTS, json.dumps(request))
+        await self.shop.take_input()
+        ((letter, _),) = await self.shop.redis.xrevrange(DEAD, count=1)
+        await self.shop.dead("purge", letter.decode())
+
+    async def cancel_twice(self):
+        """The repeat says `finished` exactly if the first one has."""
+        key = self.pick(list(self.words))
+        self.words[key].append(Word(None))
+        await self.shop.cancel(batch=1000)
+        is_finished = []
+        for _ in range(2):
+            await self.shop.redis.lpush(LOCAL_REQUESTS, json.dumps({"dst": HUB, "cancel": key, "confirm": "results"}))
+            await self.shop.take_input()
+            (result,) = await self.shop.cancel()
+            is_finished.append(result["outcome"] == "finished")
+        assert is_finished[0] == is_finished[1]
 
     async def process_cancellations(self):
         await self.shop.cancel(batch=self.pick([1, 2, 100]))

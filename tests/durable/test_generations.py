@@ -151,6 +151,37 @@ async def test_only_a_cancellation_in_order_says_that_the_message_has_run(sites)
     assert await shop.cancel() == [{"uid": uid, "site": HUB, "outcome": "finished", "detail": HAS_RUN}]
 
 
+@pytest.mark.parametrize("supersedes", [False, True])
+@pytest.mark.parametrize("code", [None, 7])
+async def test_a_repeated_cancellation_still_says_that_the_message_has_run(sites, code, supersedes):
+    shop, hub = sites
+    uid = await shop.send("job", "k", supersede=supersedes)
+    await run_one(shop, hub, code)
+    for _ in range(2):
+        await cancel_in_order(shop)
+        await cancel_in_order(shop)
+        assert [(one["uid"], one["outcome"]) for one in await shop.cancel()] == [(uid, "finished")] * 2
+        shop.restart()
+    assert (await shop.cancel(key="k", dst=HUB))[0]["outcome"] == "unknown"
+
+    await shop.send("later", "k")
+    await cancel_in_order(shop)
+    await cancel_in_order(shop)
+    assert [one["outcome"] for one in await shop.cancel()] == ["removed", "unknown"]
+
+
+async def test_a_repeated_cancellation_is_unconfirmed_until_the_site_has_responded_to_the_first(sites):
+    shop, hub = sites
+    uid = await shop.send("job", "k", not_before=in_seconds(600))
+    await settle(shop, hub)
+    await cancel_in_order(shop)
+    await cancel_in_order(shop)
+    assert [(one["uid"], one["outcome"]) for one in await shop.cancel()] == [(uid, "sent"), (uid, "unconfirmed")]
+    shop.durable.open_cancellations.discard(HUB, uid)
+    await cancel_in_order(shop)
+    assert [one["outcome"] for one in await shop.cancel()] == ["unknown"]
+
+
 async def test_cancelling_an_unconfirmed_letter_reaches_its_site(sites):
     shop, hub = sites
     await shop.send("job", "k", not_before=in_seconds(600))
@@ -181,6 +212,35 @@ def test_a_malformed_request_names_its_cause(fields, cause):
 
 def test_a_message_with_a_field_cancel_stays_a_message():
     assert parse_request(b'{"cmd":"x","dst":2,"json":1,"ret":"r","cancel":"k"}').durability is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("changes", "code", "text", "left"),
+    [
+        ({"json": "new"}, 400, "Earlier messages with this key are cancelled", []),
+        ({}, 400, "unless they equal this one", ["old"]),
+        ({"json": "new", "cmd": "system.local"}, 403, "command", ["old"]),
+    ],
+)
+async def test_a_version_that_is_rejected_only_for_its_time_cancels_the_old_one(sites, changes, code, text, left):
+    shop, hub = sites
+    one_way = {"supersede": True, "not_before": in_seconds(600)}
+    await shop.send("old", "k", **one_way)
+    await settle(shop, hub)
+    request = {"cmd": "work", "dst": HUB, "json": "old", "keep": 60, "key": "k", "ret": "rejected", "one_way": one_way}
+    await shop.redis.lpush(LOCAL_REQUESTS, json.dumps(request | changes))
+    await shop.take_input()
+    await settle(shop, hub)
+    (error,) = [json.loads(entry)["err"] for entry in await shop.redis.lrange("rejected", 0, -1)]
+    assert (error["code"], text in error["message"]) == (code, True), error
+    assert await jobs(hub) == left
+    ((_, letter),) = await shop.redis.xrange("rmb:dead")
+    assert (b"had no effect" in letter[b"reason"]) == ("cmd" in changes)
+
+    await shop.send("new", "k", **one_way)
+    await settle(shop, hub)
+    assert await jobs(hub) == ["new"]
 
 
 async def test_a_request_that_was_rejected_as_invalid_cannot_undo_later_ones(sites):

@@ -166,13 +166,20 @@ async def test_each_version_runs_once_and_has_its_own_suffix(app, padding):
 async def test_a_superseded_message_ends_and_its_successor_can_be_cancelled(app, in_order):
     await app.send("first", 2)
     moved = await app.send("moved", 3, supersede=True)
-    assert await app.error("too far", 14, supersede=True) == (GatewayError, 400)
+    assert await app.error("moved", 3, supersede=True, keep_s=60) == (GatewayError, 400)  # only a repeat
     await until_slowly(app.waiting, equals=[3])
     result = await app.cancel(in_order=in_order)
     assert (result.uid, result.outcome) == (moved.uid, "removed")
     assert (app.ran, await app.waiting()) == ([], [])
     assert not (await app.send("moved", 3, supersede=True)).duplicate
     assert await app.waiting() == [3]
+
+
+async def test_a_move_beyond_keep_still_cancels_the_old_version(app):
+    await app.send("first", 2)
+    with pytest.raises(GatewayError, match="Earlier messages with this key are cancelled"):
+        await app.send("too far", 45, supersede=True)
+    await until_slowly(app.waiting, equals=[])
 
 
 async def test_superseding_stops_a_running_handler(app):
@@ -187,7 +194,7 @@ async def test_after_a_cancellation_in_order_an_equal_message_runs(app):
     first = await app.send("same")
     result = await app.cancel(in_order=True)
     assert (result.uid, result.outcome, result.detail) == (first.uid, "finished", HAS_RUN)
-    assert (await app.cancel(in_order=True)).outcome == "unknown"
+    assert await app.cancel(in_order=True) == result
     assert not (await app.send("same")).duplicate
     assert app.ran == ["same", "same"]
     assert [key == app.key for key in app.keys_seen] == [True, False]
@@ -202,11 +209,12 @@ async def test_requests_that_are_not_awaited_take_effect_in_their_order(app):
 
 
 @only_real
-async def test_a_site_that_is_listed_by_name_and_id_gets_two_results(app, net):
-    await app.send("first", 2)
+@pytest.mark.parametrize(("days", "outcome"), [(2, "removed"), (None, "finished")])
+async def test_a_site_that_is_listed_by_name_and_id_gets_two_results(app, net, days, outcome):
+    await app.send("first", days)
     sites = ["lisbon", net.sites[1].twin, "nowhere"]
     results = await app.client.cancel(key=app.key, sites=sites, in_order=True, timeout_s=PATIENCE_S)
-    assert sorted(one.outcome for one in results) == ["removed", "unknown", "unknown"]
+    assert sorted(one.outcome for one in results) == [outcome, "unknown", "unknown"]
 
 
 @only_real

@@ -45,9 +45,8 @@ export class FakeClient implements Canceller {
   }
 
   async cancelKey(site: Site, key: string, options: CancelKeyOptions = {}): Promise<CancelResult> {
-    const result = this.#sent.cancel(keyTarget(site, key), options.inOrder);
-    if (options.inOrder) this.#sent.beginGeneration(site, key);
-    return Promise.resolve(result);
+    const target = keyTarget(site, key);
+    return Promise.resolve(options.inOrder ? this.#sent.cancelInOrder(target, site, key) : this.#sent.cancel(target));
   }
 
   /** Runs the messages that wait for their time: all, or those that are due at `until`. It stops at the first error. */

@@ -3,6 +3,7 @@ import type { CancelResult, Target } from "./cancelling.js";
 import { RmbError } from "./errors.js";
 
 const HAS_RUN = "the last message with this key has already run";
+const STILL_SUPERSEDES = "Earlier messages with this key are cancelled, unless they equal this one";
 
 export interface SentMessage {
   uid: string;
@@ -23,14 +24,18 @@ export class SentMessages {
   #byKey = new Map<string, SentMessage>();
   #byUid = new Map<string, SentMessage>(); // the uid of a repeat leads to the first message
   #generations = new Map<string, number>();
+  #lastRun = new Map<string, SentMessage>(); // a key's last message, if it has run and only cancellations have followed
 
   /** Lets a message wait, unless it is a repeat. Throws if either gateway would reject it. */
   add(message: SentMessage, keepSeconds: number): void {
     const { uid, site, key, replace, supersede } = message;
-    if (message.dueMs > Date.now() + 1000 * keepSeconds) throw new RmbError(400, "notBefore must be within keepSeconds");
     if (replace && !key) throw new RmbError(400, "replace needs a key");
     if (supersede && (replace || !key)) throw new RmbError(400, "supersede needs a key, and excludes replace");
-    if (supersede && !this.#repeatsLastVersion(message)) this.beginGeneration(site, key);
+    if (supersede && !this.#repeatsLastVersion(message)) this.#beginGeneration(site, key);
+    if (message.dueMs > Date.now() + 1000 * keepSeconds) {
+      throw new RmbError(400, `notBefore must be within keepSeconds${supersede ? `. ${STILL_SUPERSEDES}` : ""}`);
+    }
+    this.#lastRun.delete(nameOf(site, key));
     const first = this.#byKey.get(nameOf(site, key));
     if (first && first.command !== message.command) throw new RmbError(409, "the key was already used for another command");
     if (first && repeats(message, first)) {
@@ -44,11 +49,12 @@ export class SentMessages {
   }
 
   /** Removes the key's waiting message, and frees the key. */
-  beginGeneration(site: string | number, key?: string): void {
+  #beginGeneration(site: string | number, key?: string): void {
     const name = nameOf(site, key);
     const last = this.#byKey.get(name);
     if (last) this.take(last);
     this.#byKey.delete(name);
+    this.#lastRun.delete(name);
     this.#generations.set(name, (this.#generations.get(name) ?? 0) + 1);
   }
 
@@ -68,12 +74,21 @@ export class SentMessages {
     return this.#waiting.delete(message);
   }
 
-  cancel(target: Target, inOrder = false): CancelResult {
+  /** Cancels a key, and lets any later message with it run. */
+  cancelInOrder(target: Target, site: string | number, key: string): CancelResult {
+    const name = nameOf(site, key);
+    const last = this.#byKey.get(name) ?? this.#lastRun.get(name);
+    const hasRun = last && !this.#waiting.has(last);
+    const result = this.cancel(target);
+    this.#beginGeneration(site, key);
+    if (!hasRun) return result;
+    this.#lastRun.set(name, last);
+    return { uid: last.uid, site: last.site, outcome: "finished", detail: HAS_RUN };
+  }
+
+  cancel(target: Target): CancelResult {
     const uid = "uid" in target ? target.uid : null;
     const message = "uid" in target ? this.#byUid.get(target.uid) : this.#byKey.get(nameOf(target.dst[0], target.key));
-    if (message && inOrder && !this.#waiting.has(message)) {
-      return { uid: message.uid, site: message.site, outcome: "finished", detail: HAS_RUN };
-    }
     if (!message || !this.#waiting.has(message)) {
       return { uid, site: "dst" in target ? target.dst[0] : null, outcome: "unknown", detail: null };
     }

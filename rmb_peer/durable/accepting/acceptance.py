@@ -20,10 +20,14 @@ from rmb_peer.queues.codec.cancel_messages import CancelOutcome, CancelResult, a
 
 QUEUE_FULL = 429
 
-_NO_RETRY = "it had no effect. A retry could undo later requests for its key, so let its program send the present state"
+_NO_RETRY = "A retry could undo later requests for its key, so let its program send the present state"
 
 Sites = Mapping[int | str, str]
 """A message's destinations. The member of a group has its name for programs, and any other an empty text."""
+
+
+class BeyondKeep(BadRequest):
+    """A well-formed message is scheduled for a time after the end of its `keep`."""
 
 
 class Acceptance(NamedTuple):
@@ -46,11 +50,21 @@ class Acceptance(NamedTuple):
 
     def cancel(self, change: Change, key: bytes, sites: Sites, confirm: str | None) -> None:
         """Cancel a key's messages at each site that exists. The list `confirm` gets one entry for each site."""
+        served: set[str] = set()  # libraries would take two results with one site and uid for one
         for site in sites:
             if isinstance(route := self.routes[site], RmbError):
                 confirm_failure(change, confirm, site, "unknown", route)
+            elif route in served:
+                confirm_failure(change, confirm, site, "unknown", BadRequest("this site is listed twice"))
             else:
+                served.add(route)
                 self.superseding.cancel(change, self.site_key(site, route, key), confirm)
+
+    def supersede(self, change: Change, record: Record, sites: Sites) -> None:
+        """Cancel the earlier messages with the key of one that is rejected for its time: they are outdated."""
+        for site in sites:
+            if isinstance(route := self.routes[site], str):
+                self.superseding.supersede(change, self.site_key(site, route, record.message.key), record)
 
     def add(self, change: Change, record: Record, stored: bytes, sites: Sites, *, supersedes: bool) -> None:
         """Queue a valid message for each site that exists and has room. `stored` is the serialised record.
@@ -126,7 +140,8 @@ def refuse(change: Change, record: Record, raw: bytes, sites: Sites, problem: Rm
         change.tell(record.reply_to, reply_entry(record, error=(problem.code, str(problem)), is_rejected=True))
     letter = DeadLetter("request", raw, str(problem))
     if is_last_word:
-        letter = DeadLetter("record", raw, f"{problem}; {_NO_RETRY}")
+        effect = "" if isinstance(problem, BeyondKeep) else "; it had no effect"
+        letter = DeadLetter("record", raw, f"{problem}{effect}. {_NO_RETRY}")
     _bury(change, record, letter, is_mistake=_awaits_acceptance(record))
     change.note("refused", ref=optional(record, "reference"), code=problem.code, why=str(problem))
 

@@ -7,7 +7,7 @@ from functools import partial
 from typing import NamedTuple
 
 from rmb_peer.durable.accepting.acceptance import QUEUE_FULL as QUEUE_FULL
-from rmb_peer.durable.accepting.acceptance import Acceptance, Sites, confirm_failure, refuse
+from rmb_peer.durable.accepting.acceptance import Acceptance, BeyondKeep, Sites, confirm_failure, refuse
 from rmb_peer.durable.accepting.readdressing import Readdressing
 from rmb_peer.durable.accepting.receipts import HeldReceipts
 from rmb_peer.durable.accepting.superseding import Superseding
@@ -21,11 +21,11 @@ from rmb_peer.durable.queues import DurableQueue
 from rmb_peer.durable.quota import Quota
 from rmb_peer.durable.wire import FRAME_BYTES as FRAME_BYTES
 from rmb_peer.durable.wire import KEEP_S_MAX, command_of
-from rmb_peer.protocol.errors import BadRequest, DestinationDeleted, MessageTooLarge, RmbError, UnknownDestination
+from rmb_peer.protocol.errors import DestinationDeleted, MessageTooLarge, RmbError, UnknownDestination
 from rmb_peer.protocol.names import check_command
 from rmb_peer.protocol.pb.durable_pb2 import Record
 from rmb_peer.queues.base import TakenItem
-from rmb_peer.queues.codec.durable_fields import Durability
+from rmb_peer.queues.codec.durable_fields import STILL_SUPERSEDES, Durability
 from rmb_peer.queues.codec.messages import OutgoingRequest
 from rmb_peer.registry.base import Registry, network_of
 from rmb_peer.registry.errors import UnknownName
@@ -182,7 +182,9 @@ class Intake:
             record.expected = len(sites)
         stored = record.SerializeToString()
         options = offer.options
-        if problem := offer.problem or self._problem(record, len(stored), len(sites)):
+        if problem := offer.problem or self._problem(record, len(stored), len(sites), options):
+            if options.supersedes and isinstance(problem, BeyondKeep):
+                acceptance.supersede(change, record, sites)
             refuse(change, record, offer.taken.raw, sites, problem, is_last_word=options.supersedes or options.cancels)
             for site in sites if options.cancels else ():
                 confirm_failure(change, options.confirm, site, "unconfirmed", problem)
@@ -192,10 +194,10 @@ class Intake:
             acceptance.add(change, record, stored, sites, supersedes=options.supersedes)
         return change
 
-    def _problem(self, record: Record, size_bytes: int, copies: int) -> RmbError | None:
+    def _problem(self, record: Record, size_bytes: int, copies: int, options: Durability) -> RmbError | None:
         try:
             check_command(command_of(record.message))
-            _check_time(record)
+            _check_time(record, supersedes=options.supersedes)
             check_size(size_bytes, self._message_bytes_max())
         except RmbError as error:
             return error
@@ -251,14 +253,16 @@ class Intake:
         return str(site)
 
 
-def _check_time(record: Record) -> None:
-    """Raise `BadRequest` if a message is scheduled beyond its `keep`. The time was rounded up."""
+def _check_time(record: Record, *, supersedes: bool) -> None:
+    """Raise `BeyondKeep` if a message is scheduled beyond its `keep`. The time was rounded up."""
     ahead_s = record.message.not_before_s - int(time.time())
     if ahead_s - 1 > record.keep_s:
         advice = f"set `keep` to at least {ahead_s}" if ahead_s <= KEEP_S_MAX else "choose a time within 30 days"
-        if record.message.key:
+        if supersedes:
+            advice += f". {STILL_SUPERSEDES}"
+        elif record.message.key:
             advice += ". Any earlier message with this key stays in force"
-        raise BadRequest(f"`not_before` is {ahead_s} s ahead, but `keep` ends in {record.keep_s} s: {advice}")
+        raise BeyondKeep(f"`not_before` is {ahead_s} s ahead, but `keep` ends in {record.keep_s} s: {advice}")
 
 
 def _sites(offer: Offer) -> Sites:

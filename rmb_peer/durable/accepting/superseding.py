@@ -43,7 +43,8 @@ class Superseding(NamedTuple):
     def _begin(self, change: Change, site_key: SiteKey, content: bytes, keep_s: int, confirm: str | None) -> str | None:
         ended = self.generations.of(site_key)
         destination = site_key.destinations[0]
-        change.do("cancel", generation_end_json(ended.key_for(site_key.key).decode(), destination, confirm))
+        key = site_key.key
+        change.do("cancel", generation_end_json(ended.key_for(key), destination, confirm, ended.cancelled_key(key)))
         why = None if ended.number else self.allowance.take_generation(destination)
         if why is None:
             self._keep(change, site_key, ended.next(site_key.key, content), keep_s)

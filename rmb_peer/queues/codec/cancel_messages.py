@@ -62,6 +62,7 @@ class Cancellation(NamedTuple):
         key: the idempotency key of the durable messages for `sites`.
         accepted: the uid of a durable message that was accepted at this point. With `key`, it is a replacement.
         is_exact: `key` already names one generation. Otherwise the current one is looked up.
+        cancelled_key: in a repeated cancellation in order, the generation that the first one has ended.
     """
 
     uid: str | None
@@ -73,6 +74,7 @@ class Cancellation(NamedTuple):
     key: str | None = None
     accepted: str | None = None
     is_exact: bool = False
+    cancelled_key: str | None = None
 
 
 def cancel_json(
@@ -95,10 +97,11 @@ def acceptance_json(uid: str, **replacement: object) -> bytes:
     return orjson.dumps({"accepted": uid, **replacement})
 
 
-def generation_end_json(key: str, destination: str, confirm: str | None) -> bytes:
+def generation_end_json(key: bytes, destination: str, confirm: str | None, cancelled_key: bytes | None) -> bytes:
     """Return the cancellation of an ended generation, in a form that still works after a downgrade to 0.9.0."""
     site = int(destination) if destination.isdecimal() else destination
-    return orjson.dumps({"key": key, "dst": [site], "confirm": confirm, "exact": True})
+    repeat = {"cancelled_key": cancelled_key.decode()} if cancelled_key and confirm else {}
+    return orjson.dumps({"key": key.decode(), "dst": [site], "confirm": confirm, "exact": True, **repeat})
 
 
 def parse_cancellation(raw: bytes) -> Cancellation:
@@ -140,7 +143,8 @@ def _by_key(fields: dict[str, Any], confirm: str | None) -> Cancellation:
         raise BadRequest("`dry_run` needs `ref` and `ret` instead of `key`")
     command = json_fields.optional_text(fields, "cmd")
     is_exact = accepted is not None or fields.get("exact") is True
-    return Cancellation(None, None, confirm, sites, command, key=fields["key"], accepted=accepted, is_exact=is_exact)
+    entry = Cancellation(None, None, confirm, sites, command, key=fields["key"], accepted=accepted, is_exact=is_exact)
+    return entry._replace(cancelled_key=fields["cancelled_key"]) if is_key(fields.get("cancelled_key")) else entry
 
 
 def confirmation_json(results: Sequence[CancelResult]) -> bytes:

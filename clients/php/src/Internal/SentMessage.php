@@ -16,8 +16,9 @@ final class SentMessage
     public readonly string $uid;
     /** Its Unix time, or 0. */
     public readonly int $due;
+    public readonly bool $isBeyondKeep;
 
-    /** @throws RmbError if the sender's gateway would reject it */
+    /** @throws RmbError if it is malformed */
     public function __construct(
         public readonly string $site,
         public readonly string $command,
@@ -33,8 +34,9 @@ final class SentMessage
     ) {
         $this->uid = bin2hex(random_bytes(16));
         $this->due = $notBefore?->getTimestamp() ?? 0;
-        if ($keep > self::KEEP_MAX || $this->due > microtime(true) + $keep) {
-            throw new RmbError(400, 'notBefore must be within keep, and keep within 30 days', mayHaveRun: false);
+        $this->isBeyondKeep = $this->due > microtime(true) + $keep;
+        if ($keep > self::KEEP_MAX) {
+            throw new RmbError(400, 'keep must be within 30 days', mayHaveRun: false);
         }
         if ($replace && $key === null) {
             throw new RmbError(400, 'replace needs a key', mayHaveRun: false);

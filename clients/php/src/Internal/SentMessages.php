@@ -11,6 +11,7 @@ use RmbPeer\RmbError;
 final class SentMessages
 {
     private const HAS_RUN = 'the last message with this key has already run';
+    private const STILL_SUPERSEDES = 'Earlier messages with this key are cancelled, unless they equal this one';
 
     /** @var array<string, SentMessage> by uid */
     private array $waiting = [];
@@ -20,14 +21,21 @@ final class SentMessages
     private array $byUid = [];
     /** @var array<string, int> by site and key */
     private array $generations = [];
+    /** @var array<string, CancelResult> by site and key, if its last message has run and only cancellations followed */
+    private array $finished = [];
 
-    /** Let a message wait, unless it is a repeat. Throw if the receiver would reject it. */
+    /** Let a message wait, unless it is a repeat. Throw if either gateway would reject it. */
     public function add(SentMessage $message): void
     {
         $name = "$message->site $message->key";
         if ($message->supersede && !$message->repeatsVersion($this->byKey[$name] ?? null)) {
             $this->beginGeneration($name);
         }
+        if ($message->isBeyondKeep) {
+            $effect = $message->supersede ? '. ' . self::STILL_SUPERSEDES : '';
+            throw new RmbError(400, "notBefore must be within keep$effect", mayHaveRun: false);
+        }
+        unset($this->finished[$name]);
         $first = $this->byKey[$name] ?? null;
         if ($first && $first->command !== $message->command) {
             throw new RmbError(409, 'the key was already used for another command', mayHaveRun: false);
@@ -74,8 +82,14 @@ final class SentMessages
     {
         $target = $cancellation->target;
         $result = $this->remove($target, $cancellation->inOrder);
-        if ($cancellation->inOrder) {
-            $this->beginGeneration("{$target['dst'][0]} {$target['key']}");
+        if (!$cancellation->inOrder) {
+            return $result;
+        }
+        $name = "{$target['dst'][0]} {$target['key']}";
+        $result = $this->finished[$name] ?? $result;
+        $this->beginGeneration($name);
+        if ($result->outcome === 'finished') {
+            $this->finished[$name] = $result;
         }
         return $result;
     }
@@ -86,7 +100,7 @@ final class SentMessages
         if (isset($this->byKey[$name])) {
             $this->take($this->byKey[$name]);
         }
-        unset($this->byKey[$name]);
+        unset($this->byKey[$name], $this->finished[$name]);
         $this->generations[$name] = ($this->generations[$name] ?? 0) + 1;
     }
 

@@ -15,19 +15,21 @@ import org.json.JSONObject;
 final class SentMessages {
   private static final long KEEP_SECONDS_MAX = Duration.ofDays(30).toSeconds();
   private static final String HAS_RUN = "the last message with this key has already run";
+  private static final String STILL_SUPERSEDES =
+      "Earlier messages with this key are cancelled, unless they equal this one";
 
   /** {@code key} is empty if it has none. */
   record Message(
       String uid, String site, String command, Payload payload, String key, Instant due,
-      boolean replaces, boolean supersedes) {
-    /** Throws if the sender's gateway would reject the message. */
+      boolean replaces, boolean supersedes, boolean isBeyondKeep) {
+    /** Throws if the message is malformed. */
     static Message of(Call call) {
       JSONObject fields = call.request;
       JSONObject oneWay = fields.get("one_way") instanceof JSONObject map ? map : new JSONObject();
-      Instant due = Instant.parse(oneWay.optString("not_before", Instant.EPOCH.toString()));
+      final Instant due = Instant.parse(oneWay.optString("not_before", Instant.EPOCH.toString()));
       long keep = fields.getLong("keep");
-      if (keep > KEEP_SECONDS_MAX || due.isAfter(Instant.now().plusSeconds(keep))) {
-        throw new RmbException(400, "the time must be within keep, and keep within 30 days", false);
+      if (keep > KEEP_SECONDS_MAX) {
+        throw new RmbException(400, "keep must be within 30 days", false);
       }
       if (oneWay.has("replace") && !fields.has("key")) {
         throw new RmbException(400, "a replacement needs a key", false);
@@ -37,7 +39,8 @@ final class SentMessages {
       }
       return new Message(
           call.ref, fields.getString("dst"), fields.getString("cmd"), call.payload,
-          fields.optString("key"), due, oneWay.has("replace"), oneWay.has("supersede"));
+          fields.optString("key"), due, oneWay.has("replace"), oneWay.has("supersede"),
+          due.isAfter(Instant.now().plusSeconds(keep)));
     }
 
     List<String> siteAndKey() {
@@ -58,13 +61,22 @@ final class SentMessages {
   private final Map<List<String>, Message> byKey = new HashMap<>();
   /** The uid of a repeat leads to the first message. */
   private final Map<String, Message> byUid = new HashMap<>();
+  /** A key's last message, if it has run and only cancellations have followed. */
+  private final Map<List<String>, Message> lastRun = new HashMap<>();
 
-  /** Lets a message wait, unless it is a repeat. Throws if the receiver would reject it. */
+  /** Lets a message wait, unless it is a repeat. Throws if either gateway would reject it. */
   synchronized void add(Message message) {
     Message last = byKey.get(message.siteAndKey());
     if (message.supersedes && last != null && !(last.supersedes && message.hasContentOf(last))) {
       take(last);
       freeKey(last);
+    }
+    if (message.supersedes || !message.isBeyondKeep) {
+      lastRun.remove(message.siteAndKey());
+    }
+    if (message.isBeyondKeep) {
+      String effect = message.supersedes ? ". " + STILL_SUPERSEDES : "";
+      throw new RmbException(400, "the time must be within keep" + effect, false);
     }
     Message first = byKey.get(message.siteAndKey());
     if (first != null && !first.command.equals(message.command)) {
@@ -104,8 +116,12 @@ final class SentMessages {
     String uid = target.optString("uid", null);
     String site = uid == null ? target.getJSONArray("dst").optString(0) : null;
     var message = uid == null ? byKey.get(List.of(site, target.getString("key"))) : byUid.get(uid);
+    if (cancellation.options.inOrder && uid == null && message == null) {
+      message = lastRun.get(List.of(site, target.getString("key")));
+    }
     if (cancellation.options.inOrder && message != null && !waiting.contains(message)) {
       freeKey(message);
+      lastRun.put(message.siteAndKey(), message);
       return new CancelResult(message.uid, site, "finished", HAS_RUN);
     }
     if (!waiting.contains(message)) {
