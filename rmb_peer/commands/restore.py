@@ -12,10 +12,10 @@ from rmb_peer.bridges.state.backup_files import mark_restored, names_in, restore
 from rmb_peer.commands.app import acl_command
 from rmb_peer.commands.backup import GATEWAY, add_place_flags, bridge_data, last_status, place_of
 from rmb_peer.commands.shared.command_line import make_parser
-from rmb_peer.durable.keys import AWAITED_DEADLINES, DEADLINES
+from rmb_peer.durable.keys import AWAITED_DEADLINES, DEADLINES, OWED_DEADLINES
 from rmb_peer.embedded.backup_commands import EXIT_OK, add_check_flag, check_command, reporting_errors, restore_command
 from rmb_peer.queues.dead.dead_totals import RESTORED_FIELD
-from rmb_peer.queues.keys import DEAD, DEAD_TOTALS, LATER, ORDERED
+from rmb_peer.queues.keys import DEAD, DEAD_TOTALS, LATER, ORDERED, RESTORED
 from rmb_peer.runtime.configuration.arguments import SuggestingParser
 from rmb_peer.runtime.configuration.settings import path_type
 from rmb_peer.runtime.display.printable import printable
@@ -89,12 +89,13 @@ def _later_note(redis: Any) -> list[str]:
 
 
 def _withdrawn_note(redis: Any) -> list[str]:
-    """Return a warning if messages wait for their time, since the backup lacks any later cancellation."""
-    if not (count := redis.zcard(LATER)):
+    """Return a warning if messages are not due yet, since the backup lacks any later cancellation."""
+    if not (count := redis.zcount(LATER, f"({redis.time()[0]}", "+inf")):
         return []
     return [
-        f"warning: messages that wait for their time in this backup: {count}. Any that their senders have cancelled "
-        "or moved since will run: cancel those here before you start the workers; see `rmb-peer cancel --help`"
+        f"warning: messages that wait for their time in this backup: {count}. The gateway will remove those that "
+        "were cancelled or moved since, but only if their sender is online and runs 0.10.0 or later: check the "
+        "gateway's log before you start the workers"
     ]
 
 
@@ -122,6 +123,8 @@ def _restore_site(arguments: argparse.Namespace) -> int:
         mark_restored(redis)
         if redis.exists(DEAD, DEADLINES, AWAITED_DEADLINES):  # dead letters, or messages that can become ones
             redis.hset(DEAD_TOTALS, RESTORED_FIELD, redis.time()[0])
+        if redis.exists(OWED_DEADLINES):
+            redis.set(RESTORED, 1)
         if count := redis.xlen(DEAD):
             notes.append(f"warning: dead letters in this backup: {count}. {_RETRIED_SINCE}")
         return done, [*lines, *notes]

@@ -18,6 +18,7 @@ from rmb_peer.durable.queues import DurableQueue
 from rmb_peer.durable.receiving.receiver import Receiver, Rules
 from rmb_peer.durable.receiving.signers import Signers
 from rmb_peer.durable.redis_sync import RedisSync
+from rmb_peer.durable.sending.audit import ask_about
 from rmb_peer.durable.sending.fetching import Abandon, Fetcher, waiting_reports
 from rmb_peer.durable.sending.rejected_cancellations import RejectedCancellations
 from rmb_peer.durable.sending.sender import Sender
@@ -179,6 +180,10 @@ class Durable:
         if not ids or ((record := (await self._queue.records(ids[:1]))[0]) and record.message.kind != Message.REQUEST):
             return []
         return await self._sender.fail(ids, CANCELLED, REPLACED_TEXT if is_replaced else CANCELLED_TEXT)
+
+    async def _ask_sender(self, twin: int, uids: Sequence[str]) -> Batch:
+        await self._sender.pace()
+        return await ask_about(self._link, twin, uids, self._shared.run)
 
     async def _repeat_cancellations(self, twin: int, name: str) -> None:
         for site, uid in await self.rejected_cancellations.repeat(twin, name):

@@ -431,6 +431,11 @@ It expires only after `SCHEDULE_HOLD_KEPT_S`, so that a gateway in a crash loop 
 SCHEDULE_HOLD_S = 15
 SCHEDULE_HOLD_KEPT_S = 3600
 
+RESTORED = "rmb:restored"
+"""String. It exists from a restore or rollback until the senders of the received durable messages have said which
+of them they have cancelled. Until then, a starting gateway does not end `SCHEDULE_HOLD` early.
+"""
+
 KILLED_CHILDREN = "rmb:alive:serve:killed-children"
 FAILING_HTTP = "rmb:alive:serve:failing-http"
 LATE_HANDLERS = "rmb:alive:handlers:late"

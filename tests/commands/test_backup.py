@@ -109,7 +109,7 @@ def test_a_restore_counts_what_may_have_been_cancelled(store_of_worker, tmp_path
         redis.flushall()
         redis.rpush("answers", "{}")
         for number in range(scheduled):
-            redis.zadd(keys.LATER, {f"not due {number}": 2**34})
+            redis.zadd(keys.LATER, {f"not due {number}": 2**34, f"overdue {number}": 5})
         back_up(redis, GATEWAY, file := tmp_path / "x", pause_s=30)
         redis.flushall()
     assert main([str(file), "--redis", store_of_worker]) == 0

@@ -17,6 +17,7 @@ from itertools import starmap
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.base import IDLE_SWEEP_S, MessageId, Outcome
+from rmb_peer.durable.cancelled_schedules import note_cancelled
 from rmb_peer.durable.changes import Change, ChangeWriter
 from rmb_peer.durable.ending import late_reports
 from rmb_peer.durable.ending.key_search import key_name
@@ -277,6 +278,8 @@ class Outcomes:
             ending = ending_in_queue(code, may_have_arrived=outcome.uncertain)
             entry = reply_entry(record, error=outcome.error, last_seen=seen)
             self._tell_error(change, record, entry, is_withdrawn=ending is Ending.CANCELLED)
+            if outcome.uncertain and ending is Ending.CANCELLED:
+                note_cancelled(change, twin, message)
             if outcome.uncertain and message.key and text.startswith(CANCELLED_TEXT):
                 _remember_cancelled(change, twin, record)
             if message.one_way and ending.value.letter_at:
@@ -448,6 +451,8 @@ class Outcomes:
         is_unknown = first is None or first.reference == late_reports.UNKNOWN
         if ending is Ending.KEY_TAKEN and is_unknown and _is_kept_out_retry(record):
             ending = Ending.UNCONFIRMED
+        if ending in (Ending.CANCELLED, Ending.REPLACED):
+            note_cancelled(change, twin, message)
         if ending is Ending.UNANSWERED:
             return change
         is_remote = not is_cancelled if received else not report.HasField("error_code")

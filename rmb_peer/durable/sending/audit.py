@@ -17,7 +17,7 @@ from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.store.address import Command
 
 ASK_S_MAX = 10.0
-"""Timeout in seconds of `still_awaited`."""
+"""Timeout in seconds of `ask_about`."""
 
 
 async def still_awaited(link: Link, twin: int, uids: Sequence[str]) -> set[str]:
@@ -27,13 +27,18 @@ async def still_awaited(link: Link, twin: int, uids: Sequence[str]) -> set[str]:
     """
     if not uids:
         return set()
-    question = Batch(version=wire.VERSION, fetch=True, check=uids, run=new_run())
+    response = await ask_about(link, twin, uids, new_run())
+    return set(uids).difference(response.unknown) if response.run else set()  # 0.3.0 ignores the question
+
+
+async def ask_about(link: Link, twin: int, uids: Sequence[str], run: int) -> Batch:
+    """Return the response of `twin` to an audit of these requests, or raise `RmbError` or `TimeoutError`."""
+    question = Batch(version=wire.VERSION, fetch=True, check=uids, run=run)
     async with asyncio.timeout(ASK_S_MAX):
         result = await link.request(twin, wire.COMMAND, question.SerializeToString())
     if isinstance(result, RmbError):
         raise result
-    response = wire.parse_batch(result)
-    return set(uids).difference(response.unknown) if response.run else set()  # 0.3.0 ignores the question
+    return wire.parse_batch(result)
 
 
 async def unknown_requests(store: RetryingStore, twin: int, uids: Sequence[str], *, is_own: bool = False) -> list[str]:

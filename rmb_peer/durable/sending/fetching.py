@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.accounts import another_account_text, is_for_another
 from rmb_peer.durable.base import Outcome
+from rmb_peer.durable.cancelled_schedules import cancelled_among
 from rmb_peer.durable.failed_copies import lacking
 from rmb_peer.durable.lanes import report_queue
 from rmb_peer.durable.sending.audit import unknown_requests
@@ -55,7 +56,8 @@ async def waiting_reports(shared: Shared, twin: int, fetch: Batch) -> bytes:
     run = shared.run  # from before the search, which a rollback during it would make useless
     if fetch.check:
         unknown = await unknown_requests(shared.queue.store, twin, fetch.check, is_own=twin == shared.source)
-        response = Batch(version=wire.VERSION, unknown=unknown)
+        cancelled = await cancelled_among(shared.queue.store, twin, unknown)
+        response = Batch(version=wire.VERSION, unknown=unknown, cancelled=cancelled)
     else:
         response = await _next_reports(shared, twin, fetch)
     response.run = run

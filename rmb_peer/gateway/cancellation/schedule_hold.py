@@ -1,6 +1,7 @@
 """Ends the wait of overdue scheduled messages after a start, once the cancellations at the relays have been handled.
 
 `lease_upkeep.await_workers` begins that wait, and every janitor observes it; see `keys.SCHEDULE_HOLD`.
+After a restore, it also lasts until the senders have been asked (`forgotten_cancellations.py`).
 """
 
 import asyncio
@@ -50,8 +51,9 @@ class ScheduleHold:
                 async with asyncio.timeout(keys.SCHEDULE_HOLD_S):
                     await self._wait_for_mailboxes()
                     await _until(self._is_all_handled)
+                    await self._wait_for_senders()
             except TimeoutError:
-                event(_LOG, logging.INFO, "scheduled messages no longer wait for cancellations from the relays")
+                event(_LOG, logging.INFO, "scheduled messages no longer wait for cancellations")
             await self._store.call(("DEL", keys.SCHEDULE_HOLD))
         self._has_ended = True
         self._cancellations.clear()
@@ -76,6 +78,10 @@ class ScheduleHold:
         while (received := [link.received for link in self._endpoint.pool.status()]) != before:
             before = received
             await asyncio.sleep(QUIET_S)
+
+    async def _wait_for_senders(self) -> None:
+        while await self._store.call(("EXISTS", keys.RESTORED)):  # noqa: ASYNC110 - Redis has no event
+            await asyncio.sleep(_POLL_S)
 
     def _is_all_handled(self) -> bool:
         states = map(inspect.getcoroutinestate, self._cancellations)

@@ -1,0 +1,89 @@
+"""A receiver goes back to a backup that has scheduled messages, but not their later cancellations."""
+
+import asyncio
+import json
+import time
+from datetime import UTC, datetime
+
+import pytest
+
+from rmb_peer.commands import backup, restore
+from rmb_peer.durable.keys import AWAITED_DEADLINES, OWED_DEADLINES, PREFIX
+from rmb_peer.queues import keys
+from tests.gateway.stories.steps import WEEK_S, pop, run
+from tests.support.services import put_back, snapshot
+from tests.support.stepped.stories import eventually, story
+
+pytestmark = pytest.mark.slow
+
+LIST = "msgbus.remind"
+
+
+async def schedule(sender, text, in_s, key=None, **options):
+    """Return the uid of a message once the clinic has it."""
+    one_way = {"not_before": datetime.fromtimestamp(time.time() + in_s, UTC).isoformat(), **options}
+    fields = {"json": text, "ret": text, "key": key, "keep": WEEK_S, "one_way": one_way, "receipt": "delivered"}
+    await sender.send("clinic", "remind", **fields)
+    await eventually(lambda: sender.redis.llen(text), equals=2, pause_s=0.1)
+    return (await pop(sender, text))["uid"]
+
+
+async def cancel(sender, uid):
+    await sender.redis.lpush(keys.CANCELLATIONS, json.dumps({"uid": uid}))
+
+
+async def owes(clinic, count):
+    await eventually(lambda: clinic.redis.zcard(OWED_DEADLINES), equals=count)
+
+
+async def texts(entries):
+    return sorted(json.loads(entry[entry.index(b"{") :])["json"] for entry in await entries)
+
+
+@story
+async def test_only_what_a_sender_has_cancelled_is_removed(network):
+    await network.relay("relay")
+    office, branch, clinic = [await network.site(name) for name in ("office", "branch", "clinic")]
+    await schedule(office, "kept", 40)
+    await schedule(office, "superseded", 40, "a", supersede=True)
+    await schedule(office, "replaced", 40, "b")
+    cancelled = await schedule(office, "cancelled", 40)
+    await schedule(branch, "unanswered", 40)
+    await schedule(branch, "forgotten", 86400)
+    cancelled_later = await schedule(office, "cancelled later", 86400)
+    await run(clinic, backup, file := str(network.folder / "backup"))
+    await schedule(office, "successor", 86400, "a", supersede=True)
+    await schedule(office, "replacement", 86400, "b", replace=True)
+    await cancel(office, cancelled)
+    await eventually(lambda: office.redis.zcard(AWAITED_DEADLINES), equals=4)
+    await owes(clinic, 6)
+    for site in (office, branch, clinic):
+        await site.stop()
+    await clinic.redis.flushall()
+    await asyncio.sleep(40)
+
+    # The overdue messages wait for a sender that is late, but not for one that stays away.
+    await run(clinic, restore, file)
+    await clinic.start()
+    await asyncio.sleep(5)
+    await office.start()
+    await eventually(lambda: clinic.redis.zcard(keys.LATER), equals=2)
+    assert await texts(clinic.redis.lrange(LIST, 0, -1)) == ["kept", "unanswered"]
+    await owes(clinic, 4)
+
+    # A sender that has lost its data no longer awaits its messages, but has not cancelled them.
+    assert await clinic.redis.exists(keys.RESTORED)
+    await branch.redis.delete(*await branch.redis.keys(PREFIX + "*"))
+    await branch.start()
+    await eventually(lambda: clinic.redis.exists(keys.RESTORED), equals=0)
+    assert await texts(clinic.redis.zrange(keys.LATER, 0, -1)) == ["cancelled later", "forgotten"]
+    assert (await clinic.live())["counts"]["cancelled"] == 3
+
+    # A running gateway asks too, when it notices a rollback.
+    copy = await snapshot(clinic.redis)
+    del copy[keys.STATUS_LIVE.encode()]  # as in any backup that is older than a few seconds
+    await cancel(office, cancelled_later)
+    await owes(clinic, 3)
+    await put_back(clinic.redis, copy)
+    await owes(clinic, 3)
+    assert await texts(clinic.redis.zrange(keys.LATER, 0, -1)) == ["forgotten"]
