@@ -57,7 +57,7 @@ class ForgottenCancellations:
         self._searching = asyncio.Lock()
 
     def note_rollback(self) -> None:
-        """Have all senders asked anew."""
+        """Have all senders asked again."""
         self._has_rolled_back.set()
 
     async def run(self) -> None:
@@ -89,8 +89,8 @@ class ForgottenCancellations:
         return uids
 
     async def _review(self, twin: int, uids: Sequence[str]) -> None:
-        cancelled = []
-        unexplained = []
+        cancelled: list[str] = []
+        unexplained: list[str] = []
         for start in range(0, len(uids), BATCH_MESSAGES_MAX):
             asked = uids[start : start + BATCH_MESSAGES_MAX]
             response = await self._response(twin, asked)
