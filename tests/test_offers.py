@@ -45,8 +45,8 @@ TESTED = {
         "rmb-relay rename": _NETWORK,
         "rmb-relay twins resume": _NETWORK,
     },
-    "rmb_peer/bridges/objects/subscriber.py": {"rmb-peer bridge check --repair": "bridges/test_bucket_commands.py"},
     "rmb_peer/bridges/problems.py": {
+        "rmb-peer bridge check --repair": "bridges/test_bucket_commands.py",
         "rmb-peer bridge confirm": "bridges/test_stream_commands.py",
         "rmb-peer bridge confirm --bucket": "bridges/objects/test_offered_confirmations.py",
     },

@@ -15,7 +15,7 @@ Status = dict[str, Any]
 NOT_SENT = "not sent: "
 """Name prefix of the status counters for published messages that were not sent to readers; the reason follows."""
 
-_OBJECT_STATES = ("left_out", "replaced", "held_deletions", "source_unreadable", "source_archived")
+_OBJECT_STATES = ("left_out", "replaced", "restored", "held_deletions", "source_unreadable", "source_archived")
 
 _FAILING_WARNINGS = ("name_unknown", "publisher_absent")
 """They wake nobody, but released probes take a healthy bridge to be up to date."""

@@ -108,6 +108,13 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
             command = confirm_command(entry["source"], entry["bucket"])
             remedy = f"to keep them, copy them back to the source; `{command}` deletes what may be their last copy"
             yield Problem("objects_kept", Severity.WARNING, cause, remedy)
+        if count := entry.get("restored"):
+            cause = f"{entry['local_bucket']} has {count} objects from the trash that differ from the source"
+            remedy = (
+                "to keep them, copy them back to the source, whose next change would overwrite them; "
+                f"`{repair_command(entry['local_bucket'])}` undoes the restore"
+            )
+            yield Problem("objects_restored", Severity.WARNING, cause, remedy)
         if subjects := entry.get("only_mirrored"):
             cause = f"mirrors offer {short(' '.join(subjects))}, but only the publisher's share is copied"
             remedy = "ask the publisher to share all of it with this site, or none; or narrow the subscription"
@@ -132,6 +139,11 @@ def state_problems(status: dict[str, Any]) -> Iterator[Problem]:
 def confirm_command(source: str, remote_bucket: str) -> str:
     """Return the command that confirms the deletions of exactly one bucket subscription."""
     return f"rmb-peer bridge confirm --bucket {remote_bucket} --source {source.removeprefix('twin ')}"
+
+
+def repair_command(local_bucket: str) -> str:
+    """Return the command that fetches the differing objects of a local bucket again."""
+    return f"rmb-peer bridge check --repair --bucket {local_bucket}"
 
 
 def _distinct(status: dict[str, Any], field: str) -> list[str]:

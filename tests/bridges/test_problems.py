@@ -129,6 +129,10 @@ def objects_kept(bridge, patch):
     bucket_with(bridge, patch, kept=1)
 
 
+def objects_restored(bridge, patch):
+    bucket_with(bridge, patch, restored=1)
+
+
 def bucket_with(bridge, patch, **fields):
     entry = of_unknown(BucketSubscription("out", "into", twin=7), "") | fields
     patch.setattr(bridge, "_buckets", SimpleNamespace(status=lambda path_to: {"published": [], "subscribed": [entry]}))
@@ -212,6 +216,7 @@ SEVERITIES = {
     messages_left_queued: "warning",
     copy_outdated: "warning",
     objects_kept: "warning",
+    objects_restored: "warning",
     queue_unlimited: "warning",
 }
 

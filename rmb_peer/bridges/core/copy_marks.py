@@ -19,6 +19,16 @@ def mark(author: bytes, bucket: str, key: str, root: bytes) -> tuple[str, str]:
     return NAME, root.hex() + origin.hexdigest()
 
 
+def restore_mark(bucket: str, key: str, etag: str) -> tuple[str, str]:
+    """Return the header for the version with `etag` that is restored to `key` in `bucket`. It names no owner."""
+    return NAME, "restored-" + blake2s(f"{etag} {bucket}/{key}".encode(), digest_size=16).hexdigest()
+
+
+def is_restored(headers: Sequence[tuple[str, str]], bucket: str, key: str, etag: str) -> bool:
+    """Return whether `headers` say that this version of an object was restored from the trash."""
+    return restore_mark(bucket, key, etag) == (NAME, _value(headers))
+
+
 def has_room(headers: Sequence[tuple[str, str]]) -> bool:
     """Return whether a mark can be added to `headers`. A copy of a copy keeps the mark of its source."""
     size = sum(len(f"{name}{value}".encode()) for name, value in headers)

@@ -14,11 +14,12 @@ from itertools import count
 from weakref import WeakSet
 
 from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
+from rmb_peer.bridges.core.copy_marks import is_restored
 from rmb_peer.bridges.core.sidecars import PREFIX
 from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.subscriber_db import ReplicatedObject, SubscribedBucket
 from rmb_peer.bridges.restarts import short
-from rmb_peer.bridges.s3.headers import lacks_headers
+from rmb_peer.bridges.s3.headers import Headers, lacks_headers
 from rmb_peer.bridges.s3.store import BucketMissing, ObjectArchived, ObjectChanged, ObjectGone, StoreError, Version
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.former_names import keep_former_names
@@ -43,6 +44,8 @@ KEYS_MAX = 100
 
 MISSING = "missing"
 REPLACED = "replaced"
+RESTORED = "restored"
+"""Replaced by `bridge restore`. Such an object is reported apart, but fetched again like any `REPLACED` one."""
 
 
 @dataclass
@@ -50,16 +53,16 @@ class Differences:
     """The missing and replaced objects found by one comparison of the local bucket with the database.
 
     Attributes:
-        counts, keys: how many objects are `MISSING` or `REPLACED`, and the first `KEYS_MAX` keys of each kind.
+        counts, keys: how many objects are `MISSING`, `REPLACED` or `RESTORED`, and the first `KEYS_MAX` keys of each.
     """
 
     counts: Counter[str] = field(default_factory=Counter)
-    keys: dict[str, list[str]] = field(default_factory=lambda: {MISSING: [], REPLACED: []})
+    keys: dict[str, list[str]] = field(default_factory=lambda: {MISSING: [], REPLACED: [], RESTORED: []})
 
     def add(self, kind: str, key: str) -> None:
         """Record that the object `key` is missing from the local bucket or was overwritten there.
 
-        `kind` is `MISSING` or `REPLACED`. Every object is counted, but at most `KEYS_MAX` keys are listed per kind.
+        Every object is counted, but at most `KEYS_MAX` keys are listed per kind.
         """
         self.counts[kind] += 1
         if len(self.keys[kind]) < KEYS_MAX:
@@ -218,7 +221,7 @@ class BucketComparison:
                     and lacks_headers(there[1], one.headers, tags=tags)
                     and await asyncio.to_thread(self._notes.note_lost_headers, one, rewrite=repair)
                 ):
-                    found.add(REPLACED, one.key)
+                    found.add(RESTORED if self._is_restored(one.key, *there) else REPLACED, one.key)
 
     async def _inspect(self, suspects: list[ReplicatedObject], refetch: tuple[str, ...], found: Differences) -> None:
         lost = []
@@ -229,12 +232,16 @@ class BucketComparison:
                 continue
             kind = MISSING if there is None else REPLACED
             if await asyncio.to_thread(self._notes.note_difference, one, "" if there is None else there[0].etag):
-                found.add(kind, one.key)
+                found.add(RESTORED if there is not None and self._is_restored(one.key, *there) else kind, one.key)
                 if kind in refetch:
                     lost.append(one)
         if lost:
             await asyncio.to_thread(self._notes.lost, lost)
             self._lost(len(lost))
+
+    def _is_restored(self, key: str, version: Version, headers: Headers) -> bool:
+        wanted = self._local.wanted
+        return is_restored(headers, wanted.local, wanted.prefix + key, version.etag)
 
     async def _differs(self, one: ReplicatedObject, version: Version) -> bool:
         """Return whether an object in the local bucket (`version`) differs from what the bridge stored there (`one`).

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from rmb_peer.bridges.configuration.bucket_settings import BucketSettings, BucketSubscription
-from rmb_peer.bridges.objects.audit import MISSING, REPLACED, BucketComparison
+from rmb_peer.bridges.objects.audit import MISSING, REPLACED, RESTORED, BucketComparison
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.local import LocalObjects
@@ -173,7 +173,7 @@ def _names(wanted: BucketSubscription) -> dict[str, Any]:
 
 async def _check(wanted: BucketSubscription, one: Subscription | None, is_repair: bool) -> dict[str, Any]:
     result = _names(wanted)
-    result |= dict.fromkeys(("objects", MISSING, REPLACED, "wanted", "left_out", "held_deletions"), 0)
+    result |= dict.fromkeys(("objects", MISSING, REPLACED, RESTORED, "wanted", "left_out", "held_deletions"), 0)
     result |= {"differences": [], "error": ""}
     if one is None:
         return result | {"error": "this subscription has not reached its publisher yet: run `rmb-peer bridge sync`"}

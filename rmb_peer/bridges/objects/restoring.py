@@ -158,7 +158,10 @@ class TargetBucket:
             return step.replaced_etag
 
         # With its mark, the bridge would take the object for its own, and offer to delete it again.
-        await copy_object(store.replacing(replaceable), source, target, version, _unmarked(headers), lambda _: None)
+        headers = _unmarked(headers)
+        if target == (self.name, step.version.key) and copy_marks.has_room(headers):
+            headers += (copy_marks.restore_mark(*target, version.etag),)
+        await copy_object(store.replacing(replaceable), source, target, version, headers, lambda _: None)
 
     async def _unchanged(self, step: Step) -> tuple[Version, Headers] | None:
         """Return the object that `step` replaces, if any. Raise if its key has changed since the plan."""

@@ -6,7 +6,7 @@ from typing import Any
 from rmb_peer.bridges.configuration.bucket_settings import BucketPublication, BucketSubscription
 from rmb_peer.bridges.core.object_requests import Listing
 from rmb_peer.bridges.errors import Readers
-from rmb_peer.bridges.objects.audit import REPLACED
+from rmb_peer.bridges.objects.audit import REPLACED, RESTORED
 from rmb_peer.bridges.objects.publisher import Publisher
 from rmb_peer.bridges.objects.subscriber import BucketFollower
 from rmb_peer.bridges.objects.subscriber_db import LEFT
@@ -110,6 +110,7 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
         "kept": follower.notes.kept(),
         "held_deletions": follower.deletions.held,
         "replaced": follower.audit.latest.counts[REPLACED],
+        "restored": follower.audit.latest.counts[RESTORED],
         "repair": follower.notes.repairs,
         "repair_origin": follower.notes.repair_origin,
         **_trash(follower.subscription, follower.trash.size),
@@ -128,6 +129,7 @@ def _problems(follower: BucketFollower, listing: Listing) -> list[dict[str, str]
         "unreadable": [(one.key, one.reason) for one in listing.problems if not one.is_archived],
         "archived": [(one.key, one.reason) for one in listing.problems if one.is_archived],
         "replaced": [(key, "it has other content in the local bucket") for key in follower.audit.latest.keys[REPLACED]],
+        "restored": [(key, "it is a version from the trash") for key in follower.audit.latest.keys[RESTORED]],
         "deletion held": [(key, "max-delete is exceeded") for key in follower.deletions.examples(EXAMPLES)],
         "left out": follower.notes.examples(LEFT, EXAMPLES),
     }
@@ -172,7 +174,7 @@ def of_unknown(wanted: BucketSubscription, why: str) -> Status:
         "repair": wanted.repair,
         "repair_origin": None if wanted.repair is None else "setting",
         **dict.fromkeys(("listed_objects", "hashed_bytes", "outdated", "held_deletions", "replaced"), 0),
-        **dict.fromkeys(("reused_bytes", "saved_bytes", "kept"), 0),
+        **dict.fromkeys(("reused_bytes", "saved_bytes", "kept", "restored"), 0),
         **dict.fromkeys(("source_hashing", "source_unreadable", "source_archived"), 0),
         **_trash(wanted, None),
         "problems": [],

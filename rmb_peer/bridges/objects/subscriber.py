@@ -28,7 +28,7 @@ from rmb_peer.bridges.core.object_safety import unsafe_headers, unsafe_key
 from rmb_peer.bridges.core.parts import COPY_BYTES_MAX, GROUP_BYTES, PUT_BYTES_MAX, SMALL_BYTES
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.errors import Readers
-from rmb_peer.bridges.objects.audit import REPLACED, Audit, BucketComparison
+from rmb_peer.bridges.objects.audit import REPLACED, RESTORED, Audit, BucketComparison
 from rmb_peer.bridges.objects.change_feed import BucketChangeFeed
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.deletions import Deletions
@@ -47,7 +47,7 @@ from rmb_peer.bridges.objects.subscriber_db import OUTDATED, PendingObject, Subs
 from rmb_peer.bridges.objects.transfer import BATCH_BYTES, TransferContext
 from rmb_peer.bridges.objects.trash import Trash
 from rmb_peer.bridges.objects.trash_attempts import TrashAttempts
-from rmb_peer.bridges.problems import confirm_command
+from rmb_peer.bridges.problems import confirm_command, repair_command
 from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.s3.headers import has_headers
 from rmb_peer.bridges.s3.store import ObjectChanged, ObjectGone, S3Store, StoreError
@@ -244,8 +244,9 @@ class BucketFollower:
             remedy = f"to keep the objects, copy them back to the source; to delete them, run `{command}`"
             yield f"{held} deletions exceed max-delete = {self.deletions.limit}: {remedy}"
         if replaced := self.audit.latest.counts[REPLACED]:
-            command = f"rmb-peer bridge check --repair --bucket {policy.local}"
-            yield f"{replaced} objects were replaced in the local bucket: run `{command}`"
+            restored = self.audit.latest.counts[RESTORED]
+            caveat = f", which also undoes the restore of {restored} objects" if restored else ""
+            yield f"{replaced} objects were replaced in the local bucket: run `{repair_command(policy.local)}`{caveat}"
 
     @property
     def stuck(self) -> list[Failure]:

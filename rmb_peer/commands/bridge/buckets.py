@@ -14,6 +14,7 @@ from rmb_peer.runtime.display.error_text import without_wire_prefix
 _COUNTS = {
     "left_out": "left out",
     "replaced": "replaced",
+    "restored": "restored",
     "held_deletions": "deletions held",
     "source_unreadable": "unreadable at the source",
     "source_archived": "archived at the source",

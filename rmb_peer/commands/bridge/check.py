@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _Execute = Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]
 
-_FAULTS = ("missing", "replaced", "wanted", "held_deletions", "error")
+_FAULTS = ("missing", "replaced", "restored", "wanted", "held_deletions", "error")
 
 
 def confirm(settings: "BridgeSettings", bucket: str | None, as_json: bool, source: str | None = None) -> int:
@@ -72,7 +72,7 @@ def check(
         return EXIT_OK
     own = identity() if repair and running_status(settings) is None else None  # fail before anything is changed
     results = asyncio.run(_compare(settings, bucket, repair=repair))
-    lost = [one["missing"] + one["replaced"] for one in results]
+    lost = [_differing(one) for one in results]
     if repair and (any(lost) or any(one["wanted"] for one in results)):
         if own is None:
             _wait_for_bridge(settings, bucket)
@@ -80,12 +80,12 @@ def check(
             run_once(settings, own, bucket)
         results = asyncio.run(_compare(settings, bucket, repair=False))
     for one, count in zip(results, lost, strict=True):
-        one["repaired"] = max(0, count - one["missing"] - one["replaced"] - one["wanted"])
+        one["repaired"] = max(0, count - _differing(one) - one["wanted"])
     if as_json:
         print(json.dumps(results))
     else:
         _print(results)
-    return EXIT_TROUBLE if any(one[name] for one in results for name in _FAULTS) else EXIT_OK
+    return EXIT_TROUBLE if any(one.get(name) for one in results for name in _FAULTS) else EXIT_OK
 
 
 @asynccontextmanager
@@ -139,6 +139,11 @@ def _wait_for_bridge(settings: "BridgeSettings", bucket: str | None) -> None:
             time.sleep(2 * LOOK_EVERY_S)
 
 
+def _differing(result: dict[str, Any]) -> int:
+    """A running bridge of 0.9.0 reports no `restored`."""
+    return sum(result.get(state, 0) for state in ("missing", "replaced", "restored"))
+
+
 def _print(results: list[dict[str, Any]]) -> None:
     numbers = ("objects", "missing", "replaced", "repaired", "wanted", "left_out", "held_deletions")
     print_rows(
@@ -150,6 +155,8 @@ def _print(results: list[dict[str, Any]]) -> None:
     if rows:
         print()
         print_rows(("bucket", "object", "state"), rows)
-        if more := sum(one["missing"] + one["replaced"] for one in results) - len(rows):
+        if more := sum(map(_differing, results)) - len(rows):
             print(f"and {more} more")
-        print("`rmb-peer bridge check --repair` fetches them again")
+        restored = sum(one.get("restored", 0) for one in results)
+        caveat = f", and so undoes the restore of {restored} objects" if restored else ""
+        print(f"`rmb-peer bridge check --repair` fetches them again{caveat}")

@@ -7,13 +7,14 @@ from datetime import UTC, datetime
 
 import pytest
 
-from rmb_peer.bridges.objects import audit, restoring, trash_copies
+from rmb_peer.bridges.objects import audit, operations, restoring, trash_copies
 from rmb_peer.bridges.s3 import trash_keys
 from rmb_peer.bridges.s3.store import S3Store
 from rmb_peer.commands import bridge
+from rmb_peer.commands.bridge import check
 from rmb_peer.embedded.seaweed import ACCESS_KEY
 from tests.bridges.objects import test_verifying
-from tests.bridges.objects.test_verifying import OBJECTS
+from tests.bridges.objects.test_verifying import OBJECTS, problems
 from tests.support.objects import becomes
 from tests.support.s3 import contents
 from tests.support.waiting import until
@@ -80,7 +81,7 @@ async def test_a_running_bridge_leaves_restored_objects_until_the_source_writes(
             verified_s = follower.audit.verified_s
             await until(lambda: follower.audit.verified_s != verified_s)  # noqa: B023
         assert await contents(b.store, "into") == OBJECTS
-        assert follower.audit.latest.keys[audit.REPLACED] == ["a"]
+        assert (problems(follower), follower.last_error) == ({"a": "restored"}, "")
         assert not follower.notes.kept()
 
         for key in ("a", "dir/c"):
@@ -88,6 +89,26 @@ async def test_a_running_bridge_leaves_restored_objects_until_the_source_writes(
         await becomes(b.store, "into", await contents(a.store, "out"))
         _, listed = await command("trash", "--json")
         assert sorted(one["bytes"] for one in listed) == [1, 1, 3, 3, 9]
+
+
+async def test_a_restore_hides_no_other_difference_and_each_advice_says_what_it_undoes(pair, command, capsys):
+    a, b = pair
+    for key in "ab":
+        await put_in_trash(b.store, key, b"old")
+    async with a.publishing("out"), b.following(a, "out", "into", trash_days=3650) as follower:
+        await until(lambda: follower.is_complete)
+        assert (await command("restore", "--at", BETWEEN))[0] == 0
+        await until(lambda: problems(follower), equals={"a": "restored", "b": "restored"})
+        check._print([await operations._check(follower.subscription, follower, False) | {"repaired": 0}])
+        assert "undoes the restore of 2 objects" in capsys.readouterr().out
+
+        _, headers = await b.store.head("into", "a")
+        await b.store.put("into", "a", b"odd", headers)  # an editor keeps the metadata
+        await until(lambda: problems(follower), equals={"a": "replaced", "b": "restored"})
+        advice = "1 objects were replaced in the local bucket: run `rmb-peer bridge check --repair --bucket into`"
+        assert follower.last_error == f"{advice}, which also undoes the restore of 1 objects"
+        await b.store.put("into", "b", b"old", headers)  # the mark of another key
+        await until(lambda: follower.last_error, equals=advice.replace("1", "2"))
 
 
 @pytest.mark.parametrize("overwrite", [True, False])
