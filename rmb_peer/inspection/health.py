@@ -10,7 +10,7 @@ from typing import Any
 
 from rmb_peer.inspection.dead_offers import dropped_mark, failure_problem
 from rmb_peer.inspection.store_reader import Queue
-from rmb_peer.inspection.waiting_work import stuck_queues
+from rmb_peer.inspection.waiting_work import StuckAge, stuck_queues
 from rmb_peer.queues.dead.dead_totals import CAUSES, LIMITS
 from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.problems import Problem, Severity
@@ -135,7 +135,9 @@ def gateway_problems(
         advice = advice_if_full(text) or "run `rmb-peer doctor`, and see the requirements in docs/operations/redis.md"
         yield Problem("store_unsuitable" if store_problem else "store_failing", Severity.ERROR, text, advice)
     has_relay = any(relay.get("connected") for relay in _objects(live.get("relays")))
-    found = [*_published_problems(live), *stuck_queues(queues, live.get("serving") or (), has_relay=has_relay)]
+    stuck_age = StuckAge(live.get("stuck_age_s") or 0, live.get("stalled_lists") or ())
+    of_queues = stuck_queues(queues, live.get("serving") or (), has_relay=has_relay, stuck_age=stuck_age)
+    found = [*_published_problems(live), *of_queues]
     yield from _explained(found, live.get("entries_down") or (), live.get("mistyped") or {})
 
 

@@ -3,12 +3,13 @@
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Protocol
 
 from redis.exceptions import ResponseError
 
 from rmb_peer.inspection.queue_summary import Queue
+from rmb_peer.monitoring.failure_run import FAILURES_MIN
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.program_side import UnreadableRequest, read_request
 from rmb_peer.queues.leasing.leases import parse_pause
@@ -47,10 +48,14 @@ class WaitingRetry:
 
 @dataclass(frozen=True, slots=True)
 class RetryQueue(Queue):
-    """The waiting retries of one command, with the Unix time and the last error of the next one."""
+    """The waiting retries of one command, with the Unix time and the last error of the next one.
+
+    `failing_s` is the age of the oldest request that has failed at least `FAILURES_MIN` times; 0 if none has.
+    """
 
     next_at_s: float = 0
     reason: str = ""
+    failing_s: float = field(default=0, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +120,8 @@ def later_queues(store: _Store, count_max: int | None = None) -> list[Queue]:
             found.append(ScheduledQueue(name, "scheduled", len(retries), None, first.due_s, last_s))
             continue
         age_s = max(0.0, round(now_s - min(retry.sent_s for retry in retries), 1))
-        queue = RetryQueue(name, "retries", len(retries), age_s, first.due_s, first.reason)
+        failing_s = max((round(now_s - one.sent_s, 1) for one in retries if one.attempt > FAILURES_MIN), default=0)
+        queue = RetryQueue(name, "retries", len(retries), age_s, first.due_s, first.reason, failing_s=failing_s)
         found.append(queue.with_lifetimes([(retry.sent_s, retry.expires_s) for retry in retries], now_s))
     return found
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
+from typing import NamedTuple
 
 from rmb_peer.inspection.durable_messages import queue_label
 from rmb_peer.inspection.retries import RetryQueue
@@ -29,10 +30,25 @@ LISTED_MAX = 10
 """Number of queues that are reported one by one."""
 
 
-def stuck_queues(queues: Iterable[Queue], serving: Collection[str] = (), *, has_relay: bool = False) -> list[Problem]:
+_STALLED = ", and no progress within `stuck-age`"
+
+
+class StuckAge(NamedTuple):
+    """The gateway's setting `stuck-age`, 0 if it is off, and the lists that have not moved for that long."""
+
+    limit_s: float = 0
+    stalled_lists: Collection[str] = ()
+
+
+_OFF = StuckAge()
+
+
+def stuck_queues(
+    queues: Iterable[Queue], serving: Collection[str] = (), *, has_relay: bool = False, stuck_age: StuckAge = _OFF
+) -> list[Problem]:
     """Return the queues' problems, the most urgent first. `serving` has the commands whose workers make progress."""
     old = sorted((one for one in queues if (one.oldest_s or 0) >= WAIT_S_MIN), key=lambda one: -(one.oldest_s or 0))
-    found = [problem for queue in old for problem in _problems(queue, serving, has_relay)]
+    found = [problem for queue in old for problem in _problems(queue, serving, has_relay, stuck_age)]
     found.sort(key=lambda problem: (problem.severity is Severity.WARNING, problem.code != "retries_ending"))
     if more := found[LISTED_MAX:]:
         severity = Severity.WARNING if is_healthy(more) else Severity.ERROR
@@ -41,7 +57,7 @@ def stuck_queues(queues: Iterable[Queue], serving: Collection[str] = (), *, has_
     return found
 
 
-def _problems(queue: Queue, serving: Collection[str], has_relay: bool) -> Iterator[Problem]:
+def _problems(queue: Queue, serving: Collection[str], has_relay: bool, stuck_age: StuckAge) -> Iterator[Problem]:
     command = queue.name.removeprefix(keys.COMMAND_PREFIX)
     if isinstance(queue, DurableQueue):
         yield from _durable_problems(queue, has_relay)
@@ -51,7 +67,9 @@ def _problems(queue: Queue, serving: Collection[str], has_relay: bool) -> Iterat
             "the next attempt follows by itself, as `rmb-peer queues` shows. "
             "If the error lasts, ask the service's operator to remove its cause"
         )
-        if _is_near_deadline(queue, is_moving=True):
+        if 0 < stuck_age.limit_s <= queue.failing_s:
+            yield Problem("service_stuck", Severity.ERROR, text + _STALLED, advice, command)
+        elif _is_near_deadline(queue, is_moving=True):
             yield Problem("retries_ending", Severity.WARNING, text, advice, command)
         elif (queue.oldest_s or 0) >= RETRYING_S:
             yield Problem("service_waiting", Severity.WARNING, text, advice, command)
@@ -64,6 +82,8 @@ def _problems(queue: Queue, serving: Collection[str], has_relay: bool) -> Iterat
             advice = "this ends by itself if the workers catch up. If it lasts, ask the service's operator for more"
         if _is_near_deadline(queue, is_moving=command in serving):
             yield Problem("service_stuck", Severity.ERROR, text, advice, command)
+        elif queue.name in stuck_age.stalled_lists:
+            yield Problem("service_stuck", Severity.ERROR, text + _STALLED, advice, command)
         elif command not in serving:
             yield Problem("service_waiting", Severity.WARNING, text, advice, command)
     elif queue.name == keys.OUTBOX and _is_near_deadline(queue, is_moving=has_relay):

@@ -6,7 +6,9 @@ from types import SimpleNamespace
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from rmb_peer.connections.core.frames import SCHEMA
 from rmb_peer.gateway.message_path import _count_denied
+from rmb_peer.gateway.monitoring.caller_failures import DENIAL_REPORTED_S
 from rmb_peer.gateway.monitoring.command_calls import COMMANDS_MAX, NOT_TAKEN, OTHER, failure_of
 from rmb_peer.monitoring.failure_run import REPORTED_S, SPAN_S_MIN
 from rmb_peer.protocol.envelope import Envelope
@@ -169,6 +171,38 @@ def test_only_the_denied_calls_of_own_sites_count(site, in_network, guests, fail
         site.wait(SPAN_S_MIN)
         _count_denied(site.calls, gate, SimpleNamespace(peek_name=lambda _: None), request)
     assert site.failing() == failing
+
+
+def deny_connections(site, command="stock", guests=(), times=3):
+    gate = SimpleNamespace(in_network=True, guests=SimpleNamespace(ids=guests))
+    request = Envelope(source={"twin": 7}, request={"command": command}, schema=SCHEMA)
+    for _ in range(times):
+        site.wait(SPAN_S_MIN)
+        _count_denied(site.calls, gate, SimpleNamespace(peek_name=lambda _: "clinic"), request)
+    return list(site.calls.problems())
+
+
+def test_denied_connections_are_a_warning_until_they_stop_or_one_is_allowed(site):
+    site.respond()
+    assert deny_connections(site, times=2) == []
+    [problem] = deny_connections(site, times=1)
+    assert (problem.code, problem.severity, problem.subject) == ("caller_failing", "warning", "stock")
+    assert "site clinic" in problem.cause
+    assert call_from(site, 8, None) == ["caller_failing"]
+    site.wait(DENIAL_REPORTED_S)
+    assert site.failing() == []
+    assert deny_connections(site) == [problem]
+    assert call_from(site, 7, None) == []
+    assert site.metric("failures_total")["stock"] == 0
+
+
+def test_denied_connections_count_only_for_own_sites_and_announced_commands(site):
+    site.respond()
+    assert deny_connections(site, guests=(7,)) == []
+    assert deny_connections(site, "pg") == []
+    assert list(site.calls.unknown) == ["stock", "pg"]
+    site.calls.serves("pg")
+    assert [problem.subject for problem in deny_connections(site, "pg")] == ["pg"]
 
 
 def call_from(site, twin, failure):

@@ -131,6 +131,7 @@ class GatewayConfig:
     sender_share: int = WaitingLimits().share_percent
     keep_overdue: bool = False
     unread_age: int = field(default=0, kw_only=True)
+    stuck_age: int = field(default=0, kw_only=True)
     known_commands_only: bool = False
     sealed_only: bool = False
     any_schema: bool = False

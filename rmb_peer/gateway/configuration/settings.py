@@ -332,6 +332,12 @@ SECTIONS: Mapping[str, tuple[Setting, ...]] = {
         ),
         Setting("unread_age", _DURATION, "delete a reply list that has not changed for this long (default 0: never)"),
         Setting(
+            "stuck_age",
+            _DURATION,
+            "report service_stuck once a due request has waited this long without progress (default 0: only near its "
+            "deadline)",
+        ),
+        Setting(
             "durable_bytes_max",
             _SIZE,
             "total size of durable messages that wait for other sites (default 1 GiB, at most a quarter of Redis's "

@@ -1,4 +1,6 @@
-"""Finds the sites whose calls of a command keep failing while other sites' calls succeed. No I/O; times are seconds."""
+"""Finds the sites whose calls of a command keep failing while other sites' calls succeed, or whose connections keep
+being denied. No I/O; times are seconds.
+"""
 
 from collections.abc import Container, Iterator
 
@@ -11,12 +13,17 @@ RUNS_MAX = 1000
 
 LISTED_MAX = 10
 
+DENIAL_REPORTED_S = 300
+"""Seconds for which denied connections are reported after the last one."""
+
 
 class CallerFailures:
     """The consecutive failures of each twin's calls of each command."""
 
     def __init__(self) -> None:
         self._runs: Lru[tuple[str, int], FailureRun] = Lru(RUNS_MAX)
+        self._denials: Lru[tuple[str, int], FailureRun] = Lru(RUNS_MAX)
+        """The runs of denied connections. Their `why` is the site's name."""
 
     def add(self, command: str, twin: int, began_s: float, now_s: float, failure: str | None) -> None:
         """Count a call that ends now."""
@@ -24,6 +31,16 @@ class CallerFailures:
             run = FailureRun()
             self._runs.put((command, twin), run)
         run.add(began_s, now_s, failure)
+
+    def denied_connection(self, command: str, site: str, twin: int, now_s: float) -> None:
+        """Count a connection that the access rules have denied."""
+        run = self._denials.get((command, twin)) or FailureRun()
+        run.add(now_s, now_s, site)
+        self._denials.put((command, twin), run)
+
+    def allowed(self, command: str, twin: int) -> None:
+        """Forget the denied connections of a caller whose call has passed the access rules."""
+        self._denials.drop((command, twin))
 
     def problems(self, now_s: float, failing: Container[str]) -> Iterator[Problem]:
         """Yield a warning for each failing caller, except for the commands that are `failing` for all callers."""
@@ -33,4 +50,16 @@ class CallerFailures:
         )
         for command, twin, run in sorted(reported, key=lambda one: one[:2])[:LISTED_MAX]:
             cause = f"Calls of {command!r} from twin {twin} keep failing, while others succeed. The latest: {run.why}"
+            yield Problem("caller_failing", Severity.WARNING, cause, remedy, command)
+        yield from self._denial_problems(now_s)
+
+    def _denial_problems(self, now_s: float) -> Iterator[Problem]:
+        recent = [(key[0], run) for key, run in self._denials.items() if now_s - run.failed_s < DENIAL_REPORTED_S]
+        reported = sorted((command, run.why) for command, run in recent if run.is_reported(now_s))
+        remedy = (
+            "if you have ended its access on purpose, this ends by itself once its clients stop connecting. "
+            "Otherwise correct the `allow` or `deny` rule, and run `rmb-peer reload`"
+        )
+        for command, site in reported[:LISTED_MAX]:
+            cause = f"The access rules keep denying connections to {command!r} from site {site}"
             yield Problem("caller_failing", Severity.WARNING, cause, remedy, command)

@@ -79,8 +79,10 @@ class CommandCalls:
         now_s = self._wall_clock()
         if self._served.get(command) is None:
             self.unknown.put(command, True)
+        twin = twin_of(mark)
+        self._callers.allowed(command, twin)
         if len(self._open) < REQUESTS_MAX:
-            self._open[hash(mark)] = command, twin_of(mark), now_s, now_s + life_s  # a mark can be long
+            self._open[hash(mark)] = command, twin, now_s, now_s + life_s  # a mark can be long
 
     def ended(self, mark: str, failure: str | None, *, by_worker: bool = False) -> None:
         """Count a call's result. Only the first counts: a stream's first part, or a timeout before a response."""
@@ -96,6 +98,13 @@ class CommandCalls:
     def denied(self, command: str, site: str, twin: int = 0) -> None:
         """Count a call that the access rules have rejected. `twin` is the site's id; 0 if unknown."""
         self._count(command, twin, self._wall_clock(), f"the access rules denied it to site {site}")
+
+    def denied_connection(self, command: str, site: str, twin: int) -> None:
+        """Note a denied connection. It is no failed call, because clients reconnect after their access has ended."""
+        if command in self._served:
+            self._callers.denied_connection(command, site, twin, self._wall_clock())
+        else:
+            self.unknown.put(command, True)
 
     def expire(self) -> None:
         """Count the calls whose deadline has passed as failed."""

@@ -1,0 +1,62 @@
+"""With `stuck_age`, a service without progress is stuck long before its requests' deadlines."""
+
+import asyncio
+import time
+from datetime import UTC, datetime
+
+import pytest
+
+from rmb_peer.queues import keys
+from rmb_peer.sdk import RetryLater, Service
+from tests.gateway.stories.steps import WEEK_S, comes, comes_in_gauge, healthy, pop, restart, sites
+from tests.support.stepped.stories import eventually, story
+
+pytestmark = pytest.mark.slow
+
+STUCK_S = 60
+
+
+async def schedule(site, delay_s, count=1):
+    one_way = {"not_before": datetime.fromtimestamp(time.time() + delay_s, UTC).isoformat()}
+    for _ in range(count):
+        await site.send("hq", "remind", keep=WEEK_S, one_way=one_way)
+
+
+@story
+async def test_a_service_is_stuck_only_with_the_setting_and_without_progress(network):
+    [hq] = await sites(network, "hq")
+    await schedule(hq, 5, count=4)
+    await hq.send("hq", "print", keep=WEEK_S, one_way=True)
+    await eventually(lambda: hq.redis.llen("msgbus.print"))
+    await hq.send("hq", "print", exp=900)  # it is urgent, but not the oldest
+    await asyncio.sleep(2 * STUCK_S)
+    assert hq.codes() == {"service_waiting"}
+
+    await restart(hq, stuck_age=STUCK_S)
+    await schedule(hq, 86400)
+    assert "`stuck-age`" in (await comes(hq, "service_stuck", everywhere=False)).cause
+    await comes_in_gauge(hq, "service_stuck")
+    assert {(one.code, one.subject) for one in hq.listed()} == {("service_stuck", "print"), ("service_stuck", "remind")}
+
+    await hq.redis.rpop("msgbus.print", 2)
+    for _ in range(3):  # a slow worker without a lease, which never responds
+        await pop(hq, "msgbus.remind")
+        await asyncio.sleep(STUCK_S - 15)
+        assert hq.codes() == {"service_waiting"}
+
+    async def fail(request):
+        attempts.append(request.attempt)
+        raise RetryLater("no database", delay_s=3600 if request.attempt == 3 else 20)
+
+    attempts = []
+    service = Service(hq.config.redis)
+    service.command("remind")(fail)
+    serving = asyncio.create_task(service.serve())
+    for attempt in (1, 2):
+        await eventually(lambda: attempts[-1:], equals=[attempt])
+        await asyncio.sleep(5)
+        assert hq.listed() == []
+    assert "no database" in (await comes(hq, "service_stuck", everywhere=False)).cause
+    serving.cancel()
+    await hq.redis.delete(keys.LATER)
+    await healthy(hq)
