@@ -9,7 +9,6 @@ from typing import Any, Protocol
 from redis.exceptions import ResponseError
 
 from rmb_peer.inspection.queue_summary import Queue
-from rmb_peer.monitoring.failure_run import FAILURES_MIN
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.program_side import UnreadableRequest, read_request
 from rmb_peer.queues.leasing.leases import parse_pause
@@ -19,6 +18,9 @@ _PAGE = 16
 
 SAMPLE_MAX = 1000
 """Number of retries and scheduled messages that a health check reads: those that are due first."""
+
+FAILURES_MIN = 3
+"""Failed attempts from which a request counts as failing. Fewer are normal, also while a backlog drains."""
 
 
 class _Store(Protocol):
