@@ -137,6 +137,16 @@ async def test_the_copy_goes_back_with_its_redis(tmp_path):
     assert (taken.position, taken.is_restored) == (Position(1, 3), True)
 
 
+@pytest.mark.parametrize(("url", "sequence"), [("redis://restored", 3), ("redis://first", 5)])
+async def test_the_copy_overrides_positions_only_in_a_redis_that_the_bridge_has_left(tmp_path, url, sequence):
+    old, new = (Progress(Position(1, number)).to_text() for number in (3, 5))
+    await start_with(tmp_path, "redis://first", p=old)
+    await start_with(tmp_path, "redis://second")
+    await start_with(tmp_path, "redis://second", p=new, q="added")
+    held = await start_with(tmp_path, url, p=old)
+    assert (Progress.from_text(held["p"]).position, held["q"]) == (Position(1, sequence), "added")
+
+
 async def test_the_copy_outlasts_a_start_with_an_unreachable_redis(tmp_path):
     await start_with(tmp_path, "redis://first", p="saved")
     async with open_positions(url := f"redis://127.0.0.1:{CLOSED}", tmp_path) as unreachable:

@@ -1,12 +1,14 @@
 """A copy in `data` of the positions in Redis, from which a bridge continues if it gets another Redis, or none.
 
 The copy names its Redis, and is never used for that one: its operator may have restored or emptied it on purpose.
+A new Redis may be a restored one too, so it keeps the positions that it has.
 """
 
 import asyncio
 import json
 import logging
 import re
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -31,17 +33,21 @@ _LOG = get_logger("bridge")
 
 
 class _Copy(NamedTuple):
-    """The content of `COPY_FILE`: the `values` that the bridge with the key `author` had in `redis`."""
+    """The content of `COPY_FILE`: the `values` that the bridge with the key `author` had in `redis`.
+
+    `left` has the addresses that the bridge used before `redis`, where its positions are outdated.
+    """
 
     author: str
     redis: str
     values: dict[str, str]
+    left: Sequence[str] = ()
 
 
 class LocalCopy:
     """The store `in_redis` of the bridge `author`, with a copy in the directory `data`.
 
-    Before its first use, it takes over the whole copy of another Redis than `redis_url`.
+    Before its first use, it takes over the copy of another Redis than `redis_url`.
     """
 
     def __init__(self, in_redis: Positions, redis_url: str, data: Path, author: bytes) -> None:
@@ -49,7 +55,9 @@ class LocalCopy:
         self._address = _address(redis_url)
         self._path = data / COPY_FILE
         self._author = author
-        self._former = _left_behind(self._path, redis_url, author)
+        copy = _own_copy(self._path, author)
+        self._former = _left_behind(copy, redis_url)
+        self._used = [] if copy is None else [*copy.left, copy.redis]
         self._taking_over = asyncio.Lock()
         self._copied: dict[str, str] | None = None
         self._has_warned = False
@@ -83,8 +91,9 @@ class LocalCopy:
         values = {name: text for name, text in saved.items() if name not in _NOT_COPIED}
         if values == self._copied:
             return
+        left = sorted(set(self._used) - {self._address})
         try:
-            await asyncio.to_thread(self._write, _Copy(self._author.hex(), self._address, values))
+            await asyncio.to_thread(self._write, _Copy(self._author.hex(), self._address, values, left))
         except OSError as error:
             self._warn(str(error))
         else:
@@ -93,7 +102,8 @@ class LocalCopy:
     async def _take_over(self) -> None:
         async with self._taking_over:
             for name, text in list(self._former.items()):
-                await take_over(self._in_redis, name, text)
+                if self._address in self._used or await self._in_redis.load(name) is None:
+                    await take_over(self._in_redis, name, text)
                 del self._former[name]
 
     def _write(self, copy: _Copy) -> None:
@@ -118,7 +128,7 @@ async def move_to_file(data: Path, redis_url: str | None, author: bytes) -> None
     Raises:
         OtherError: that file is malformed, or the directory cannot be written.
     """
-    if values := _left_behind(data / COPY_FILE, redis_url, author):
+    if values := _left_behind(_own_copy(data / COPY_FILE, author), redis_url):
         try:
             await follow(open_file(data), values | {SAVED_BY: author.hex()})
             (data / COPY_FILE).unlink(missing_ok=True)
@@ -126,23 +136,28 @@ async def move_to_file(data: Path, redis_url: str | None, author: bytes) -> None
             raise OtherError(f"cannot take over the positions in {data / COPY_FILE}: {error.strerror}") from None
 
 
-def _left_behind(path: Path, redis_url: str | None, author: bytes) -> dict[str, str]:
-    """Return the values of a copy that the bridge `author` has made of another Redis than `redis_url`."""
+def _left_behind(copy: _Copy | None, redis_url: str | None) -> dict[str, str]:
+    """Return the values of a copy of another Redis than `redis_url`."""
+    if copy is None:
+        return {}
+    return copy.values if redis_url is None or copy.redis != _address(redis_url) else {}
+
+
+def _own_copy(path: Path, author: bytes) -> _Copy | None:
+    """Return the copy, if the bridge `author` has made it."""
     try:
         copy = _read(path)
     except OSError as error:
         event(_LOG, logging.WARNING, "cannot take over earlier positions", reason=str(error))
-        return {}
-    if copy is None or copy.author != author.hex():
-        return {}
-    return copy.values if redis_url is None or copy.redis != _address(redis_url) else {}
+        return None
+    return copy if copy and copy.author == author.hex() else None
 
 
 def _read(path: Path) -> _Copy | None:
     """Return the copy, or `None` if it is missing or damaged."""
     with suppress(FileNotFoundError, NotADirectoryError, ValueError, TypeError, AttributeError):
         copy = _Copy(**json.loads(path.read_bytes()))
-        if all(isinstance(text, str) for text in copy.values.values()):
+        if all(isinstance(text, str) for text in (*copy.values.values(), copy.redis, *copy.left)):
             return copy
     return None
 
