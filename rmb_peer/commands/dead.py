@@ -83,7 +83,7 @@ retry --all also resends what you have acknowledged, what the receiver has cance
 command that `status` offers is narrower. show and list --wide have a message's ending, and the state of its work:
 not run, failed, or may be done. A received message stays if another one has taken its idempotency key.
 A message stays, too, while its cancellation or a superseding message waits for this gateway. So does the copy of a
-message that its sender can retry, unless you add --take-over. With --all, neither of these two changes the exit code.
+message that its sender can retry, unless you add --take-over. Neither of these two changes the exit code.
 
 When a site is removed or no longer shared, its unfinished requests become dead letters. retry leaves them, unless you
 add --any-sender. After a restore, retry --all leaves earlier messages, which may have run, unless you add --restored.
@@ -308,18 +308,17 @@ def _retry(store: "StoreReader", arguments: argparse.Namespace) -> int:
     missing: list[str] = []
     stayed = 0
     has_failed = False
-    is_named = not arguments.all
 
     def on_stay(name: str, reason: str) -> None:
         nonlocal stayed, has_failed
         stayed += 1
-        has_failed |= is_named or reason not in NOT_FAILURES
+        has_failed |= reason not in NOT_FAILURES
         if stayed <= COMPLAINTS_MAX:
             complain(PROG, f"{name} was not retried: {printable(reason)}")
 
     retry = Retry(store, arguments.timeout if arguments.all else 0.0, on_stay)
     replacements = RejectedReplacements(store.letters() if arguments.skip_outdated else (), store.site_names())
-    restored = arguments.restored or is_named
+    restored = arguments.restored or not arguments.all
     for letter in filterfalse(replacements.outdates, _chosen(store, arguments, missing, "reading")):
         retry.add(letter, any_sender=arguments.any_sender, restored=restored, take_over=arguments.take_over)
     code = _report(store, arguments, "retried", retry.ids() if arguments.dry_run else retry.run(), len(retry))

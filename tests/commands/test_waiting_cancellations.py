@@ -40,7 +40,8 @@ def is_held_back(redis, store_of_worker, capsys):
         assert main(["dead", "retry", "--all", "--redis", store_of_worker]) == 0
         has_stayed = f"{entry.decode()} was not retried: a cancellation" in capsys.readouterr().err
         if has_stayed:
-            assert main(["dead", "retry", entry.decode(), "--redis", store_of_worker]) == 1
+            assert main(["dead", "retry", entry.decode(), "--redis", store_of_worker]) == 0
+            assert "was not retried: a cancellation" in capsys.readouterr().err
         assert [left for left, _ in redis.xrange(keys.DEAD)] == [entry] * has_stayed
         return has_stayed
 

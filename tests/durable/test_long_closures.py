@@ -272,7 +272,7 @@ async def test_retrying_each_letter_at_both_sites_runs_a_late_failure_once(sites
     await fail_late(shop, hub, pass_days, key)
     if has_returned:
         await settle(shop, hub)
-    assert await hub.dead("retry", *await hub.letters(), exit_code=1) == []
+    assert await hub.dead("retry", *await hub.letters(), exit_code=0) == []
     assert "--take-over" in hub._inspect(lambda store: store.retry(*store.letters()))
     await settle(shop, hub)
     await retry(shop, hub)
