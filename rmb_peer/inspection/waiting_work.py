@@ -5,6 +5,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from rmb_peer.inspection.durable_messages import queue_label
+from rmb_peer.inspection.failing_attempts import FailingAttempt
 from rmb_peer.inspection.retries import RetryQueue
 from rmb_peer.inspection.store_reader import DurableQueue, Queue
 from rmb_peer.protocol.cancellation import check_uid
@@ -32,6 +33,11 @@ LISTED_MAX = 10
 
 _STALLED = ", and no progress within `stuck-age`"
 
+_RETRY_ADVICE = (
+    "the next attempt follows by itself, as `rmb-peer queues` shows. "
+    "If the error lasts, ask the service's operator to remove its cause"
+)
+
 
 class StuckAge(NamedTuple):
     """The gateway's setting `stuck-age`, 0 if it is off, and the lists that have not moved for that long."""
@@ -49,6 +55,8 @@ def stuck_queues(
     """Return the queues' problems, the most urgent first. `serving` has the commands whose workers make progress."""
     old = sorted((one for one in queues if (one.oldest_s or 0) >= WAIT_S_MIN), key=lambda one: -(one.oldest_s or 0))
     found = [problem for queue in old for problem in _problems(queue, serving, has_relay, stuck_age)]
+    stuck = {problem.subject for problem in found if problem.code == "service_stuck"}
+    found += [problem for problem in _attempt_problems(old, stuck_age) if problem.subject not in stuck]
     found.sort(key=lambda problem: (problem.severity is Severity.WARNING, problem.code != "retries_ending"))
     if more := found[LISTED_MAX:]:
         severity = Severity.WARNING if is_healthy(more) else Severity.ERROR
@@ -63,16 +71,12 @@ def _problems(queue: Queue, serving: Collection[str], has_relay: bool, stuck_age
         yield from _durable_problems(queue, has_relay)
     elif isinstance(queue, RetryQueue):
         text = f"Retries for {command!r}: {_waiting_text(queue)} ({queue.reason})"
-        advice = (
-            "the next attempt follows by itself, as `rmb-peer queues` shows. "
-            "If the error lasts, ask the service's operator to remove its cause"
-        )
         if 0 < stuck_age.limit_s <= queue.failing_s:
-            yield Problem("service_stuck", Severity.ERROR, text + _STALLED, advice, command)
+            yield Problem("service_stuck", Severity.ERROR, text + _STALLED, _RETRY_ADVICE, command)
         elif _is_near_deadline(queue, is_moving=True):
-            yield Problem("retries_ending", Severity.WARNING, text, advice, command)
+            yield Problem("retries_ending", Severity.WARNING, text, _RETRY_ADVICE, command)
         elif (queue.oldest_s or 0) >= RETRYING_S:
-            yield Problem("service_waiting", Severity.WARNING, text, advice, command)
+            yield Problem("service_waiting", Severity.WARNING, text, _RETRY_ADVICE, command)
     elif queue.what == "service":
         text = f"Requests for {command!r}: {_waiting_text(queue)}"
         advice = "start the service, or give it more workers. If the command is mistyped, run `rmb-peer cancel UID`"
@@ -93,6 +97,15 @@ def _problems(queue: Queue, serving: Collection[str], has_relay: bool, stuck_age
             "If it lasts, ask the relay's operator, check the link to the relay, and see `rmb-peer where`"
         )
         yield Problem("outbox_stuck", Severity.ERROR, text, advice)
+
+
+def _attempt_problems(queues: Iterable[Queue], stuck_age: StuckAge) -> Iterator[Problem]:
+    for queue in queues:
+        if isinstance(queue, FailingAttempt) and 0 < stuck_age.limit_s <= (queue.oldest_s or 0):
+            command = queue.name.removeprefix(keys.COMMAND_PREFIX)
+            age = span_text(queue.oldest_s)
+            text = f"Retries for {command!r}: one is due or running, and arrived {age} ago ({queue.reason})"
+            yield Problem("service_stuck", Severity.ERROR, text + _STALLED, _RETRY_ADVICE, command)
 
 
 def _durable_problems(queue: DurableQueue, has_relay: bool) -> Iterator[Problem]:

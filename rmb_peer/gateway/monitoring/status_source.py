@@ -99,7 +99,7 @@ class GatewaySource:
             store = StoreReader(redis)
             try:
                 facts = store.site_facts()
-                queues = with_later(store.queues(), store, SAMPLE_MAX)
+                queues = store.with_failing_attempts(lambda: with_later(store.queues(), store, SAMPLE_MAX))
                 problem = store.problem()
             except RedisError as error:
                 return {"store_trouble": reason_of(error)}, None, None, None

@@ -60,3 +60,44 @@ async def test_a_service_is_stuck_only_with_the_setting_and_without_progress(net
     serving.cancel()
     await hq.redis.delete(keys.LATER)
     await healthy(hq)
+
+
+@story
+async def test_a_failing_request_is_stuck_also_while_it_is_due_or_attempted(network):
+    [hq] = await sites(network, "hq")
+    await restart(hq, stuck_age=STUCK_S)
+    may_end = asyncio.Event()
+    attempts = []
+
+    async def handle(request):
+        attempts.append(request.attempt)
+        if request.attempt <= 3:
+            raise RetryLater("no database", delay_s=STUCK_S + 20 if request.attempt == 3 else 1)
+        await may_end.wait()
+
+    def stuck():
+        return [(one.code, one.subject, "no database" in one.cause) for one in hq.listed()]
+
+    service = Service(hq.config.redis)
+    service.command("remind")(handle)
+    serving = asyncio.create_task(service.serve())
+    await hq.send("hq", "remind", keep=WEEK_S, one_way=True)
+    await comes(hq, "service_stuck", everywhere=False)
+    serving.cancel()
+    await eventually(lambda: hq.redis.llen("msgbus.remind"))
+    assert stuck() == [("service_stuck", "remind", True)]
+
+    service = Service(hq.config.redis)
+    service.command("remind")(handle)
+    serving = asyncio.create_task(service.serve())
+    await eventually(lambda: attempts, equals=[1, 2, 3, 4])
+    assert stuck() == [("service_stuck", "remind", True)]
+    await comes(hq, "service_stuck")
+
+    await restart(hq, stuck_age=0)
+    assert stuck() == []
+    await restart(hq, stuck_age=STUCK_S)
+    assert stuck() == [("service_stuck", "remind", True)]
+    may_end.set()
+    await healthy(hq)
+    serving.cancel()
