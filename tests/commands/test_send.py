@@ -114,6 +114,18 @@ async def test_a_delay_counts_from_now(redis_url: str, redis: Redis) -> None:
     assert began <= time - timedelta(minutes=90) <= datetime.now(UTC)
 
 
+async def test_a_superseding_delay_beyond_30_days_reaches_the_gateway(redis_url: str, redis: Redis) -> None:
+    """The gateway cancels the earlier version before it rejects this one, as it does for `--at`."""
+    began = datetime.now(UTC)
+    error = {"code": 400, "message": "choose a time within 30 days"}
+    async with scripted_gateway(redis, lambda request: [response(request, source="", err=error)]) as seen:
+        ended = await _send(redis_url, "--delay", "45d", "--key", "k", "--supersede")
+    assert ended.code == 1
+    assert error["message"] in ended.err
+    assert seen[0]["one_way"]["supersede"]
+    assert datetime.fromisoformat(seen[0]["one_way"]["not_before"]) >= began + timedelta(days=45)
+
+
 def test_a_timeout_names_the_time_of_a_scheduled_message() -> None:
     time = datetime(2030, 1, 2, 6, tzinfo=UTC)
     message = DurableMessage(Call("lisbon", "order.new"), keep_s=60, key=None, wait="finished", not_before=time)
@@ -128,6 +140,8 @@ def test_a_timeout_names_the_time_of_a_scheduled_message() -> None:
         ("--at 06:00", f"such as {send._EXAMPLE_TIME}"),
         ("--at 0001-01-01T00:00+05:00", f"such as {send._EXAMPLE_TIME}"),
         ("--delay soon", "such as 90s"),
+        ("--delay 45d --key k", "argument --delay"),
+        ("--delay 1e30 --key k --supersede", "after the year 9999"),
         ("--delay 1h --at 2030-01-02T06:00Z", "not allowed with"),
     ],
 )
