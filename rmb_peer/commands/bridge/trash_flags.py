@@ -2,7 +2,7 @@
 
 import argparse
 from datetime import datetime
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rmb_peer.bridges.core.object_safety import unsafe_key
 from rmb_peer.runtime.configuration.settings import flag_type
@@ -15,12 +15,39 @@ class Destination(NamedTuple):
     prefix: str = ""
 
 
+class _Once(argparse.Action):
+    """Rejects a second selection, which would silently replace the first."""
+
+    def __call__(
+        self,
+        parser: argparse.ArgumentParser,
+        namespace: argparse.Namespace,
+        values: Any,
+        option_string: str | None = None,
+    ) -> None:
+        if getattr(namespace, self.dest) is not None:
+            advice = "give it only once. Run the command once for each, or select them all with one --prefix"
+            raise argparse.ArgumentError(self, advice)
+        setattr(namespace, self.dest, values)
+
+
 def add_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags that select objects in the trash, and say where to restore them."""
     group = parser.add_argument_group("trash and restore")
     add = group.add_mutually_exclusive_group().add_argument
-    add("--object", type=flag_type(_key), metavar="KEY", help="only the object with this key in the local bucket")
-    add("--prefix", metavar="PREFIX", help="only the keys with this prefix in the local bucket; '' selects all")
+    add(
+        "--object",
+        action=_Once,
+        type=flag_type(_key),
+        metavar="KEY",
+        help="only the object with this key in the local bucket",
+    )
+    add(
+        "--prefix",
+        action=_Once,
+        metavar="PREFIX",
+        help="only the keys with this prefix in the local bucket; '' selects all",
+    )
     add = group.add_argument
     add(
         "--at",

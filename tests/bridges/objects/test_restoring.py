@@ -257,6 +257,8 @@ async def test_ctrl_c_says_how_far_it_got_and_leaves_no_upload(
         ([], "needs --object, --prefix or --at"),
         (["--at", "2026-03-01"], "a time and zone"),
         (["--at", BETWEEN, "--object", ""], "the key is empty"),
+        (["--object", "a", "--object", "b"], "--object: give it only once"),
+        (["--prefix", "", "--prefix", "b/"], "--prefix: give it only once"),
         (["--at", BETWEEN, "--source", "lisbon"], "with --prefix"),
         (["--at", BETWEEN, "--stream", "reports"], "with --prefix"),
         (["--at", BETWEEN, "--subject", "reports"], "with --prefix"),
