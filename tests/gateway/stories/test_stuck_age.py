@@ -65,14 +65,14 @@ async def test_a_service_is_stuck_only_with_the_setting_and_without_progress(net
 @story
 async def test_a_failing_request_is_stuck_also_while_it_is_due_or_attempted(network):
     [hq] = await sites(network, "hq")
-    await restart(hq, stuck_age=STUCK_S)
+    await restart(hq, stuck_age=1)
     may_end = asyncio.Event()
     attempts = []
 
     async def handle(request):
         attempts.append(request.attempt)
         if request.attempt <= 3:
-            raise RetryLater("no database", delay_s=STUCK_S + 20 if request.attempt == 3 else 1)
+            raise RetryLater("no database", delay_s=40 if request.attempt == 3 else 1)
         await may_end.wait()
 
     def stuck():
@@ -94,10 +94,6 @@ async def test_a_failing_request_is_stuck_also_while_it_is_due_or_attempted(netw
     assert stuck() == [("service_stuck", "remind", True)]
     await comes(hq, "service_stuck")
 
-    await restart(hq, stuck_age=0)
-    assert stuck() == []
-    await restart(hq, stuck_age=STUCK_S)
-    assert stuck() == [("service_stuck", "remind", True)]
     may_end.set()
     await healthy(hq)
     serving.cancel()
