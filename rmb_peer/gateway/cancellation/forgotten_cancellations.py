@@ -1,16 +1,17 @@
 """Repeats the cancellations of scheduled messages that a restore or rollback of Redis has undone.
 
-Each sender is asked about the requests that are owed a report (docs/protocol/durable.md, section 9). Only those that it
-names as cancelled are removed. `keys.RESTORED` exists until all senders have responded, so a restart asks them again.
+Each sender is asked about the one-way messages that are owed a report (docs/protocol/durable.md, section 9). Only
+those that it names as cancelled are removed. `keys.RESTORED` exists until all reviews end, so a restart repeats them.
+
+A sender's repeats of a key wait during its review. Otherwise an original could keep one out, and then be removed.
 """
 
 import asyncio
 import logging
 import time
-from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 
-from rmb_peer.durable.keys import OWED_DEADLINES
+from rmb_peer.durable.keys import OWED_DEADLINES, OWED_ONE_WAY_PREFIX
 from rmb_peer.durable.sending.transfer import Timing
 from rmb_peer.durable.wire import BATCH_MESSAGES_MAX
 from rmb_peer.gateway.cancellation.cancel_command import MARK_S_MAX
@@ -21,7 +22,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.lists.cancel_search import CancelSearch, mark_of, twin_of
 from rmb_peer.queues.records.journal import Journal
-from rmb_peer.runtime.concurrency.tasks import TaskGroup
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within
 from rmb_peer.runtime.logs import event, get_logger
 
 SCAN_COUNT = 1000
@@ -29,6 +30,13 @@ SCAN_COUNT = 1000
 PAUSE_SHARE = 0.1
 """The pause between two questions grows by this share of the time since the first, so the hold sees many."""
 
+FAILURES_MAX = 8
+"""A review ends when this many questions in a row have failed although the sender had just sent a batch."""
+
+FAILURE_PAUSE_S = 1.0
+"""The shortest pause after such a failure, so that a busy sender's batches do not end its review at once."""
+
+_RUN_ANYWAY = "its restored messages run when they are due"
 _UIDS_SHOWN = 20
 _LOG = get_logger("gateway")
 
@@ -55,6 +63,14 @@ class ForgottenCancellations:
         self._end_durable = end_durable
         self._has_rolled_back = asyncio.Event()
         self._searching = asyncio.Lock()
+        self._is_listing_senders = False
+        self._has_sent: dict[int, asyncio.Event] = {}  # by sender under review; set by a batch since the last question
+
+    def defers_repeats(self, twin: int) -> bool:
+        """Note that a batch of `twin` has arrived, and return whether its repeats of a key must wait."""
+        if twin in self._has_sent:
+            self._has_sent[twin].set()
+        return self._is_listing_senders or twin in self._has_sent
 
     def note_rollback(self) -> None:
         """Have all senders asked again."""
@@ -72,56 +88,73 @@ class ForgottenCancellations:
                 await self._store.call(("SET", keys.RESTORED, 1))
 
     async def _review_all(self) -> None:
-        if not await self._store.call(("EXISTS", keys.RESTORED)):
+        self._is_listing_senders = is_restored = bool(await self._store.call(("EXISTS", keys.RESTORED)))
+        senders = set(map(twin_of, await self._scores(OWED_DEADLINES))) if is_restored else ()
+        self._has_sent = {twin: asyncio.Event() for twin in senders}
+        self._is_listing_senders = False
+        if not is_restored:
             return
         async with TaskGroup() as tasks:
-            for twin, uids in (await self._owed_by_sender()).items():
-                tasks.create_task(self._review(twin, sorted(uids)))
+            for twin in senders:
+                tasks.create_task(self._review(twin))
         await self._store.call(("DEL", keys.RESTORED))
 
-    async def _owed_by_sender(self) -> dict[int, set[str]]:
-        uids = defaultdict(set)
+    async def _scores(self, key: str) -> dict[str, float]:
+        scores: dict[str, float] = {}
         cursor = None
         while cursor != b"0":
-            cursor, found = await self._store.call(("ZSCAN", OWED_DEADLINES, cursor or 0, "COUNT", SCAN_COUNT))
-            for name in (raw.decode(errors="replace") for raw in found[::2]):
-                uids[twin_of(name)].add(name.partition(" ")[2])
-        return uids
+            cursor, found = await self._store.call(("ZSCAN", key, cursor or 0, "COUNT", SCAN_COUNT))
+            names = (raw.decode(errors="replace") for raw in found[::2])
+            scores.update(zip(names, map(float, found[1::2]), strict=True))
+        return scores
 
-    async def _review(self, twin: int, uids: Sequence[str]) -> None:
-        cancelled: list[str] = []
+    async def _review(self, twin: int) -> None:
+        due_s = await self._scores(f"{OWED_ONE_WAY_PREFIX}{twin}")
+        uids = [name.partition(" ")[2] for name in sorted(due_s, key=due_s.__getitem__)]
         unexplained: list[str] = []
         for start in range(0, len(uids), BATCH_MESSAGES_MAX):
             asked = uids[start : start + BATCH_MESSAGES_MAX]
             response = await self._response(twin, asked)
+            if response is None:
+                text = "stopped asking a sender what it has cancelled, so that its new messages do not wait"
+                event(_LOG, logging.WARNING, text, twin=twin, effect=_RUN_ANYWAY)
+                break
             owed = set(await self._still_owed(twin, asked))
-            cancelled += owed.intersection(response.cancelled)
             unexplained += owed.intersection(response.unknown).difference(response.cancelled)
-        if cancelled:
-            await self._remove([mark_of(str(twin), uid) for uid in cancelled])
-            text = "removed restored messages that their sender had cancelled or superseded"
-            event(_LOG, logging.WARNING, text, twin=twin, messages=len(cancelled))
+            if cancelled := owed.intersection(response.cancelled):
+                await self._remove([mark_of(str(twin), uid) for uid in cancelled])
+                text = "removed restored messages that their sender had cancelled or superseded"
+                event(_LOG, logging.WARNING, text, twin=twin, messages=len(cancelled))
+        del self._has_sent[twin]
         if unexplained:
             text = "restored messages will run although their sender no longer awaits them"
             advice = "they may have run or been cancelled since the backup: `rmb-peer cancel UID` removes one"
             shown = unexplained[:_UIDS_SHOWN]
             event(_LOG, logging.WARNING, text, twin=twin, messages=len(unexplained), uids=shown, advice=advice)
 
-    async def _response(self, twin: int, uids: Sequence[str]) -> Batch:
-        """Ask until the twin responds. Return an empty response once all these requests have ended."""
+    async def _response(self, twin: int, uids: Sequence[str]) -> Batch | None:
+        """Ask until the twin responds. Return an empty response once these requests have ended, `None` to give up."""
         began_s = time.monotonic()
+        has_sent = self._has_sent[twin]
         has_warned = False
+        failures = 0
         while owed := await self._still_owed(twin, uids):
+            is_online = has_sent.is_set()
+            has_sent.clear()
             try:
                 return await self._ask(twin, owed)
             except (RmbError, TimeoutError) as error:
                 if not has_warned:
                     has_warned = True
                     text = "cannot ask a sender what it has cancelled since the backup, trying again"
-                    effect = "its restored messages run when they are due"
-                    event(_LOG, logging.WARNING, text, twin=twin, reason=str(error) or "timeout", effect=effect)
+                    event(_LOG, logging.WARNING, text, twin=twin, reason=str(error) or "timeout", effect=_RUN_ANYWAY)
+            if is_online:
+                failures += 1
+                if failures == FAILURES_MAX:
+                    return None
+                await asyncio.sleep(FAILURE_PAUSE_S)
             pause_s = self._timing.retry_first_s + PAUSE_SHARE * (time.monotonic() - began_s)
-            await asyncio.sleep(min(pause_s, self._timing.retry_max_s))
+            await is_set_within(has_sent, min(pause_s, self._timing.retry_max_s))
         return Batch()
 
     async def _still_owed(self, twin: int, uids: Sequence[str]) -> list[str]:
@@ -130,14 +163,11 @@ class ForgottenCancellations:
 
     async def _remove(self, marks: Sequence[str]) -> None:
         """Remove requests as `rmb.cancel` does. Their marks serve only this search, so they are deleted after it."""
-        batches = [marks[start : start + BATCH_MESSAGES_MAX] for start in range(0, len(marks), BATCH_MESSAGES_MAX)]
-        for batch in batches:
-            await asyncio.gather(*(self._search.mark(mark, time.time(), (), MARK_S_MAX) for mark in batch))
+        await asyncio.gather(*(self._search.mark(mark, time.time(), (), MARK_S_MAX) for mark in marks))
         async with self._searching:  # a search removes every sender's marked requests, so several would only be slower
             await self._search.remove_everywhere(self._note_found)
-        for batch in batches:
-            await asyncio.gather(*map(self._end_durable, batch))
-            await self._store.call(("ZREM", keys.CANCELLED, *batch))
+        await asyncio.gather(*map(self._end_durable, marks))
+        await self._store.call(("ZREM", keys.CANCELLED, *marks))
 
     def _note_found(self, mark: str, outcome: RemoteOutcome) -> None:
         source, _, uid = mark.rpartition(" ")

@@ -53,10 +53,17 @@ class ScheduleHold:
                     await _until(self._is_all_handled)
                     await self._wait_for_senders()
             except TimeoutError:
-                event(_LOG, logging.INFO, "scheduled messages no longer wait for cancellations")
+                await self._log_timeout()
             await self._store.call(("DEL", keys.SCHEDULE_HOLD))
         self._has_ended = True
         self._cancellations.clear()
+
+    async def _log_timeout(self) -> None:
+        if await self._store.call(("EXISTS", keys.RESTORED)):
+            text = "scheduled messages no longer wait, but not every sender has said what it has cancelled"
+            event(_LOG, logging.WARNING, text, effect="a message that was cancelled since the backup may run")
+        else:
+            event(_LOG, logging.INFO, "scheduled messages no longer wait for cancellations")
 
     async def _wait_for_mailboxes(self) -> None:
         """No relay marks the end of a mailbox, but a probe returns only once its content is on the link.
