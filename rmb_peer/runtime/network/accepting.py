@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from contextlib import suppress
 from typing import Any
 
 
@@ -9,13 +10,12 @@ async def accept(listener: socket.socket) -> tuple[socket.socket, Any]:
     """Return the next connection of a non-blocking listener, and its client's address.
 
     `loop.sock_accept` leaves a connection open if the task is cancelled just after it has arrived.
+    Other tasks run before each connection. Otherwise a burst's handshakes would all begin at once, which costs memory.
     """
     while True:
-        try:
+        await _until_readable(listener)
+        with suppress(BlockingIOError):
             accepted, address = listener.accept()
-        except BlockingIOError:
-            await _until_readable(listener)
-        else:
             accepted.setblocking(False)
             return accepted, address
 
