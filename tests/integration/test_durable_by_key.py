@@ -182,6 +182,15 @@ async def test_a_move_beyond_keep_still_cancels_the_old_version(app):
     await until_slowly(app.waiting, equals=[])
 
 
+@only_real
+async def test_a_move_that_is_too_large_cancels_nothing_even_beyond_keep(app):
+    await app.send("first", 2)
+    with pytest.raises(GatewayError, match="too large"):
+        await app.send("x" * (16 * 1024 * 1024 - 100), 45, supersede=True)
+    assert (await app.send("first", 2)).duplicate
+    assert await app.waiting() == [2]
+
+
 async def test_superseding_stops_a_running_handler(app):
     first = asyncio.create_task(app.error("hangs"))
     await until(lambda: app.ran)

@@ -197,14 +197,11 @@ class Intake:
     def _problem(self, record: Record, size_bytes: int, copies: int, options: Durability) -> RmbError | None:
         try:
             check_command(command_of(record.message))
-            _check_time(record, supersedes=options.supersedes)
             check_size(size_bytes, self._message_bytes_max())
+            _check_copies(size_bytes, copies)
+            _check_time(record, supersedes=options.supersedes)  # last, because this rejection still supersedes
         except RmbError as error:
             return error
-        if copies > 1 and size_bytes * copies > COPIES_BYTES_MAX:
-            return MessageTooLarge(
-                f"{copies} copies of {size_bytes} bytes exceed {COPIES_BYTES_MAX} bytes: name fewer destinations"
-            )
         return None
 
     async def _routes(self, sites: Collection[int | str]) -> dict[int | str, str | RmbError]:
@@ -251,6 +248,13 @@ class Intake:
         if isinstance(site, int) and len(self._known_twins) < KNOWN_TWINS_MAX:
             self._known_twins.add(site)
         return str(site)
+
+
+def _check_copies(size_bytes: int, copies: int) -> None:
+    if copies > 1 and size_bytes * copies > COPIES_BYTES_MAX:
+        raise MessageTooLarge(
+            f"{copies} copies of {size_bytes} bytes exceed {COPIES_BYTES_MAX} bytes: name fewer destinations"
+        )
 
 
 def _check_time(record: Record, *, supersedes: bool) -> None:
