@@ -8,9 +8,8 @@ import asyncio
 import time
 
 from rmb_peer.gateway.monitoring.command_calls import COMMANDS_MAX
-from rmb_peer.queues import keys
 from rmb_peer.queues.database.retrying_store import RetryingStore
-from rmb_peer.queues.lists.service_lists import SCAN_COUNT
+from rmb_peer.queues.lists.service_lists import scan_lists
 
 LOOK_EVERY_S = 10.0
 
@@ -43,11 +42,4 @@ class StalledLists:
         return hash(await self._store.call_if_allowed(("LINDEX", name, -1)))
 
     async def _names(self) -> list[bytes]:
-        found: set[bytes] = set()
-        cursor = 0
-        while True:
-            scan = "SCAN", cursor, "MATCH", f"{keys.COMMAND_PREFIX}*", "COUNT", SCAN_COUNT, "TYPE", "list"
-            following, names = await self._store.call_if_allowed(scan) or (0, ())
-            found.update(names)
-            if not (cursor := int(following)):
-                return sorted(found)
+        return sorted({name async for page in scan_lists(self._store.call_if_allowed) for name in page})
