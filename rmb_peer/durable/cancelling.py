@@ -15,10 +15,9 @@ from rmb_peer.durable.ending.key_search import (
     Candidates,
     KeyedMessage,
     QueuedKeys,
+    outcome_of,
     read_messages,
     repeats_of,
-    uid_that_ended,
-    uid_that_ran,
 )
 from rmb_peer.durable.ending.keyed_letters import KeyedLetter, KeyedLetters
 from rmb_peer.durable.endings import Ending, ending_named
@@ -209,14 +208,15 @@ class Canceller:
         """
         if not (job.entry.is_exact and job.entry.confirm) or job.result.outcome != "unknown":
             return
-        call = self._queue.call
-        open_cancellations = self._durable.open_cancellations
         for key in filter(None, (job.key, (job.entry.cancelled_key or "").encode())):
-            if uid := await uid_that_ran(call, job.site, key):
-                job.result = CancelResult(uid, job.site, "finished", HAS_RUN)
+            outcome = await outcome_of(self._queue.call, job.site, key)
+            if outcome is None or not outcome.uid:
+                continue
+            if outcome.has_run:
+                job.result = CancelResult(outcome.uid, job.site, "finished", HAS_RUN)
                 return
-            if (uid := await uid_that_ended(call, job.site, key)) and open_cancellations.has(job.site, uid):
-                job.result = CancelResult(uid, job.site, "unconfirmed", _STILL_OPEN)
+            if self._durable.open_cancellations.has(job.site, outcome.uid):
+                job.result = CancelResult(outcome.uid, job.site, "unconfirmed", _STILL_OPEN)
                 return
 
     async def _letters_of(self, job: _Job) -> list[KeyedLetter]:

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from rmb_peer.durable.ending.key_search import uid_that_ran
+from rmb_peer.durable.ending.key_search import outcome_of
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.messages import local_error
 from tests.clients.calling import failure, time_in
@@ -55,6 +55,10 @@ async def last_word_for_a_key_wins(bench):
     seen_keys = []
     await bench.round_trip()  # after which the sender knows the site's twin id
 
+    async def has_run(key):
+        outcome = await outcome_of(bench.lisbon.redis.execute_command, porto, key.encode())
+        return outcome is not None and outcome.has_run
+
     async def expect_run(payload):
         request = await bench.request()
         assert request["json"] == payload
@@ -63,7 +67,7 @@ async def last_word_for_a_key_wins(bench):
         seen_keys.append(request["key"])
         await bench.respond(request)
         await wait_for_deliveries(bench)
-        await until(lambda: uid_that_ran(bench.lisbon.redis.execute_command, porto, request["key"].encode()))
+        await until(lambda: has_run(request["key"]))
 
     [unused] = (await bench.ask("cancel", key="never used"))["results"]
     porto = unused["site"]  # its twin id

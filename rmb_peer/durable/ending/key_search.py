@@ -56,23 +56,21 @@ def key_name(site: int | str, key: bytes) -> str:
     return f"key {site} {key_digest(key).hex()}"
 
 
-async def uid_that_ended(call: Call, site: int | str, key: bytes) -> str | None:
-    """Return the uid in a key's stored outcome, whatever that is."""
-    outcome = await _outcome(call, site, key)
-    return None if outcome is None else outcome.message.uid
+class KeyOutcome(NamedTuple):
+    """The message that has ended last under a key, and whether it is known to have reached a worker."""
+
+    uid: str
+    has_run: bool
 
 
-async def uid_that_ran(call: Call, site: int | str, key: bytes) -> str | None:
-    """Read a key's stored outcome. Return its uid, or None unless it shows that the message reached a worker."""
-    outcome = await _outcome(call, site, key)
-    if outcome is None or outcome.reference == UNKNOWN_OUTCOME:
+async def outcome_of(call: Call, site: int | str, key: bytes) -> KeyOutcome | None:
+    """Read a key's stored outcome."""
+    outcome = parse_any_record(await call("GET", keys.SPARE_PREFIX + key_name(site, key)))
+    if outcome is None:
         return None
     report = outcome.message
-    return None if report.error_code == CANCELLED or report.untaken else report.uid
-
-
-async def _outcome(call: Call, site: int | str, key: bytes) -> Record | None:
-    return parse_any_record(await call("GET", keys.SPARE_PREFIX + key_name(site, key)))
+    is_unknown = outcome.reference == UNKNOWN_OUTCOME
+    return KeyOutcome(report.uid, not (is_unknown or report.error_code == CANCELLED or report.untaken))
 
 
 async def repeats_of(
