@@ -3,6 +3,7 @@ being denied. No I/O; times are seconds.
 """
 
 from collections.abc import Container, Iterator
+from typing import NamedTuple
 
 from rmb_peer.monitoring.failure_run import FailureRun
 from rmb_peer.runtime.lru import Lru
@@ -17,13 +18,22 @@ DENIAL_REPORTED_S = 300
 """Seconds for which denied connections are reported after the last one."""
 
 
+class _Denials(NamedTuple):
+    """One site's denied connections to one command."""
+
+    site: str
+    run: FailureRun
+
+    def is_reported(self, now_s: float) -> bool:
+        return now_s - self.run.failed_s < DENIAL_REPORTED_S and self.run.is_reported(now_s)
+
+
 class CallerFailures:
     """The consecutive failures of each twin's calls of each command."""
 
     def __init__(self) -> None:
         self._runs: Lru[tuple[str, int], FailureRun] = Lru(RUNS_MAX)
-        self._denials: Lru[tuple[str, int], FailureRun] = Lru(RUNS_MAX)
-        """The runs of denied connections. Their `why` is the site's name."""
+        self._denials: Lru[tuple[str, int], _Denials] = Lru(RUNS_MAX)
 
     def add(self, command: str, twin: int, began_s: float, now_s: float, failure: str | None) -> None:
         """Count a call that ends now."""
@@ -34,9 +44,10 @@ class CallerFailures:
 
     def denied_connection(self, command: str, site: str, twin: int, now_s: float) -> None:
         """Count a connection that the access rules have denied."""
-        run = self._denials.get((command, twin)) or FailureRun()
-        run.add(now_s, now_s, site)
-        self._denials.put((command, twin), run)
+        earlier = self._denials.get((command, twin))
+        run = FailureRun() if earlier is None else earlier.run
+        run.add(now_s, now_s, "denied")
+        self._denials.put((command, twin), _Denials(site, run))
 
     def allowed(self, command: str, twin: int) -> None:
         """Forget the denied connections of a caller whose call has passed the access rules."""
@@ -54,8 +65,7 @@ class CallerFailures:
         yield from self._denial_problems(now_s)
 
     def _denial_problems(self, now_s: float) -> Iterator[Problem]:
-        recent = [(key[0], run) for key, run in self._denials.items() if now_s - run.failed_s < DENIAL_REPORTED_S]
-        reported = sorted((command, run.why) for command, run in recent if run.is_reported(now_s))
+        reported = sorted((command, one.site) for (command, _), one in self._denials.items() if one.is_reported(now_s))
         remedy = (
             "if you have ended its access on purpose, this ends by itself once its clients stop connecting. "
             "Otherwise correct the `allow` or `deny` rule, and run `rmb-peer reload`"
