@@ -46,6 +46,11 @@ CONNECTED_POLL_S = 1.0
 _LOG = get_logger("durable")
 
 
+def timing_of(*, metered: bool) -> Timing:
+    """Return the delays for a metered link, or for an ordinary one."""
+    return METERED if metered else Timing()
+
+
 class Durable:
     """The sender and the receiver of a gateway's durable messages."""
 
@@ -95,7 +100,7 @@ class Durable:
             queue,
             local,
             self._link,
-            METERED if metered else Timing(),
+            timing_of(metered=metered),
             batch_bytes,
             accounts=accounts,
             guests=endpoint.gate.guests.ids,
