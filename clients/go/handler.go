@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	failedText  = "the handler failed: see the worker's log" // no details, because errors travel unencrypted
+	failedText  = "the handler failed: see the worker's log" // no details, because errors can travel unencrypted
 	tooLongText = "the service took too long"
 )
 

@@ -219,7 +219,7 @@ class ServiceError(Exception):
 
         Args:
             code: 0 to 2**32 - 1; codes from 400 to 599 should have their HTTP meanings.
-            text: the error message. It is sent unencrypted and truncated to 4,096 characters.
+            text: the error message. It is truncated to 4,096 characters, and relays can read it in format 1.
 
         Raises:
             ValueError: the code is out of range, or the message cannot be encoded as UTF-8.
@@ -241,7 +241,7 @@ class RetryLater(Exception):
         """Create the exception.
 
         Args:
-            reason: shown to operators. It can also reach the caller, unencrypted.
+            reason: shown to operators. It can also reach the caller, like the text of an error.
             delay_s: the time until the next attempt. By default, it grows with each attempt.
 
         Raises:

@@ -13,7 +13,7 @@ export class RmbError extends Error {
   }
 }
 
-/** A handler throws this to give its caller a code and a message. The message travels unencrypted. */
+/** A handler throws this to give its caller a code and a message. Relays can read the message in format 1. */
 export class ServiceError extends Error {
   static {
     recogniseAcrossBundles(this, "ServiceError");

@@ -76,7 +76,7 @@ function isRetried(error: unknown, { retryOn, onError }: Service): boolean {
   }
 }
 
-/** Leaves out the message, because errors travel unencrypted. */
+/** Leaves out the message, because errors can travel unencrypted. */
 function reasonOf(error: unknown): string {
   return `the service failed: ${error instanceof Error ? error.name : typeof error}`;
 }

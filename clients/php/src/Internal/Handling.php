@@ -108,7 +108,7 @@ final class Handling
         return Entry::encodeError($this->address, 504, self::TOO_LONG);
     }
 
-    /** Log an error, and return a text for the caller. Errors travel unencrypted, so the message stays in the log. */
+    /** Log an error, and return a text for the caller. Errors can travel unencrypted, so the log keeps the message. */
     private function reported(Throwable $error): string
     {
         ($this->report)($error, "the handler failed: $error");

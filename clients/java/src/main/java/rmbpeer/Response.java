@@ -43,7 +43,7 @@ record Response(String entry, RetryLaterException retry) {
       return failure(job, error.code(), error.getMessage(), null);
     } catch (Throwable error) { // also a StackOverflowError fails only its own request
       Log.WORKER.error("the handler failed on request " + job.message.opt("ref"), error);
-      String type = error.getClass().getName(); // without its text: errors travel unencrypted
+      String type = error.getClass().getName(); // without its text: errors can travel unencrypted
       return failure(job, 500, "the handler failed: " + type, null);
     }
   }
