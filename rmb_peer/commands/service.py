@@ -59,7 +59,7 @@ _EPILOG = """\
 examples:
   sudo rmb-peer service install                         the gateway of the site in this directory
   sudo rmb-peer service install relay                   the relay that runs in this directory, with its flags
-  sudo rmb-peer service install relay --network acme --domain 203.0.113.7:8443
+  sudo rmb-peer service install relay --network acme --domain 203.0.113.7:8443 --data /var/lib/rmb-relay
   sudo rmb-peer service install relay --config /etc/rmb/relay.toml --user rmb
   sudo rmb-peer service install tunnels                 the services, forwards and proxies in its settings
   sudo rmb-peer service install serve greet -- sh greet.sh
