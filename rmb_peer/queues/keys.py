@@ -423,7 +423,7 @@ Every worker's ACL covers its prefix, and no worker's name has a colon.
 
 SCHEDULE_HOLD = "rmb:alive:gateway:schedule-hold"
 """Expiring string, named like `STOPPING` for the same reason. A starting gateway sets it, and deletes it when it has
-read the pending cancellations. For its first `SCHEDULE_HOLD_S`, no janitor releases a scheduled message.
+read the pending cancellations. For `SCHEDULE_HOLD_S` after it was last set, no janitor releases a scheduled message.
 
 It expires only after `SCHEDULE_HOLD_KEPT_S`, so that a gateway in a crash loop does not begin one hold after another.
 """

@@ -1,6 +1,7 @@
 """Ends the wait of overdue scheduled messages after a start, once the cancellations at the relays have been handled.
 
 `lease_upkeep.await_workers` begins that wait, and every janitor observes it; see `keys.SCHEDULE_HOLD`.
+Each cancellation from before the start begins it anew, because more may follow on a thin link.
 After a restore, it also lasts until the senders have been asked (`forgotten_cancellations.py`).
 """
 
@@ -18,10 +19,15 @@ from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gateway.monitoring.probe import Prober
 from rmb_peer.queues import keys
 from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within
 from rmb_peer.runtime.logs import event, get_logger
 
 _Work = Coroutine[Any, Any, Answer]
 
+RENEWALS_S_MAX = 300
+"""Seconds after which cancellations no longer prolong the hold. Their sender chooses their timestamps."""
+
+_RENEW_EVERY_S = 1.0
 _POLL_S = 0.05
 _LOG = get_logger("gateway")
 
@@ -36,30 +42,53 @@ class ScheduleHold:
         self._cancel = cancel
         self._cancellations: list[_Work] = []
         self._has_ended = False
+        self._started_at_s = time.time()
+        self._has_backlog = asyncio.Event()
+        """Set by each cancellation that was sent before the start."""
 
     def answer(self, arrival: Arrival) -> _Work:
         """Handle an `rmb.cancel` request, and let the hold last until it is done."""
         work = self._cancel(arrival)
         if not self._has_ended:
             self._cancellations.append(work)
+            if arrival.envelope.timestamp < self._started_at_s:
+                self._has_backlog.set()
         return work
 
     async def run(self) -> None:
-        """End the hold, if there is one."""
-        if await self._store.call(("EXISTS", keys.SCHEDULE_HOLD)):
+        """End the hold, if there is one or if cancellations begin one."""
+        is_held = await self._store.call(("EXISTS", keys.SCHEDULE_HOLD))
+        if is_held or await is_set_within(self._has_backlog, keys.SCHEDULE_HOLD_S):
             try:
-                async with asyncio.timeout(keys.SCHEDULE_HOLD_S):
-                    await self._wait_for_mailboxes()
-                    await _until(self._is_all_handled)
-                    await self._wait_for_senders()
+                await self._wait_for_cancellations()
             except TimeoutError:
                 await self._log_timeout()
             await self._store.call(("DEL", keys.SCHEDULE_HOLD))
         self._has_ended = True
         self._cancellations.clear()
 
+    async def _wait_for_cancellations(self) -> None:
+        async with asyncio.timeout(keys.SCHEDULE_HOLD_S) as limit, TaskGroup() as tasks:
+            renewing = tasks.create_task(self._renew(limit))
+            await self._wait_for_mailboxes()
+            await _until(self._is_all_handled)
+            await self._wait_for_senders()
+            renewing.cancel()
+
+    async def _renew(self, limit: asyncio.Timeout) -> None:
+        clock = asyncio.get_running_loop().time
+        last_s = clock() + RENEWALS_S_MAX
+        while await self._has_backlog.wait() and clock() < last_s and not limit.expired():
+            self._has_backlog.clear()
+            limit.reschedule(clock() + keys.SCHEDULE_HOLD_S)
+            await self._store.call(("SET", keys.SCHEDULE_HOLD, 1, "EX", keys.SCHEDULE_HOLD_KEPT_S))
+            await asyncio.sleep(_RENEW_EVERY_S)
+
     async def _log_timeout(self) -> None:
-        if await self._store.call(("EXISTS", keys.RESTORED)):
+        if self._has_backlog.is_set():
+            text = "scheduled messages no longer wait, but cancellations from before the start are still arriving"
+            event(_LOG, logging.WARNING, text, effect="a cancelled or superseded message may run")
+        elif await self._store.call(("EXISTS", keys.RESTORED)):
             text = "scheduled messages no longer wait, but not every sender has said what it has cancelled"
             event(_LOG, logging.WARNING, text, effect="a message that was cancelled since the backup may run")
         else:

@@ -7,6 +7,8 @@ from datetime import UTC, datetime
 
 import pytest
 
+from rmb_peer.gateway.cancellation import schedule_hold
+from rmb_peer.gateway.cancellation.schedule_hold import ScheduleHold
 from rmb_peer.queues import keys
 from rmb_peer.queues.lists.cancel_search import CancelSearch
 from tests.gateway.stories.steps import pop, sites
@@ -68,3 +70,54 @@ async def test_a_cancelled_message_does_not_run_in_the_last_seconds_of_its_keep(
     await asyncio.sleep(96)
     await clinic.start()
     assert (await pop(clinic, "msgbus.remind"))["json"] == "kept"
+
+
+def space_cancellations(every_s):
+    """Let a gateway handle one cancellation in each interval, as if they came over a thin link."""
+    answer, turn = ScheduleHold.answer, asyncio.Lock()
+
+    async def answer_in_turn(hold, arrival):
+        async with turn:
+            await asyncio.sleep(every_s)
+        return await answer(hold, arrival)
+
+    async def never(_):
+        await asyncio.Event().wait()
+
+    ScheduleHold.answer = answer_in_turn  # a story has its own process
+    ScheduleHold._wait_for_silence = never
+
+
+@pytest.mark.parametrize("closed_s", [70, 35])
+@story
+async def test_messages_wait_while_cancellations_from_the_outage_keep_arriving(network, closed_s):
+    """After the shorter outage, nothing is due within the first 15 s."""
+    lab, clinic = await sites(network, "lab", "clinic")
+    uids = [await schedule(lab, f"cancelled {number}") for number in range(6)]
+    await schedule(lab, "kept")
+    await clinic.stop()
+    space_cancellations(8)
+    await lab.redis.lpush(keys.CANCELLATIONS, *(json.dumps({"uid": uid}) for uid in uids))
+    await asyncio.sleep(closed_s)
+    await clinic.start()
+    await eventually(lambda: clinic.redis.llen("msgbus.remind"), timeout_s=120)
+    assert (await pop(clinic, "msgbus.remind"))["json"] == "kept"
+
+
+@pytest.mark.parametrize(("from_outage", "limit_s"), [(True, 60), (False, 20)])
+@story
+async def test_endless_cancellations_do_not_hold_messages_for_ever(network, from_outage, limit_s):
+    lab, clinic = await sites(network, "lab", "clinic")
+    uids = [await schedule(lab, "cancelled") for _ in range(20)]
+    await clinic.stop()
+    space_cancellations(8)
+    schedule_hold.RENEWALS_S_MAX = 40
+    await asyncio.sleep(70)
+    if not from_outage:
+        await clinic.start()
+        await asyncio.sleep(2)
+    await lab.redis.lpush(keys.CANCELLATIONS, *(json.dumps({"uid": uid}) for uid in uids))
+    if from_outage:
+        await asyncio.sleep(2)
+        await clinic.start()
+    await eventually(lambda: clinic.redis.llen("msgbus.remind"), timeout_s=limit_s)
