@@ -146,6 +146,24 @@ def test_a_site_that_is_also_scraped_directly_alerts_once(check):
     check("1m", inputs, alerts)
 
 
+@pytest.mark.parametrize(
+    ("code", "name", "level"), [("durable_failed", "RmbProblem", "wake"), ("disk_low", "RmbWarning", "look")]
+)
+def test_a_standby_alerts_only_for_what_the_active_gateway_of_its_site_does_not_report(check, code, name, level):
+    problem = {"code": code, "severity": "warning"}
+    active, standby = ({"site": "porto", "instance": one} for one in "ab")
+    other_standby = {"site": "ghent", "instance": "c"}
+    inputs = {
+        series("rmb_gateway_active", **active): "1x130",
+        series("rmb_problems", **active, **problem): "1x61 stale",
+    }
+    for target in (standby, other_standby):
+        inputs[series("rmb_gateway_active", **target)] = "0x130"
+        inputs[series("rmb_problems", **target, **problem)] = "1x130"
+    a, b, c = (series(alertname=name, level=level, **one, **problem) for one in (active, standby, other_standby))
+    check("1m", inputs, {"61m": [a, c], "130m": [b, c]})
+
+
 def test_a_relay_without_redis_wakes_somebody_only_if_no_other_is_ready(check):
     a, b = ({"instance": name, "replica_group": "relays"} for name in "ab")
     stalled = {"code": "not_ready", "severity": "critical"}

@@ -32,6 +32,12 @@ groups:
         expr: >-
           count by (job, replica_group)
           (up{replica_group!=""} unless rmb:down unless on (job, instance) rmb_problems{code="not_ready"} > 0)
+      # A site's gateways share a Redis, so a standby repeats some problems of the active one.
+      - record: rmb:repeated_problems
+        expr: >-
+          rmb_problems and on (job, instance) rmb_gateway_active == 0
+          and on (network, site, replica_group, code, subject)
+          (rmb_problems > 0 and on (job, instance) rmb_gateway_active == 1)
       # A relay whose Redis hangs is no worse than a dead one.
       - record: rmb:waking_problems
         expr: >-
@@ -48,7 +54,7 @@ groups:
       # While no relay of a network responds, RmbDown hides what that causes at its sites.
       - alert: RmbProblem
         expr: >-
-          rmb:waking_problems
+          rmb:waking_problems unless rmb:repeated_problems
           unless ((rmb_problems{code="calls_failing"} or rmb_problems{code="service_too_slow"})
           and on (job, instance, subject) ALERTS{alertstate="firing", code="service_stuck", subject!=""})
           unless (rmb_problems{code="calls_failing"}
@@ -65,7 +71,9 @@ groups:
           summary: "{{ $labels.instance }} has the problem {{ $labels.code }}{{ with $labels.subject }} ({{ . }}){{ end }}"
           description: The program's status command shows the cause and the remedy.
       - alert: RmbWarning
-        expr: rmb_problems > 0 unless rmb:waking_problems unless on (code) rmb:harmless_at_first_codes
+        expr: >-
+          rmb_problems > 0 unless rmb:waking_problems unless rmb:repeated_problems
+          unless on (code) rmb:harmless_at_first_codes
         for: 1h
         labels: {level: look}
         annotations:
