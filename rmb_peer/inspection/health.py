@@ -135,7 +135,9 @@ def gateway_problems(
         advice = advice_if_full(text) or "run `rmb-peer doctor`, and see the requirements in docs/operations/redis.md"
         yield Problem("store_unsuitable" if store_problem else "store_failing", Severity.ERROR, text, advice)
     has_relay = any(relay.get("connected") for relay in _objects(live.get("relays")))
-    stuck_age = StuckAge(live.get("stuck_age_s") or 0, live.get("stalled_lists") or ())
+    stuck_age = StuckAge(
+        live.get("stuck_age_s") or 0, live.get("stalled_lists") or (), live.get("stalled_handlers") or ()
+    )
     of_queues = stuck_queues(queues, live.get("serving") or (), has_relay=has_relay, stuck_age=stuck_age)
     found = [*_published_problems(live), *of_queues]
     yield from _explained(found, live.get("entries_down") or (), live.get("mistyped") or {})

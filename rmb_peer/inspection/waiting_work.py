@@ -40,10 +40,14 @@ _RETRY_ADVICE = (
 
 
 class StuckAge(NamedTuple):
-    """The gateway's setting `stuck-age`, 0 if it is off, and the lists that have not moved for that long."""
+    """The gateway's setting `stuck-age`, 0 if it is off, and what has not moved for that long.
+
+    `stalled_handlers` has the commands of which a worker has held the same request.
+    """
 
     limit_s: float = 0
     stalled_lists: Collection[str] = ()
+    stalled_handlers: Collection[str] = ()
 
 
 _OFF = StuckAge()
@@ -55,8 +59,9 @@ def stuck_queues(
     """Return the queues' problems, the most urgent first. `serving` has the commands whose workers make progress."""
     old = sorted((one for one in queues if (one.oldest_s or 0) >= WAIT_S_MIN), key=lambda one: -(one.oldest_s or 0))
     found = [problem for queue in old for problem in _problems(queue, serving, has_relay, stuck_age)]
-    stuck = {problem.subject for problem in found if problem.code == "service_stuck"}
-    found += [problem for problem in _attempt_problems(old, stuck_age) if problem.subject not in stuck]
+    for further in (_attempt_problems(old, stuck_age), map(_handler_problem, stuck_age.stalled_handlers)):
+        stuck = {problem.subject for problem in found if problem.code == "service_stuck"}
+        found += [problem for problem in further if problem.subject not in stuck]
     found.sort(key=lambda problem: (problem.severity is Severity.WARNING, problem.code != "retries_ending"))
     if more := found[LISTED_MAX:]:
         severity = Severity.WARNING if is_healthy(more) else Severity.ERROR
@@ -106,6 +111,12 @@ def _attempt_problems(queues: Iterable[Queue], stuck_age: StuckAge) -> Iterator[
             age = span_text(queue.oldest_s)
             text = f"Retries for {command!r}: one is due or running, and arrived {age} ago ({queue.reason})"
             yield Problem("service_stuck", Severity.ERROR, text + _STALLED, _RETRY_ADVICE, command)
+
+
+def _handler_problem(command: str) -> Problem:
+    text = f"A handler of {command!r} has held the same request for longer than `stuck-age`"
+    advice = "check its log. If it hangs, restart the worker, and give it a timeout; if not, raise `stuck-age`"
+    return Problem("service_stuck", Severity.ERROR, text, advice, command)
 
 
 def _durable_problems(queue: DurableQueue, has_relay: bool) -> Iterator[Problem]:

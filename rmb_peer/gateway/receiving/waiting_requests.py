@@ -184,13 +184,21 @@ class WaitingRequests:
                 del self._stored_s[command]
             await self._store.call(("ZREM", keys.BUSY, *idle))
         unheld = set(self._stored_s)
-        waiting, leased, busy = await self._find_workers([]) if unheld else ({}, set(), set())
+        watched = self._watched()
+        waiting, leased, busy = await self._find_workers(watched) if unheld or watched else ({}, set(), set())
         unheld -= busy
         self._note_progress(waiting, leased, now_s)
         changed = (unheld ^ self._unheld) & self._stored_s.keys()
         self._unheld = unheld
         if scores := {name: self._stored_s[name] * (-1 if name in unheld else 1) for name in changed}:
             await self._store.call_many([("ZADD", keys.BUSY, score, name) for name, score in scores.items()])
+
+    def _watched(self) -> list[str]:
+        """Return the commands whose lists had requests, or may have got scheduled ones, which it does not push."""
+        entered = self._lists.scheduled.entered
+        commands = [name.removeprefix(keys.COMMAND_PREFIX) for name in entered]
+        entered.clear()
+        return [*self._taken, *commands]
 
     async def _tidy_calls(self) -> None:
         """Find the announced ones among the newly called commands, count the timeouts, and store what has changed."""

@@ -27,6 +27,7 @@ class ScheduledQuota:
 
     Attributes:
         count: the number of charged messages.
+        entered: the lists that scheduled messages may have entered, until its reader clears it.
     """
 
     def __init__(self, quotas: SenderQuotas) -> None:
@@ -37,6 +38,7 @@ class ScheduledQuota:
         self._of_list = Counter[str]()
         self._bytes = 0
         self.count = 0
+        self.entered: set[str] = set()
 
     def admit(self, twin: int, name: str, size_bytes: int) -> bool:
         """Charge a message for the list `name` if it fits, and return whether it does."""
@@ -71,6 +73,7 @@ class ScheduledQuota:
             gone_bytes = int(before.size_bytes - after.size_bytes)
             self.charge(twin, name, -gone, -gone_bytes)
             if gone > 0:
+                self.entered.add(name)
                 self._quotas.add_all(name, twin, [max(0, gone_bytes) // gone] * gone, math.inf, now_s, False)
                 self._quotas.pushed(name, sys.maxsize, gone - 1)  # the length is unknown
                 self._quotas.note_released(name, self._quotas.released(name) + gone)

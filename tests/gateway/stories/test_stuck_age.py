@@ -97,3 +97,44 @@ async def test_a_failing_request_is_stuck_also_while_it_is_due_or_attempted(netw
     may_end.set()
     await healthy(hq)
     serving.cancel()
+
+
+@story
+async def test_a_handler_is_stuck_only_once_it_has_itself_taken_that_long(network):
+    [hq] = await sites(network, "hq")
+    await restart(hq, stuck_age=STUCK_S)
+    may_end = asyncio.Event()
+    taken = []
+
+    async def handle(request):
+        taken.append(request.uid)
+        await (asyncio.sleep(STUCK_S - 15) if len(taken) < 3 else may_end.wait())
+
+    service = Service(hq.config.redis)
+    service.command("remind")(handle)
+    serving = asyncio.create_task(service.serve())
+    await schedule(hq, 5, count=3)
+    await eventually(lambda: len(taken), equals=3, timeout_s=3 * STUCK_S)
+    await asyncio.sleep(STUCK_S - 15)
+    assert hq.listed() == []
+    assert "handler" in (await comes(hq, "service_stuck")).cause
+    may_end.set()
+    await healthy(hq)
+    serving.cancel()
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@story
+async def test_scheduled_messages_are_stuck_only_if_their_worker_stops(network, restarts):
+    [hq] = await sites(network, "hq")
+    one_way = {"not_before": datetime.fromtimestamp(time.time() + 5, UTC).isoformat()}
+    for _ in range(12):
+        await hq.send("hq", "remind", keep=1500, one_way=one_way)
+    await eventually(lambda: hq.redis.llen("msgbus.remind"), equals=12)
+    if restarts:
+        await restart(hq)
+    for _ in range(8):
+        await pop(hq, "msgbus.remind")
+        await asyncio.sleep(10)
+        assert hq.listed() == []
+    await comes(hq, "service_stuck", everywhere=False)
