@@ -431,6 +431,9 @@ It expires only after `SCHEDULE_HOLD_KEPT_S`, so that a gateway in a crash loop 
 SCHEDULE_HOLD_S = 15
 SCHEDULE_HOLD_KEPT_S = 3600
 
+HOLD_PROLONGED = 2
+"""The value of `SCHEDULE_HOLD` once cancellations have prolonged it. More may wait, so the next start holds again."""
+
 RESTORED = "rmb:restored"
 """String. It exists from a restore or rollback until the senders of the received durable messages have said which
 of them they have cancelled. Until then, a starting gateway does not end `SCHEDULE_HOLD` early.

@@ -27,6 +27,9 @@ _Work = Coroutine[Any, Any, Answer]
 RENEWALS_S_MAX = 300
 """Seconds after which cancellations no longer prolong the hold. Their sender chooses their timestamps."""
 
+MANY = 10
+"""From this many cancellations on, a silent link does not end the hold: flow control can pause a backlog."""
+
 _RENEW_EVERY_S = 1.0
 _POLL_S = 0.05
 _LOG = get_logger("gateway")
@@ -43,8 +46,9 @@ class ScheduleHold:
         self._cancellations: list[_Work] = []
         self._has_ended = False
         self._started_at_s = time.time()
+        self._backlog = 0
+        """The number of cancellations that were sent before the start. Each of them sets `_has_backlog`."""
         self._has_backlog = asyncio.Event()
-        """Set by each cancellation that was sent before the start."""
 
     def answer(self, arrival: Arrival) -> _Work:
         """Handle an `rmb.cancel` request, and let the hold last until it is done."""
@@ -52,6 +56,7 @@ class ScheduleHold:
         if not self._has_ended:
             self._cancellations.append(work)
             if arrival.envelope.timestamp < self._started_at_s:
+                self._backlog += 1
                 self._has_backlog.set()
         return work
 
@@ -73,6 +78,8 @@ class ScheduleHold:
             await self._wait_for_mailboxes()
             await _until(self._is_all_handled)
             await self._wait_for_senders()
+            if self._backlog >= MANY:
+                await asyncio.Event().wait()  # until the limit
             renewing.cancel()
 
     async def _renew(self, limit: asyncio.Timeout) -> None:
@@ -81,7 +88,7 @@ class ScheduleHold:
         while await self._has_backlog.wait() and clock() < last_s and not limit.expired():
             self._has_backlog.clear()
             limit.reschedule(clock() + keys.SCHEDULE_HOLD_S)
-            await self._store.call(("SET", keys.SCHEDULE_HOLD, 1, "EX", keys.SCHEDULE_HOLD_KEPT_S))
+            await self._store.call(("SET", keys.SCHEDULE_HOLD, keys.HOLD_PROLONGED, "EX", keys.SCHEDULE_HOLD_KEPT_S))
             await asyncio.sleep(_RENEW_EVERY_S)
 
     async def _log_timeout(self) -> None:

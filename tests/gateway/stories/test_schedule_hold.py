@@ -73,7 +73,7 @@ async def test_a_cancelled_message_does_not_run_in_the_last_seconds_of_its_keep(
 
 
 def space_cancellations(every_s):
-    """Let a gateway handle one cancellation in each interval, as if they came over a thin link."""
+    """Let a gateway handle one cancellation in each interval, as if they came over a thin and busy link."""
     answer, turn = ScheduleHold.answer, asyncio.Lock()
 
     async def answer_in_turn(hold, arrival):
@@ -88,20 +88,40 @@ def space_cancellations(every_s):
     ScheduleHold._wait_for_silence = never
 
 
+async def close_and_cancel(lab, clinic, count, closed_s):
+    """Schedule messages, and cancel all but the last while the clinic is closed."""
+    uids = [await schedule(lab, f"cancelled {number}") for number in range(count)]
+    await schedule(lab, "kept")
+    await clinic.stop()
+    await lab.redis.lpush(keys.CANCELLATIONS, *(json.dumps({"uid": uid}) for uid in uids))
+    await asyncio.sleep(closed_s)
+
+
+async def expect_only_the_kept_one(clinic):
+    await eventually(lambda: clinic.redis.llen("msgbus.remind"), timeout_s=120)
+    assert (await pop(clinic, "msgbus.remind"))["json"] == "kept"
+
+
 @pytest.mark.parametrize("closed_s", [70, 35])
 @story
 async def test_messages_wait_while_cancellations_from_the_outage_keep_arriving(network, closed_s):
     """After the shorter outage, nothing is due within the first 15 s."""
     lab, clinic = await sites(network, "lab", "clinic")
-    uids = [await schedule(lab, f"cancelled {number}") for number in range(6)]
-    await schedule(lab, "kept")
-    await clinic.stop()
     space_cancellations(8)
-    await lab.redis.lpush(keys.CANCELLATIONS, *(json.dumps({"uid": uid}) for uid in uids))
-    await asyncio.sleep(closed_s)
+    await close_and_cancel(lab, clinic, 6, closed_s)
     await clinic.start()
-    await eventually(lambda: clinic.redis.llen("msgbus.remind"), timeout_s=120)
-    assert (await pop(clinic, "msgbus.remind"))["json"] == "kept"
+    await expect_only_the_kept_one(clinic)
+
+
+@story
+async def test_a_silent_link_does_not_end_the_wait_for_many_cancellations(network):
+    lab, clinic = await sites(network, "lab", "clinic")
+    last = await schedule(lab, "cancelled after a pause")
+    await close_and_cancel(lab, clinic, 12, 70)
+    await clinic.start()
+    await asyncio.sleep(9)
+    await lab.redis.lpush(keys.CANCELLATIONS, json.dumps({"uid": last}))
+    await expect_only_the_kept_one(clinic)
 
 
 @pytest.mark.parametrize(("from_outage", "limit_s"), [(True, 60), (False, 20)])
