@@ -82,7 +82,7 @@ lists and quotas; letters that get none stay.
 retry --all also resends what you have acknowledged, what the receiver has cancelled, and work that may be done. The
 command that `status` offers is narrower. show and list --wide have a message's ending, and the state of its work:
 not run, failed, or may be done. A received message stays if another one has taken its idempotency key.
-A message stays, too, while its cancellation or a superseding message waits for this gateway. So does the copy of a
+A message stays, too, while its cancellation by key or a superseding message waits here. So does the copy of a
 message that its sender can retry, unless you add --take-over. Neither of these two changes the exit code.
 
 When a site is removed or no longer shared, its unfinished requests become dead letters. retry leaves them, unless you

@@ -81,7 +81,7 @@ def test_a_cancellation_is_found_in_a_long_list(redis, is_held_back):
 @pytest.mark.parametrize(
     ("entries", "letter", "expected"),
     [
-        ([{"uid": UID}], {}, True),
+        ([{"uid": UID}], {}, False),  # once processed, it would leave the letter too
         ([{"uid": OTHER_UID}], {"key": "visit"}, False),
         ([{"accepted": UID}], {"key": "visit"}, False),
         ([PLAIN, {"accepted": UID}], {"key": "visit"}, False),

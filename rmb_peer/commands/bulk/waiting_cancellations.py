@@ -30,14 +30,11 @@ class WaitingCancellations:
 
     def __init__(self, store: StoreReader) -> None:
         self._twins = {name: str(twin) for twin, name in store.site_names().items()}
-        self._uids: set[str] = set()
         self._accepted_rank: dict[str, int] = {}
         self._by_key: dict[str, list[_Waiting]] = {}
         self._by_start: dict[str | None, list[_Waiting]] = {}
         """Those that name a key's generations too, by the part before the suffix."""
         for rank, entry in enumerate(_entries(store)):
-            if entry.uid:
-                self._uids.add(entry.uid)
             if entry.accepted:
                 self._accepted_rank.setdefault(entry.accepted, rank)
             if entry.key:
@@ -46,9 +43,10 @@ class WaitingCancellations:
                 self._by_start.setdefault(kept_start(entry.key.encode()), []).append(_Waiting(rank, entry))
 
     def names(self, letter: Letter) -> bool:
-        """Return whether one of them is for a letter's message. A key spares the messages that were accepted later."""
-        if letter.goes_back_to == keys.LOCAL_REQUESTS and letter.uid in self._uids:
-            return True
+        """Return whether one of them is for a letter's message. A key spares the messages that were accepted later.
+
+        A cancellation by uid does not count, because it leaves the letter, and does not reach its retry.
+        """
         accepted_rank = self._accepted_rank.get(letter.uid, math.inf)
         return bool(self._by_key) and any(
             rank < accepted_rank and self._matches(entry, subject, letter)
