@@ -1,7 +1,7 @@
 """Ends the wait of overdue scheduled messages after a start, once the cancellations at the relays have been handled.
 
 `lease_upkeep.await_workers` begins that wait, and every janitor observes it; see `keys.SCHEDULE_HOLD`.
-Each cancellation from before the start begins it anew, because more may follow on a thin link.
+With `--cancel-wait`, each cancellation from before the start begins it anew, because more may follow on a thin link.
 After a restore, it also lasts until the senders have been asked (`forgotten_cancellations.py`).
 """
 
@@ -24,12 +24,10 @@ from rmb_peer.runtime.logs import event, get_logger
 
 _Work = Coroutine[Any, Any, Answer]
 
-RENEWALS_S_MAX = 300
-"""Seconds after which cancellations no longer prolong the hold. Their sender chooses their timestamps."""
-
 MANY = 10
 """From this many cancellations on, a silent link does not end the hold: flow control can pause a backlog."""
 
+_LATE_S_MAX = 600
 _RENEW_EVERY_S = 1.0
 _POLL_S = 0.05
 _LOG = get_logger("gateway")
@@ -38,11 +36,14 @@ _LOG = get_logger("gateway")
 class ScheduleHold:
     """Follows the mailboxes and the `rmb.cancel` requests from the gateway's start until the hold ends."""
 
-    def __init__(self, endpoint: Endpoint, store: RetryingStore, cancel: Callable[[Arrival], _Work]) -> None:
-        """`cancel` handles `rmb.cancel`. Register `answer` in its place."""
+    def __init__(
+        self, endpoint: Endpoint, store: RetryingStore, cancel: Callable[[Arrival], _Work], *, cancel_wait_s: int
+    ) -> None:
+        """`cancel` handles `rmb.cancel`. Register `answer` in its place. `cancel_wait_s` is the gateway's setting."""
         self._endpoint = endpoint
         self._store = store
         self._cancel = cancel
+        self._cancel_wait_s = cancel_wait_s
         self._cancellations: list[_Work] = []
         self._has_ended = False
         self._started_at_s = time.time()
@@ -55,15 +56,15 @@ class ScheduleHold:
         work = self._cancel(arrival)
         if not self._has_ended:
             self._cancellations.append(work)
-            if arrival.envelope.timestamp < self._started_at_s:
-                self._backlog += 1
-                self._has_backlog.set()
+        if arrival.envelope.timestamp < self._started_at_s:
+            self._backlog += 1
+            self._has_backlog.set()
         return work
 
     async def run(self) -> None:
-        """End the hold, if there is one or if cancellations begin one."""
-        is_held = await self._store.call(("EXISTS", keys.SCHEDULE_HOLD))
-        if is_held or await is_set_within(self._has_backlog, keys.SCHEDULE_HOLD_S):
+        """End the hold, if there is one. Then warn if that was too early."""
+        is_held = await self._is_held()
+        if is_held:
             try:
                 await self._wait_for_cancellations()
             except TimeoutError:
@@ -71,6 +72,16 @@ class ScheduleHold:
             await self._store.call(("DEL", keys.SCHEDULE_HOLD))
         self._has_ended = True
         self._cancellations.clear()
+        self._has_backlog.clear()
+        if is_held and await is_set_within(self._has_backlog, _LATE_S_MAX):
+            text = "cancellations from before the start arrive after scheduled messages have stopped waiting for them"
+            event(_LOG, logging.WARNING, text, effect="a cancelled message may have run", remedy="raise --cancel-wait")
+
+    async def _is_held(self) -> bool:
+        """With `--cancel-wait`, a backlog begins a hold even if nothing was about to be due at the start."""
+        if await self._store.call(("EXISTS", keys.SCHEDULE_HOLD)):
+            return True
+        return bool(self._cancel_wait_s) and await is_set_within(self._has_backlog, keys.SCHEDULE_HOLD_S)
 
     async def _wait_for_cancellations(self) -> None:
         async with asyncio.timeout(keys.SCHEDULE_HOLD_S) as limit, TaskGroup() as tasks:
@@ -78,13 +89,13 @@ class ScheduleHold:
             await self._wait_for_mailboxes()
             await _until(self._is_all_handled)
             await self._wait_for_senders()
-            if self._backlog >= MANY:
+            if self._cancel_wait_s and self._backlog >= MANY:
                 await asyncio.Event().wait()  # until the limit
             renewing.cancel()
 
     async def _renew(self, limit: asyncio.Timeout) -> None:
         clock = asyncio.get_running_loop().time
-        last_s = clock() + RENEWALS_S_MAX
+        last_s = clock() + self._cancel_wait_s
         while await self._has_backlog.wait() and clock() < last_s and not limit.expired():
             self._has_backlog.clear()
             limit.reschedule(clock() + keys.SCHEDULE_HOLD_S)
@@ -92,10 +103,7 @@ class ScheduleHold:
             await asyncio.sleep(_RENEW_EVERY_S)
 
     async def _log_timeout(self) -> None:
-        if self._has_backlog.is_set():
-            text = "scheduled messages no longer wait, but cancellations from before the start are still arriving"
-            event(_LOG, logging.WARNING, text, effect="a cancelled or superseded message may run")
-        elif await self._store.call(("EXISTS", keys.RESTORED)):
+        if await self._store.call(("EXISTS", keys.RESTORED)):
             text = "scheduled messages no longer wait, but not every sender has said what it has cancelled"
             event(_LOG, logging.WARNING, text, effect="a message that was cancelled since the backup may run")
         else:
