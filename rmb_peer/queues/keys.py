@@ -431,8 +431,8 @@ It expires only after `SCHEDULE_HOLD_KEPT_S`, so that a gateway in a crash loop 
 SCHEDULE_HOLD_S = 15
 SCHEDULE_HOLD_KEPT_S = 3600
 
-HOLD_PROLONGED = 2
-"""The value of `SCHEDULE_HOLD` once cancellations have prolonged it. More may wait, so the next start holds again."""
+HOLD_RENEWABLE = 2
+"""The value of `SCHEDULE_HOLD` after a planned stop, or once cancellations prolong it. The next start holds again."""
 
 RESTORED = "rmb:restored"
 """String. It exists from a restore or rollback until the senders of the received durable messages have said which

@@ -103,9 +103,9 @@ async def test_a_hold_stops_only_scheduled_messages_and_a_crash_does_not_renew_i
     assert await queued(redis) == list(range(5))
 
 
-async def test_a_hold_that_cancellations_have_prolonged_begins_again_once(redis):
+async def test_a_renewable_hold_begins_again_once(redis):
     await redis.zadd(keys.LATER, {member(1): 5})
-    await redis.set(keys.SCHEDULE_HOLD, keys.HOLD_PROLONGED)
+    await redis.set(keys.SCHEDULE_HOLD, keys.HOLD_RENEWABLE)
     for released in (0, 1):
         await redis.expire(keys.SCHEDULE_HOLD, keys.SCHEDULE_HOLD_KEPT_S - keys.SCHEDULE_HOLD_S)
         await lease_upkeep.await_workers(redis, is_embedded=True)

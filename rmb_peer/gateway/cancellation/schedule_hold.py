@@ -11,6 +11,7 @@ import logging
 import os
 import time
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any
 
 from rmb_peer.endpoint.answers import Answer
@@ -28,6 +29,7 @@ MANY = 10
 """From this many cancellations on, a silent link does not end the hold: flow control can pause a backlog."""
 
 _LATE_S_MAX = 600
+_NOTE_S_MAX = 3.0
 _RENEW_EVERY_S = 1.0
 _POLL_S = 0.05
 _LOG = get_logger("gateway")
@@ -77,6 +79,13 @@ class ScheduleHold:
             text = "cancellations from before the start arrive after scheduled messages have stopped waiting for them"
             event(_LOG, logging.WARNING, text, effect="a cancelled message may have run", remedy="raise --cancel-wait")
 
+    async def note_planned_stop(self) -> None:
+        """Let the next start hold again, which it would not do after a crash."""
+        if not self._has_ended:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_NOTE_S_MAX):
+                    await self._store.call_if_allowed(("SET", keys.SCHEDULE_HOLD, keys.HOLD_RENEWABLE, "XX", "KEEPTTL"))
+
     async def _is_held(self) -> bool:
         """With `--cancel-wait`, a backlog begins a hold even if nothing was about to be due at the start."""
         if await self._store.call(("EXISTS", keys.SCHEDULE_HOLD)):
@@ -99,7 +108,7 @@ class ScheduleHold:
         while await self._has_backlog.wait() and clock() < last_s and not limit.expired():
             self._has_backlog.clear()
             limit.reschedule(clock() + keys.SCHEDULE_HOLD_S)
-            await self._store.call(("SET", keys.SCHEDULE_HOLD, keys.HOLD_PROLONGED, "EX", keys.SCHEDULE_HOLD_KEPT_S))
+            await self._store.call(("SET", keys.SCHEDULE_HOLD, keys.HOLD_RENEWABLE, "EX", keys.SCHEDULE_HOLD_KEPT_S))
             await asyncio.sleep(_RENEW_EVERY_S)
 
     async def _log_timeout(self) -> None:

@@ -115,6 +115,21 @@ async def test_messages_wait_while_cancellations_from_the_outage_keep_arriving(n
 
 
 @story
+async def test_a_planned_stop_during_the_wait_lets_the_next_start_wait_again(network):
+    lab, clinic = await sites(network, "lab", "clinic")
+    space_cancellations(3)
+    await schedule(lab, "kept")
+    await clinic.stop()
+    await asyncio.sleep(70)
+    await clinic.start()
+    await close_and_cancel(lab, clinic, 1, 70)
+    await clinic.start()
+    await asyncio.sleep(1)
+    assert not await clinic.redis.exists("msgbus.remind")
+    assert [(await pop(clinic, "msgbus.remind"))["json"] for _ in range(2)] == ["kept", "kept"]
+
+
+@story
 async def test_a_silent_link_does_not_end_the_wait_for_many_cancellations(network):
     lab, clinic = await sites(network, "lab", "clinic")
     last = await schedule(lab, "cancelled after a pause")
