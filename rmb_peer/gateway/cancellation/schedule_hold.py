@@ -1,7 +1,7 @@
 """Ends the wait of overdue scheduled messages after a start, once the cancellations at the relays have been handled.
 
 `lease_upkeep.await_workers` begins that wait, and every janitor observes it; see `keys.SCHEDULE_HOLD`.
-With `--cancel-wait`, each cancellation from before the start begins it anew, because more may follow on a thin link.
+With `--cancel-wait`, each cancellation from before the start restarts it, because more may follow on a thin link.
 After a restore, it also lasts until the senders have been asked (`forgotten_cancellations.py`).
 """
 
