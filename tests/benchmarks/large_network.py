@@ -108,6 +108,7 @@ class Network:
             "s": round(time.monotonic() - began_s, 1),
             "cpu_s": round(used_s(node) - before_s, 1),
             "resident_mib": round(resident_bytes(node.program.pid) / 2**20),
+            "redis_resident_mib": round(resident_bytes(node.store_pid) / 2**20),
         }
         print(f"{self.sites} sites, {name}: {self.loading[name]}", file=sys.stderr)
 
