@@ -15,6 +15,7 @@ from rmb_peer.durable import keys
 from tests.support.gateways import request_json
 from tests.support.processes import run_peer
 from tests.support.programs import Site, network
+from tests.support.waiting import until
 
 COUNTS = 2_000, 8_000, 32_000
 GENERATIONS = 1_000_000
@@ -28,8 +29,7 @@ async def supersede(sender: Site, twin: int, count: int) -> float:
     requests = [request_json(twin, key=f"visit-{count}-{number}", **fields) for number in range(count)]
     began_s = time.monotonic()
     await sender.redis.lpush("msgbus.system.local", *requests)
-    while await sender.redis.hlen(keys.GENERATIONS) < expected:
-        await asyncio.sleep(0.01)
+    await until(lambda: sender.redis.hlen(keys.GENERATIONS), equals=expected, pause_s=0.01)
     return time.monotonic() - began_s
 
 
