@@ -5,10 +5,10 @@ delay every small message.
 """
 
 import asyncio
-import threading
 from collections.abc import Coroutine
-from functools import cache
 from typing import Any, TypeVar
+
+from rmb_peer.runtime.concurrency.loop_threads import loop_in_thread
 
 T = TypeVar("T")
 
@@ -18,11 +18,4 @@ async def aside(work: Coroutine[Any, Any, T]) -> T:
 
     Cancelling the caller cancels the coroutine.
     """
-    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, _loop()))
-
-
-@cache
-def _loop() -> asyncio.AbstractEventLoop:
-    loop = asyncio.new_event_loop()
-    threading.Thread(target=loop.run_forever, name="large answers", daemon=True).start()
-    return loop
+    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop_in_thread("large answers")))

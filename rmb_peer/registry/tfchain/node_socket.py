@@ -2,21 +2,30 @@
 
 It uses `websockets` instead of the library's own client, because its timeouts cover the whole handshake and a whole
 message, and it limits the message size. Not thread-safe, except `abort`.
+
+It runs the asyncio client of `websockets` in a background thread. The blocking client reads and writes a TLS connection
+in two threads, which OpenSSL does not allow: it can lose the opening request.
 """
 
+import asyncio
 import contextlib
 import math
-import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
+from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import WebSocketException
-from websockets.sync.client import ClientConnection, connect
 
 from rmb_peer.registry.tfchain.errors import NodeFailed
+from rmb_peer.runtime.concurrency.loop_threads import loop_in_thread
 from rmb_peer.runtime.network.authorities import client_context
+from rmb_peer.runtime.network.failures import why_unreachable
 from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, proxy_for
+from rmb_peer.transport.tcp import abort
+
+_T = TypeVar("_T")
 
 MESSAGE_BYTES_MAX = 32 * 1024 * 1024
 """Maximum size of one WebSocket message from a tfchain (blockchain) node.
@@ -29,6 +38,8 @@ WORK_BYTES_MAX = 128 * 1024 * 1024
 
 CLOSE_S_MAX = 1.0
 """Timeout in seconds of the handshake that closes the WebSocket to a chain node."""
+
+_UNKNOWN_CA_ADVICE = "set SSL_CERT_FILE to its CA's certificate file"
 
 
 class NodeSocket:
@@ -48,24 +59,9 @@ class NodeSocket:
         self._clock = clock
         self._deadline = math.inf
         self._bytes_left = WORK_BYTES_MAX
-        self._stack = contextlib.ExitStack()
+        self._loop = loop_in_thread("tfchain sockets")
         try:
-            parts = urlsplit(url)
-            secure = parts.scheme == "wss"
-            proxy = proxy_for(parts.hostname or "", parts.port or (443 if secure else 80), secure=secure)
-            # Used as a context manager, because a plain call is deprecated since websockets 17.
-            self._socket: ClientConnection = self._stack.enter_context(
-                connect(
-                    url,
-                    open_timeout=open_s_max,
-                    close_timeout=CLOSE_S_MAX,
-                    max_size=MESSAGE_BYTES_MAX,
-                    user_agent_header=None,
-                    proxy=proxy.url if proxy else None,
-                    ssl=client_context() if secure else None,
-                    proxy_ssl=client_context() if proxy and proxy.scheme == "https" else None,
-                )
-            )
+            self._socket = self._run(_open(url, _route_to(url)), open_s_max)
         except TimeoutError:
             raise NodeFailed(f"no connection within {open_s_max:g} s") from None
         except ImportError:
@@ -90,7 +86,9 @@ class NodeSocket:
         if self._clock() >= self._deadline:
             raise NodeFailed("no answer in time")
         try:
-            self._socket.send(text)
+            self._run(self._socket.send(text), self._left_s())
+        except TimeoutError:
+            raise NodeFailed("no answer in time") from None
         except (OSError, WebSocketException) as error:
             raise NodeFailed(f"connection lost: {_reason(error)}") from None
 
@@ -100,9 +98,8 @@ class NodeSocket:
         Raises:
             NodeFailed: the connection is lost, a limit is exceeded, or the message is not a JSON object.
         """
-        left_s = self._deadline - self._clock()
         try:
-            message = self._socket.recv(None if left_s == math.inf else max(left_s, 0.0))
+            message = self._run(self._socket.recv(), self._left_s())
         except TimeoutError:
             raise NodeFailed("no answer in time") from None
         except (OSError, WebSocketException, EOFError) as error:
@@ -117,14 +114,42 @@ class NodeSocket:
     def close(self) -> None:
         """Close the WebSocket with a closing handshake, ignoring errors."""
         with contextlib.suppress(OSError, WebSocketException):
-            self._stack.close()
+            self._run(self._socket.close(), CLOSE_S_MAX)
+        self.abort()
 
     def abort(self) -> None:
-        """Shut the socket down from any thread, so that `recv` raises `NodeFailed`."""
-        with contextlib.suppress(OSError):
-            self._socket.socket.shutdown(socket.SHUT_RDWR)
+        """Drop the connection from any thread, so that `recv` raises `NodeFailed`."""
+        self._loop.call_soon_threadsafe(abort, self._socket.transport)
+
+    def _left_s(self) -> float | None:
+        return None if self._deadline == math.inf else self._deadline - self._clock()
+
+    def _run(self, work: Coroutine[Any, Any, _T], limit_s: float | None) -> _T:
+        """Run `work` in the socket's thread and return its result, or raise `TimeoutError` after `limit_s`."""
+
+        async def in_time() -> _T:
+            async with asyncio.timeout(limit_s):
+                return await work
+
+        return asyncio.run_coroutine_threadsafe(in_time(), self._loop).result()
+
+
+def _route_to(url: str) -> dict[str, Any]:
+    """Return the options of `connect` that select the proxy and the trusted CAs."""
+    parts = urlsplit(url)
+    secure = parts.scheme == "wss"
+    proxy = proxy_for(parts.hostname or "", parts.port or (443 if secure else 80), secure=secure)
+    route: dict[str, Any] = {"proxy": proxy.url if proxy else None}
+    if secure:
+        route["ssl"] = client_context()
+    if proxy and proxy.scheme == "https":
+        route["proxy_ssl"] = client_context()
+    return route
+
+
+async def _open(url: str, route: dict[str, Any]) -> ClientConnection:
+    return await connect(url, open_timeout=None, max_size=MESSAGE_BYTES_MAX, user_agent_header=None, **route)
 
 
 def _reason(error: Exception) -> str:
-    text = str(error) or type(error).__name__
-    return text.splitlines()[0][:200]
+    return why_unreachable(error, _UNKNOWN_CA_ADVICE).splitlines()[0][:200]

@@ -48,7 +48,7 @@ def test_socks_without_its_package(monkeypatch: pytest.MonkeyPatch) -> None:
     def missing(*arguments: object, **named: object) -> None:
         raise ImportError("requires python-socks")  # as the library does without it
 
-    monkeypatch.setattr("websockets.sync.client.connect_socks_proxy", missing)
+    monkeypatch.setattr("websockets.asyncio.client.connect_socks_proxy", missing)
     monkeypatch.setenv("socks_proxy", f"socks5h://127.0.0.1:{CLOSED}")
     with pytest.raises(NodeFailed, match="needs the package aiohttp-socks"):
         ask("ws://node.test:1234")

@@ -1,0 +1,147 @@
+"""The WebSocket to a chain node over TLS, as public nodes offer it: every wait ends, and one thread does the TLS."""
+
+import asyncio
+import os
+import ssl
+import threading
+from collections import defaultdict
+from contextlib import asynccontextmanager
+
+import pytest
+from websockets.asyncio.server import serve
+
+from rmb_peer.registry.tfchain.errors import NodeFailed
+from rmb_peer.registry.tfchain.node_socket import NodeSocket
+from tests.support.certificates import plain_pair
+from tests.support.forward_proxy import forget_proxies
+from tests.support.ports import CLOSED
+from tests.support.waiting import GROWING_S, NEVER_S, PATIENCE_S
+
+HOST = "127.0.0.1"
+REQUEST = '{"id": 1}'
+
+
+@pytest.fixture
+def tls(tmp_path, monkeypatch):
+    """The context of a server that clients trust."""
+    forget_proxies(monkeypatch)
+    authority, server = plain_pair()
+    monkeypatch.setenv("SSL_CERT_FILE", str(authority.write(tmp_path, "ca")[0]))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*server.write(tmp_path))
+    return context
+
+
+async def aside(function, *arguments, **named):
+    return await asyncio.wait_for(asyncio.to_thread(function, *arguments, **named), PATIENCE_S)
+
+
+def url_of(server):
+    return f"wss://{HOST}:{next(iter(server.sockets)).getsockname()[1]}"
+
+
+@asynccontextmanager
+async def connected(tls):
+    """Both ends of one connection. The node's end does nothing by itself."""
+    accepted, done = asyncio.Queue(), asyncio.Event()
+
+    async def hold(connection):
+        accepted.put_nowait(connection)
+        await done.wait()
+        connection.transport.abort()
+
+    async with serve(hold, HOST, 0, ssl=tls, compression=None) as server:
+        try:
+            near = await aside(NodeSocket, url_of(server), open_s_max=NEVER_S)
+            yield near, await accepted.get()
+            await aside(near.close)
+        finally:
+            done.set()
+
+
+async def test_one_thread_reads_and_writes(tls, monkeypatch):
+    """OpenSSL can lose a request that one thread writes while another reads the server's session tickets."""
+    threads = defaultdict(set)
+
+    def recorded(method):
+        def record(self, *arguments):
+            threads[self].add(threading.get_ident())
+            return method(self, *arguments)
+
+        return record
+
+    for kind, write in ((ssl.SSLSocket, "send"), (ssl.SSLObject, "write")):
+        for name in ("read", write):
+            monkeypatch.setattr(kind, name, recorded(getattr(kind, name)))
+    async with connected(tls) as (near, far):
+        await aside(near.send, REQUEST)
+        await far.send(await far.recv())
+        assert await aside(near.recv) == REQUEST
+    assert [len(used) for end, used in threads.items() if not end.server_side and end.server_hostname == HOST] == [1]
+
+
+async def test_a_node_that_is_silent_after_the_tls_handshake(tls):
+    """For example a reverse proxy in front of a frozen node."""
+    writers = []
+    async with await asyncio.start_server(lambda _, writer: writers.append(writer), HOST, 0, ssl=tls) as server:
+        try:
+            for limit_s in GROWING_S:
+                with pytest.raises(NodeFailed, match=f"no connection within {limit_s:g} s"):
+                    await aside(NodeSocket, url_of(server), open_s_max=limit_s)
+                if writers:
+                    break
+            assert writers
+        finally:
+            for writer in writers:
+                writer.transport.abort()
+
+
+async def test_a_node_that_stops_reading(tls):
+    def flood():
+        near.limit(0.3)
+        while True:
+            near.send(os.urandom(500_000).hex())
+
+    async with connected(tls) as (near, far):
+        far.transport.pause_reading()
+        with pytest.raises(NodeFailed, match="no answer in time"):
+            await aside(flood)
+
+
+async def test_a_late_answer_is_kept(tls):
+    async with connected(tls) as (near, far):
+        near.limit(0.01)
+        with pytest.raises(NodeFailed, match="no answer in time"):
+            await aside(near.recv)
+        await far.send(REQUEST)
+        near.limit(None)
+        assert await aside(near.recv) == REQUEST
+
+
+async def test_an_idle_socket_answers_pings(tls):
+    """Nodes close connections that do not."""
+    async with connected(tls) as (_, far):
+        assert await asyncio.wait_for(await far.ping(), PATIENCE_S) >= 0
+
+
+@pytest.mark.parametrize("end", [NodeSocket.abort, NodeSocket.close])
+async def test_an_ended_socket(tls, end):
+    async with connected(tls) as (near, far):
+        receiving = asyncio.create_task(aside(near.recv))
+        await aside(end, near)
+        with pytest.raises(NodeFailed, match="connection lost"):
+            await receiving
+        with pytest.raises(NodeFailed, match="connection lost"):
+            await aside(near.send, REQUEST)
+        await asyncio.wait_for(far.wait_closed(), PATIENCE_S)
+        assert far.close_code == (1000 if end is NodeSocket.close else 1006)
+        near.abort()
+
+
+async def test_a_failed_connection_names_its_cause(tls, monkeypatch):
+    with pytest.raises(NodeFailed, match="Connection refused"):
+        await aside(NodeSocket, f"wss://{HOST}:{CLOSED}", open_s_max=NEVER_S)
+    monkeypatch.delenv("SSL_CERT_FILE")
+    with pytest.raises(NodeFailed, match=r"CERTIFICATE_VERIFY_FAILED.*set SSL_CERT_FILE"):
+        async with connected(tls):
+            pass
