@@ -23,10 +23,11 @@ from websockets.utils import accept_key
 
 from relay.connections.fallback_parser import CLOSE, FallbackParser, ProtocolViolation, close_payload
 from relay.connections.upgrade import drained, read_on, takes_no_more
+from rmb_peer.runtime.network.aborting import abort
 from rmb_peer.transport.frame_writer import FrameWriter
 from rmb_peer.transport.socket_capacity import socket_capacity
 from rmb_peer.transport.splitter import BINARY, PING, PONG, RAW, Splitter
-from rmb_peer.transport.tcp import abort, backlog_position, limit_buffers, shortest_round_trip_s, silent_s
+from rmb_peer.transport.tcp import backlog_position, limit_buffers, shortest_round_trip_s, silent_s
 
 CLOSE_S_MAX = 2.0
 """Seconds to wait for the WebSocket closing handshake before aborting the connection.

@@ -32,8 +32,8 @@ from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal
 from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.network.aborting import abort
 from rmb_peer.runtime.network.accepting import accept
-from rmb_peer.transport.tcp import abort
 
 LINGER_S = 2.0
 """Seconds that a connection stays open after the final response, so that the client can read the response.

@@ -17,12 +17,13 @@ from aiohttp.client_proto import ResponseHandler
 
 from relay.directory.addresses import AddressForbidden, effective_address
 from relay.federation.resolver import CheckedResolver
+from rmb_peer.runtime.network.aborting import abort
 from rmb_peer.runtime.network.authorities import http_tls
 from rmb_peer.runtime.network.failures import RELAY_ADVICE, why_unreachable
 from rmb_peer.runtime.network.proxies import ProxyFailed, proxy_for
 from rmb_peer.transport.client_socket import ClientSocket
 from rmb_peer.transport.proxy import connect_through
-from rmb_peer.transport.tcp import abort, connect_tcp
+from rmb_peer.transport.tcp import connect_tcp
 
 HEAD_START_S = 1.0
 """Seconds after which the proxy is tried although the direct attempt has not failed yet."""

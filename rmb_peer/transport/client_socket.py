@@ -21,10 +21,10 @@ from rmb_peer import __version__
 from rmb_peer.protocol.link.outcomes import LinkBroken
 from rmb_peer.protocol.user_agent import user_agent
 from rmb_peer.runtime.former_names import keep_former_names
+from rmb_peer.runtime.network.aborting import abort
 from rmb_peer.runtime.network.http_response import HttpResponse
 from rmb_peer.transport.frame_writer import FrameWriter, frame_of
 from rmb_peer.transport.splitter import BINARY, PING, PONG, RAW, Splitter
-from rmb_peer.transport.tcp import abort
 
 keep_former_names(__name__)
 

@@ -205,13 +205,3 @@ def arriving_at(now_s: float, heard_s: float, silence_s: float | None) -> float:
     if silence_s is None or now_s - silence_s < heard_s + PARTIAL_S:
         return heard_s - 1.0
     return now_s - silence_s
-
-
-def abort(transport: asyncio.WriteTransport) -> None:
-    """Abort a connection that may be closed already.
-
-    After a second `close`, asyncio's TLS transport raises `AttributeError` instead. Its own shutdown timeout then ends
-    the connection.
-    """
-    with contextlib.suppress(AttributeError):
-        transport.abort()

@@ -20,10 +20,10 @@ from websockets.exceptions import WebSocketException
 
 from rmb_peer.registry.tfchain.errors import NodeFailed
 from rmb_peer.runtime.concurrency.loop_threads import loop_in_thread
+from rmb_peer.runtime.network.aborting import abort
 from rmb_peer.runtime.network.authorities import client_context
 from rmb_peer.runtime.network.failures import why_unreachable
 from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, proxy_for
-from rmb_peer.transport.tcp import abort
 
 _T = TypeVar("_T")
 
