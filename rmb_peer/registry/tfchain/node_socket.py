@@ -9,6 +9,7 @@ in two threads, which OpenSSL does not allow: it can lose the opening request.
 
 import asyncio
 import contextlib
+import logging
 import math
 import time
 from collections.abc import Callable, Coroutine
@@ -24,6 +25,8 @@ from rmb_peer.runtime.network.aborting import abort
 from rmb_peer.runtime.network.authorities import client_context
 from rmb_peer.runtime.network.failures import why_unreachable
 from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, proxy_for
+
+log = logging.getLogger(__name__)
 
 _T = TypeVar("_T")
 
@@ -60,6 +63,7 @@ class NodeSocket:
         self._deadline = math.inf
         self._bytes_left = WORK_BYTES_MAX
         self._loop = loop_in_thread("tfchain sockets")
+        self._loop.set_exception_handler(_log_failed_cleanup)
         try:
             self._socket = self._run(_open(url, _route_to(url)), open_s_max)
         except TimeoutError:
@@ -148,8 +152,20 @@ def _route_to(url: str) -> dict[str, Any]:
 
 
 async def _open(url: str, route: dict[str, Any]) -> ClientConnection:
-    return await connect(url, open_timeout=None, max_size=MESSAGE_BYTES_MAX, user_agent_header=None, **route)
+    try:
+        return await connect(url, open_timeout=None, max_size=MESSAGE_BYTES_MAX, user_agent_header=None, **route)
+    except TypeError as error:  # before Python 3.11.8, a failed handshake behind an HTTPS proxy
+        if isinstance(error.__context__, OSError):
+            raise error.__context__ from None
+        raise
+
+
+def _log_failed_cleanup(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """The cleanup of `websockets` fails after a failed handshake behind a proxy. The caller gets the real cause."""
+    log.debug("%s: %r", context["message"], context.get("exception"))
 
 
 def _reason(error: Exception) -> str:
+    if isinstance(error, ConnectionResetError) and not error.args:
+        return "it closed the connection during the TLS handshake"
     return why_unreachable(error, _UNKNOWN_CA_ADVICE).splitlines()[0][:200]

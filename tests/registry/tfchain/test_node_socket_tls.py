@@ -1,6 +1,7 @@
 """The WebSocket to a chain node over TLS, as public nodes offer it: every wait ends, and one thread does the TLS."""
 
 import asyncio
+import logging
 import os
 import ssl
 import threading
@@ -12,8 +13,9 @@ from websockets.asyncio.server import serve
 
 from rmb_peer.registry.tfchain.errors import NodeFailed
 from rmb_peer.registry.tfchain.node_socket import NodeSocket
+from rmb_peer.runtime.concurrency.loop_threads import loop_in_thread
 from tests.support.certificates import plain_pair
-from tests.support.forward_proxy import forget_proxies
+from tests.support.forward_proxy import ForwardProxy, forget_proxies
 from tests.support.ports import CLOSED
 from tests.support.waiting import GROWING_S, NEVER_S, PATIENCE_S
 
@@ -145,3 +147,23 @@ async def test_a_failed_connection_names_its_cause(tls, monkeypatch):
     with pytest.raises(NodeFailed, match=r"CERTIFICATE_VERIFY_FAILED.*set SSL_CERT_FILE"):
         async with connected(tls):
             pass
+
+
+async def hang_up(reader, writer):
+    await reader.read(65536)
+    writer.close()
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.parametrize(("node", "cause"), [("wrong name", "mismatch"), ("hangs up", "closed|reset")])
+async def test_a_failed_tls_handshake_behind_a_proxy(tls, scheme, node, cause, monkeypatch, caplog):
+    """The libraries then fail in their own cleanup, which must neither hide the cause nor log a traceback."""
+    async with await asyncio.start_server(hang_up, HOST, 0, ssl=tls if node == "wrong name" else None) as far:
+        proxy = ForwardProxy(far.sockets[0].getsockname()[1])
+        async with await asyncio.start_server(proxy.http, HOST, 0, ssl=tls if scheme == "https" else None) as near:
+            monkeypatch.setenv("https_proxy", f"{scheme}://{HOST}:{near.sockets[0].getsockname()[1]}")
+            with pytest.raises(NodeFailed, match=cause):
+                await aside(NodeSocket, "wss://node.test", open_s_max=NEVER_S)
+    settled = asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop_in_thread("tfchain sockets"))
+    await asyncio.wrap_future(settled)
+    assert not [one for one in caplog.records if one.threadName == "tfchain sockets" and one.levelno >= logging.ERROR]
