@@ -9,8 +9,10 @@ in two threads, which OpenSSL does not allow: it can lose the opening request.
 
 import asyncio
 import contextlib
+import errno
 import logging
 import math
+import re
 import time
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
@@ -43,6 +45,9 @@ CLOSE_S_MAX = 1.0
 """Timeout in seconds of the handshake that closes the WebSocket to a chain node."""
 
 _UNKNOWN_CA_ADVICE = "set SSL_CERT_FILE to its CA's certificate file"
+
+_URL = re.compile(r"\b(\w+://)(?:[^/\s]*@)?([^/?#\s]*)\S*")
+"""A URL in an error, for example after a redirect. Only its scheme and host are shown: the rest can hold a key."""
 
 
 class NodeSocket:
@@ -158,6 +163,10 @@ async def _open(url: str, route: dict[str, Any]) -> ClientConnection:
         if isinstance(error.__context__, OSError):
             raise error.__context__ from None
         raise
+    except OSError as error:
+        if route["proxy"] and error.errno == errno.ECONNREFUSED:
+            raise NodeFailed(f"no connection to the proxy: {_reason(error)}") from None
+        raise
 
 
 def _log_failed_cleanup(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
@@ -168,4 +177,5 @@ def _log_failed_cleanup(_loop: asyncio.AbstractEventLoop, context: dict[str, Any
 def _reason(error: Exception) -> str:
     if isinstance(error, ConnectionResetError) and not error.args:
         return "it closed the connection during the TLS handshake"
-    return why_unreachable(error, _UNKNOWN_CA_ADVICE).splitlines()[0][:200]
+    first_line = why_unreachable(error, _UNKNOWN_CA_ADVICE).splitlines()[0]
+    return _URL.sub(r"\1\2", first_line)[:200]

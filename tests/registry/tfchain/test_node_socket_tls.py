@@ -100,9 +100,10 @@ async def test_a_node_that_is_silent_after_the_tls_handshake(tls):
 
 async def test_a_node_that_stops_reading(tls):
     def flood():
-        near.limit(0.3)
+        text = os.urandom(500_000).hex()
         while True:
-            near.send(os.urandom(500_000).hex())
+            near.limit(0.3)
+            near.send(text)
 
     async with connected(tls) as (near, far):
         far.transport.pause_reading()
@@ -167,3 +168,25 @@ async def test_a_failed_tls_handshake_behind_a_proxy(tls, scheme, node, cause, m
     settled = asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop_in_thread("tfchain sockets"))
     await asyncio.wrap_future(settled)
     assert not [one for one in caplog.records if one.threadName == "tfchain sockets" and one.levelno >= logging.ERROR]
+
+
+@pytest.mark.parametrize("scheme", ["http", "socks5h"])
+async def test_a_dead_proxy_is_named(tls, scheme, monkeypatch):
+    monkeypatch.setenv("https_proxy", f"{scheme}://{HOST}:{CLOSED}")
+    with pytest.raises(NodeFailed, match="no connection to the proxy: Connection refused"):
+        await aside(NodeSocket, "wss://node.test", open_s_max=NEVER_S)
+
+
+@pytest.mark.parametrize("scheme", ["https", "ws"])
+async def test_a_rejected_redirect_shows_no_key(tls, scheme):
+    """Providers of nodes put a customer's key into the path or the query."""
+
+    def redirect(connection, request):
+        response = connection.respond(301, "")
+        response.headers["Location"] = f"{scheme}://{HOST}:{CLOSED}{request.path}"
+        return response
+
+    async with serve(None, HOST, 0, ssl=tls, process_request=redirect) as server:
+        with pytest.raises(NodeFailed, match=f"{scheme}://{HOST}:{CLOSED}") as failure:
+            await aside(NodeSocket, f"{url_of(server)}/secret?key=secret", open_s_max=NEVER_S)
+    assert "secret" not in str(failure.value)
