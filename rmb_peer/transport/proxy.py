@@ -6,7 +6,7 @@ import socket
 import ssl
 
 from rmb_peer.runtime.network.authorities import client_context
-from rmb_peer.runtime.network.failures import why_unreachable
+from rmb_peer.runtime.network.failures import handshake_errors_unwrapped, why_unreachable
 from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed
 from rmb_peer.transport.tcp import connect_tcp
 
@@ -41,10 +41,8 @@ async def connect_through(
     transport = await _tunnel(proxy, address or host, port)
     transport.set_protocol(connection)
     if tls:
-        try:
+        with handshake_errors_unwrapped():
             encrypted = await loop.start_tls(transport, connection, tls, server_hostname=name)
-        except TypeError as error:  # how asyncio before Python 3.11.8 reports a failed handshake inside another TLS
-            raise (error.__context__ or error) from None
         assert encrypted is not None
         transport = encrypted
     connection.connection_made(transport)

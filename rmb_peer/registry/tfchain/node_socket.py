@@ -25,7 +25,7 @@ from rmb_peer.registry.tfchain.errors import NodeFailed
 from rmb_peer.runtime.concurrency.loop_threads import loop_in_thread
 from rmb_peer.runtime.network.aborting import abort
 from rmb_peer.runtime.network.authorities import client_context
-from rmb_peer.runtime.network.failures import why_unreachable
+from rmb_peer.runtime.network.failures import handshake_errors_unwrapped, why_unreachable
 from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, proxy_for
 
 log = logging.getLogger(__name__)
@@ -158,11 +158,8 @@ def _route_to(url: str) -> dict[str, Any]:
 
 async def _open(url: str, route: dict[str, Any]) -> ClientConnection:
     try:
-        return await connect(url, open_timeout=None, max_size=MESSAGE_BYTES_MAX, user_agent_header=None, **route)
-    except TypeError as error:  # before Python 3.11.8, a failed handshake behind an HTTPS proxy
-        if isinstance(error.__context__, OSError):
-            raise error.__context__ from None
-        raise
+        with handshake_errors_unwrapped():
+            return await connect(url, open_timeout=None, max_size=MESSAGE_BYTES_MAX, user_agent_header=None, **route)
     except OSError as error:
         if route["proxy"] and error.errno == errno.ECONNREFUSED:
             raise NodeFailed(f"no connection to the proxy: {_reason(error)}") from None

@@ -6,6 +6,8 @@ import socket
 import ssl
 import time
 import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -24,6 +26,17 @@ def unexpected(error: Exception) -> str:
     frames = traceback.extract_tb(error.__traceback__, -1)
     place = "".join(f" at {Path(frame.filename).name}:{frame.lineno}" for frame in frames)
     return f"unexpected {type(error).__name__}{place}: {str(error)[:200]!r}"
+
+
+@contextmanager
+def handshake_errors_unwrapped() -> Iterator[None]:
+    """Raise the cause of a failed TLS handshake behind an HTTPS proxy. Before Python 3.11.8, a `TypeError` hides it."""
+    try:
+        yield
+    except TypeError as error:
+        if isinstance(error.__context__, OSError):
+            raise error.__context__ from None
+        raise
 
 
 _SITE_ADVICE = "set relay-pin, or ca-file for a private CA. `rmb-peer join INVITATION` sets the pin"
