@@ -23,6 +23,7 @@ from rmb_peer.registry.tfchain.node import Node
 from rmb_peer.registry.tfchain.urls import shown_url
 from rmb_peer.registry.tfchain.worker import Check, Dial, Nodes
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.runtime.network.failures import unexpected
 
 ANSWER_S_MAX = 10.0
 """Timeout in seconds for the queries to a chain node about one block; the same as the timeout for looking up a twin."""
@@ -145,7 +146,7 @@ class ChainFollower:
             self._progress = False
             try:
                 self._follow_node(url)
-            except (NodeFailed, NodeRefused) as failure:
+            except Exception as failure:  # noqa: BLE001  # nothing would start this thread again
                 if self._stopping.is_set():
                     return
                 self._nodes.leave(url)
@@ -255,7 +256,8 @@ class ChainFollower:
 
     def _report_disconnected(self, url: str, failure: Exception) -> None:
         level = logging.DEBUG if self._warned and not self._progress else logging.WARNING
-        event(_LOG, level, "the chain cannot be followed", node=shown_url(url), reason=str(failure))
+        reason = str(failure) if isinstance(failure, NodeFailed | NodeRefused) else unexpected(failure)
+        event(_LOG, level, "the chain cannot be followed", node=shown_url(url), reason=reason)
         self._warned = self._lost = True
         self._notify(self._listener.reconnecting, True)
 

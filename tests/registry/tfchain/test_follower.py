@@ -9,7 +9,7 @@ import pytest
 
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.registry.tfchain.block_events import TwinEvent
-from rmb_peer.registry.tfchain.connection import accept_any
+from rmb_peer.registry.tfchain.connection import accept_any, dial_node
 from rmb_peer.registry.tfchain.follower import ChainFollower, Stage
 from rmb_peer.registry.tfchain.head_tracker import HeadTracker
 from rmb_peer.registry.tfchain.reading import ChainCheck
@@ -99,6 +99,17 @@ async def test_the_follower_shares_its_choice_of_node() -> None:
             await second.go_away()
             await heard.until(lambda: heard.lost[-1:] == [False])
             assert nodes.current == first.url
+
+
+async def test_an_unexpected_error_does_not_end_the_follower(caplog) -> None:
+    def dial(url, open_s_max):
+        if url == "ws://broken.test":
+            raise KeyError("library")
+        return dial_node(url, open_s_max)
+
+    async with stand_in_node() as node, followed(node, urls=["ws://broken.test", node.url], dial=dial) as heard:
+        await heard.until(lambda: heard.lost == [True, False])
+    assert any("unexpected KeyError" in str(vars(record)) for record in caplog.records)
 
 
 async def test_twins_are_told_as_they_are_created_and_changed() -> None:
