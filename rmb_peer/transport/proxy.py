@@ -6,8 +6,8 @@ import socket
 import ssl
 
 from rmb_peer.runtime.network.authorities import client_context
-from rmb_peer.runtime.network.failures import handshake_errors_unwrapped, why_unreachable
-from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed
+from rmb_peer.runtime.network.failures import CA_ADVICE, handshake_errors_unwrapped, why_unreachable
+from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, TUNNEL_CLOSED, Proxy, ProxyFailed
 from rmb_peer.transport.tcp import connect_tcp
 
 ANSWER_BYTES_MAX = 16 * 1024
@@ -43,7 +43,8 @@ async def connect_through(
     if tls:
         with handshake_errors_unwrapped():
             encrypted = await loop.start_tls(transport, connection, tls, server_hostname=name)
-        assert encrypted is not None
+        if encrypted is None:  # the connection was lost before the handshake began
+            raise ProxyFailed(TUNNEL_CLOSED)
         transport = encrypted
     connection.connection_made(transport)
 
@@ -64,15 +65,15 @@ async def _socks(proxy: Proxy, host: str, port: int) -> socket.socket:
 
 async def _tunnel(proxy: Proxy, host: str, port: int) -> asyncio.Transport:
     """Open a tunnel to the relay with HTTP CONNECT (RFC 9110, 9.3.6)."""
-    try:
-        sock = await connect_tcp([proxy.host], proxy.port)
-    except OSError as error:
-        raise ProxyFailed(f"no connection to the proxy: {why_unreachable(error)}") from error
     secure = proxy.scheme == "https"
     name = proxy.host if secure else None
-    transport, response = await asyncio.get_running_loop().create_connection(
-        _ConnectResponse, sock=sock, ssl=client_context() if secure else None, server_hostname=name
-    )
+    try:
+        sock = await connect_tcp([proxy.host], proxy.port)
+        transport, response = await asyncio.get_running_loop().create_connection(
+            _ConnectResponse, sock=sock, ssl=client_context() if secure else None, server_hostname=name
+        )
+    except OSError as error:
+        raise ProxyFailed(f"no connection to the proxy: {why_unreachable(error, CA_ADVICE)}") from None
     target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     request = f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n"
     if proxy.login is not None:
@@ -83,6 +84,8 @@ async def _tunnel(proxy: Proxy, host: str, port: int) -> asyncio.Transport:
         if not _CONNECTED.match(head):
             status = head.partition(b"\r\n")[0][:200].decode(errors="replace")
             raise ProxyFailed(f"the proxy did not open a tunnel: {status or 'no response'}")
+        if response.has_ended:
+            raise ProxyFailed(TUNNEL_CLOSED)
     except BaseException:
         transport.abort()
         raise
@@ -97,6 +100,7 @@ class _ConnectResponse(asyncio.Protocol):
 
     def __init__(self) -> None:
         self.complete: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        self.has_ended = False
         self._head = b""
 
     def data_received(self, data: bytes) -> None:
@@ -104,7 +108,11 @@ class _ConnectResponse(asyncio.Protocol):
         if b"\r\n\r\n" in self._head or len(self._head) > ANSWER_BYTES_MAX:
             self._end()
 
+    def eof_received(self) -> None:
+        self.has_ended = True
+
     def connection_lost(self, exc: Exception | None) -> None:
+        self.has_ended = True
         self._end()
 
     def _end(self) -> None:

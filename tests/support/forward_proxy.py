@@ -45,6 +45,19 @@ class ForwardProxy:
                 writer.write(data)
 
 
+async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Be a server that closes the connection after the client's first bytes."""
+    with closing(writer):
+        await reader.read(65_536)
+
+
+async def close_the_tunnel(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Be a proxy whose target closes at once, as a load balancer without a backend does."""
+    with closing(writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
+
+
 def forget_proxies(monkeypatch: pytest.MonkeyPatch) -> None:
     """Take the proxies of this machine out of the environment."""
     for name in ("ws", "wss", "socks", "http", "https", "all", "no"):

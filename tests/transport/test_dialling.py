@@ -1,6 +1,7 @@
 """How a relay is reached: several addresses of which some are silent, and proxies; on both event loops."""
 
 import asyncio
+import re
 import ssl
 import sys
 from collections.abc import AsyncIterator, Callable
@@ -10,15 +11,16 @@ from pathlib import Path
 import pytest
 import uvloop
 from websockets.asyncio.server import ServerConnection, serve
-from websockets.exceptions import ConnectionClosed
+from websockets.exceptions import ConnectionClosed, WebSocketException
 
+from rmb_peer.runtime.network.failures import why_unreachable
 from rmb_peer.runtime.network.proxies import ProxyFailed
 from rmb_peer.transport.dialling import dial
 from tests.support.certificates import authority_pem, issue
-from tests.support.forward_proxy import ForwardProxy, forget_proxies
+from tests.support.forward_proxy import ForwardProxy, close_the_tunnel, forget_proxies, hang_up
 from tests.support.ports import CLOSED
 from tests.support.silent_address import silent
-from tests.support.waiting import PATIENCE_S
+from tests.support.waiting import NEVER_S, PATIENCE_S
 
 MAX = 100_000
 LOOPS = pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
@@ -67,17 +69,23 @@ def no_proxies(monkeypatch: pytest.MonkeyPatch) -> None:
     forget_proxies(monkeypatch)
 
 
-@LOOPS
-@pytest.mark.parametrize("far_tls", [False, True], ids=["ws", "wss"])
-@pytest.mark.parametrize("proxy_tls", [False, True], ids=["http", "https"])
-def test_an_http_proxy(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, new_loop: NewLoop, far_tls: bool, proxy_tls: bool
-) -> None:
-    """It is asked for the relay by name, with the login of its URL; TLS is spoken with both where that is due."""
+@pytest.fixture
+def context(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLContext:
+    """The context of a server that clients trust."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*issue(7).write(tmp_path))
     (tmp_path / "authority.pem").write_bytes(authority_pem())
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "authority.pem"))
+    return context
+
+
+@LOOPS
+@pytest.mark.parametrize("far_tls", [False, True], ids=["ws", "wss"])
+@pytest.mark.parametrize("proxy_tls", [False, True], ids=["http", "https"])
+def test_an_http_proxy(
+    context: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch, new_loop: NewLoop, far_tls: bool, proxy_tls: bool
+) -> None:
+    """It is asked for the relay by name, with the login of its URL; TLS is spoken with both where that is due."""
 
     async def check() -> None:
         async with server(context if far_tls else None) as port:
@@ -100,6 +108,49 @@ async def test_a_proxy_that_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{near.sockets[0].getsockname()[1]}")
         with pytest.raises(ProxyFailed, match="407"):
             await dial("ws://relay.test", (), MAX)
+
+
+async def reason_for(url):
+    async with asyncio.timeout(PATIENCE_S):
+        with pytest.raises((OSError, WebSocketException)) as failure:
+            await dial(url, (), MAX, dial_s_max=NEVER_S)
+    return why_unreachable(failure.value)
+
+
+@LOOPS
+@pytest.mark.parametrize("relay", ["ws", "wss"])
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_a_tunnel_that_closes_at_once(context, monkeypatch, new_loop, scheme, relay):
+    """The attempt fails without waiting for its timeout."""
+
+    async def check():
+        tls = context if scheme == "https" else None
+        async with await asyncio.start_server(close_the_tunnel, "127.0.0.1", 0, ssl=tls) as near:
+            monkeypatch.setenv("https_proxy", f"{scheme}://localhost:{near.sockets[0].getsockname()[1]}")
+            assert re.search("closed|reset|Broken pipe|valid HTTP response", await reason_for(f"{relay}://relay.test"))
+
+    run(new_loop, check)
+
+
+@LOOPS
+def test_a_relay_that_closes_during_the_tls_handshake(new_loop):
+    async def check():
+        async with await asyncio.start_server(hang_up, "127.0.0.1", 0) as far:
+            reason = await reason_for(f"wss://127.0.0.1:{far.sockets[0].getsockname()[1]}")
+        assert reason == "it closed the connection during the TLS handshake"
+
+    run(new_loop, check)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("proxy", "cause"), [("unknown CA", "CERTIFICATE.*SSL_CERT_FILE"), ("hangs up", "it closed")])
+async def test_a_failed_tls_handshake_with_the_proxy(context, monkeypatch, proxy, cause):
+    """Neither a pin nor `ca-file` would help, because they apply to the relay."""
+    monkeypatch.delenv("SSL_CERT_FILE")
+    tls = context if proxy == "unknown CA" else None
+    async with await asyncio.start_server(hang_up, "127.0.0.1", 0, ssl=tls) as near:
+        monkeypatch.setenv("https_proxy", f"https://localhost:{near.sockets[0].getsockname()[1]}")
+        assert re.match(f"no connection to the proxy: {cause}", await reason_for("wss://relay.test"))
 
 
 async def test_a_socks_proxy(monkeypatch: pytest.MonkeyPatch) -> None:

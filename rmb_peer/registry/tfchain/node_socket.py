@@ -9,7 +9,6 @@ in two threads, which OpenSSL does not allow: it can lose the opening request.
 
 import asyncio
 import contextlib
-import errno
 import logging
 import math
 import re
@@ -25,8 +24,8 @@ from rmb_peer.registry.tfchain.errors import NodeFailed
 from rmb_peer.runtime.concurrency.loop_threads import loop_in_thread
 from rmb_peer.runtime.network.aborting import abort
 from rmb_peer.runtime.network.authorities import client_context
-from rmb_peer.runtime.network.failures import handshake_errors_unwrapped, why_unreachable
-from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, proxy_for
+from rmb_peer.runtime.network.failures import CA_ADVICE, handshake_errors_unwrapped, unexpected, why_unreachable
+from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, TUNNEL_CLOSED, ProxyFailed, proxy_for
 
 log = logging.getLogger(__name__)
 
@@ -43,8 +42,6 @@ WORK_BYTES_MAX = 128 * 1024 * 1024
 
 CLOSE_S_MAX = 1.0
 """Timeout in seconds of the handshake that closes the WebSocket to a chain node."""
-
-_UNKNOWN_CA_ADVICE = "set SSL_CERT_FILE to its CA's certificate file"
 
 _URL = re.compile(r"\b(\w+://)(?:[^/\s]*@)?([^/?#\s]*)\S*")
 """A URL in an error, for example after a redirect. Only its scheme and host are shown: the rest can hold a key."""
@@ -77,6 +74,8 @@ class NodeSocket:
             raise NodeFailed(f"a SOCKS proxy needs the package {SOCKS_PACKAGE}") from None
         except (OSError, WebSocketException, ValueError, EOFError) as error:
             raise NodeFailed(_reason(error)) from None
+        except Exception as error:  # noqa: BLE001  # the other nodes must still be tried
+            raise NodeFailed(_without_paths(unexpected(error))) from None
 
     def limit(self, seconds: float | None) -> None:
         """Give all following sends and receives a shared deadline, `seconds` from now; `None` removes it.
@@ -157,12 +156,25 @@ def _route_to(url: str) -> dict[str, Any]:
 
 
 async def _open(url: str, route: dict[str, Any]) -> ClientConnection:
+    """Open the WebSocket. A failure before the proxy has opened its tunnel is reported as the proxy's."""
+    awaits_proxy = route["proxy"] is not None
+
+    def create_connection(*arguments: Any, **named: Any) -> ClientConnection:
+        nonlocal awaits_proxy
+        awaits_proxy = False
+        return ClientConnection(*arguments, **named)
+
+    options = {**route, "create_connection": create_connection}
     try:
         with handshake_errors_unwrapped():
-            return await connect(url, open_timeout=None, max_size=MESSAGE_BYTES_MAX, user_agent_header=None, **route)
+            return await connect(url, open_timeout=None, max_size=MESSAGE_BYTES_MAX, user_agent_header=None, **options)
     except OSError as error:
-        if route["proxy"] and error.errno == errno.ECONNREFUSED:
-            raise NodeFailed(f"no connection to the proxy: {_reason(error)}") from None
+        if awaits_proxy:
+            raise ProxyFailed(f"no connection to the proxy: {_reason(error)}") from None
+        raise
+    except (AssertionError, AttributeError):  # `websockets` does not expect a tunnel to close before it is used
+        if route["proxy"]:
+            raise ProxyFailed(TUNNEL_CLOSED) from None
         raise
 
 
@@ -172,7 +184,8 @@ def _log_failed_cleanup(_loop: asyncio.AbstractEventLoop, context: dict[str, Any
 
 
 def _reason(error: Exception) -> str:
-    if isinstance(error, ConnectionResetError) and not error.args:
-        return "it closed the connection during the TLS handshake"
-    first_line = why_unreachable(error, _UNKNOWN_CA_ADVICE).splitlines()[0]
-    return _URL.sub(r"\1\2", first_line)[:200]
+    return _without_paths(why_unreachable(error, CA_ADVICE).splitlines()[0])
+
+
+def _without_paths(text: str) -> str:
+    return _URL.sub(r"\1\2", text)[:200]

@@ -41,7 +41,10 @@ def handshake_errors_unwrapped() -> Iterator[None]:
 
 _SITE_ADVICE = "set relay-pin, or ca-file for a private CA. `rmb-peer join INVITATION` sets the pin"
 
-RELAY_ADVICE = "set SSL_CERT_FILE to its CA's certificate file, for the relay and its commands"
+CA_ADVICE = "set SSL_CERT_FILE to its CA's certificate file"
+"""What to do about the unknown CA of a server that is not a relay."""
+
+RELAY_ADVICE = f"{CA_ADVICE}, for the relay and its commands"
 """What a relay's operator can do about an unknown CA."""
 
 
@@ -68,6 +71,8 @@ def _system_reason(error: BaseException) -> str | None:
         return None
     if isinstance(inner, socket.gaierror):
         reasons = [str(inner.strerror)]
+    elif isinstance(inner, ConnectionResetError) and not inner.args:  # asyncio gives this error no text
+        reasons = ["it closed the connection during the TLS handshake"]
     else:  # the errors of several addresses have no common number
         numbers = [inner.errno] if inner.errno else map(int, re.findall(r"\[Errno (\d{1,3})]", str(inner)))
         reasons = sorted(set(map(os.strerror, numbers)))

@@ -16,6 +16,8 @@ _PORTS = {"http": 80, "https": 443, "socks4": 1080, "socks4a": 1080, "socks5": 1
 _LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
 """Hosts that are never proxied: a remote proxy cannot reach this machine's loopback interface."""
 
+TUNNEL_CLOSED = "the proxy opened a tunnel, which was closed at once"
+
 
 class ProxyFailed(OSError):
     """The proxy setting is invalid, or the proxy did not establish the connection."""

@@ -15,7 +15,7 @@ from rmb_peer.registry.tfchain.errors import NodeFailed
 from rmb_peer.registry.tfchain.node_socket import NodeSocket
 from rmb_peer.runtime.concurrency.loop_threads import loop_in_thread
 from tests.support.certificates import plain_pair
-from tests.support.forward_proxy import ForwardProxy, forget_proxies
+from tests.support.forward_proxy import ForwardProxy, close_the_tunnel, forget_proxies, hang_up
 from tests.support.ports import CLOSED
 from tests.support.waiting import GROWING_S, NEVER_S, PATIENCE_S
 
@@ -150,11 +150,6 @@ async def test_a_failed_connection_names_its_cause(tls, monkeypatch):
             pass
 
 
-async def hang_up(reader, writer):
-    await reader.read(65536)
-    writer.close()
-
-
 @pytest.mark.parametrize("scheme", ["http", "https"])
 @pytest.mark.parametrize(("node", "cause"), [("wrong name", "mismatch"), ("hangs up", "closed|reset")])
 async def test_a_failed_tls_handshake_behind_a_proxy(tls, scheme, node, cause, monkeypatch, caplog):
@@ -163,8 +158,9 @@ async def test_a_failed_tls_handshake_behind_a_proxy(tls, scheme, node, cause, m
         proxy = ForwardProxy(far.sockets[0].getsockname()[1])
         async with await asyncio.start_server(proxy.http, HOST, 0, ssl=tls if scheme == "https" else None) as near:
             monkeypatch.setenv("https_proxy", f"{scheme}://{HOST}:{near.sockets[0].getsockname()[1]}")
-            with pytest.raises(NodeFailed, match=cause):
+            with pytest.raises(NodeFailed, match=cause) as failure:
                 await aside(NodeSocket, "wss://node.test", open_s_max=NEVER_S)
+    assert "no connection to the proxy" not in str(failure.value)
     settled = asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop_in_thread("tfchain sockets"))
     await asyncio.wrap_future(settled)
     assert not [one for one in caplog.records if one.threadName == "tfchain sockets" and one.levelno >= logging.ERROR]
@@ -175,6 +171,35 @@ async def test_a_dead_proxy_is_named(tls, scheme, monkeypatch):
     monkeypatch.setenv("https_proxy", f"{scheme}://{HOST}:{CLOSED}")
     with pytest.raises(NodeFailed, match="no connection to the proxy: Connection refused"):
         await aside(NodeSocket, "wss://node.test", open_s_max=NEVER_S)
+
+
+@pytest.mark.parametrize("node", ["ws", "wss"])
+@pytest.mark.parametrize("scheme", ["http", "https"])
+async def test_a_tunnel_that_closes_at_once(tls, scheme, node, monkeypatch):
+    """`websockets` can then fail an assertion of its own."""
+    async with await asyncio.start_server(close_the_tunnel, HOST, 0, ssl=tls if scheme == "https" else None) as near:
+        monkeypatch.setenv("https_proxy", f"{scheme}://{HOST}:{near.sockets[0].getsockname()[1]}")
+        with pytest.raises(NodeFailed, match=r"closed|reset|Broken pipe|valid HTTP response"):
+            await aside(NodeSocket, f"{node}://node.test", open_s_max=NEVER_S)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("proxy", "cause"), [("unknown CA", "CERTIFICATE_VERIFY_FAILED"), ("hangs up", "it closed")])
+async def test_a_failed_tls_handshake_with_the_proxy(tls, proxy, cause, monkeypatch):
+    monkeypatch.delenv("SSL_CERT_FILE")
+    async with await asyncio.start_server(hang_up, HOST, 0, ssl=tls if proxy == "unknown CA" else None) as near:
+        monkeypatch.setenv("https_proxy", f"https://{HOST}:{near.sockets[0].getsockname()[1]}")
+        with pytest.raises(NodeFailed, match=f"no connection to the proxy: {cause}"):
+            await aside(NodeSocket, "wss://node.test", open_s_max=NEVER_S)
+
+
+async def test_an_unexpected_error_fails_only_its_node(tls, monkeypatch):
+    def broken(*_, **__):
+        raise KeyError("library")
+
+    monkeypatch.setattr("rmb_peer.registry.tfchain.node_socket.connect", broken)
+    with pytest.raises(NodeFailed, match="unexpected KeyError"):
+        await aside(NodeSocket, f"wss://{HOST}:{CLOSED}", open_s_max=NEVER_S)
 
 
 @pytest.mark.parametrize("scheme", ["https", "ws"])
