@@ -9,13 +9,13 @@ import orjson
 
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.read_limits import PageBudget, parse_body, read_body
-from rmb_peer.registry.session import Session, open_session
+from rmb_peer.registry.session import Session, cause_of, open_session
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.network.failures import why_unreachable
 from rmb_peer.runtime.network.http_response import HttpResponse
 from rmb_peer.runtime.network.proxies import ProxyFailed
-from rmb_peer.runtime.network.relay_trust import PinMismatch, current_trust, mismatch_behind
+from rmb_peer.runtime.network.relay_trust import PinMismatch, current_trust
 
 keep_former_names(__name__)
 
@@ -126,7 +126,7 @@ class JsonClient:
         except TimeoutError as error:
             raise RegistryUnavailable(f"{self.base} did not answer in time") from error
         except session.failures as error:
-            cause = mismatch_behind(error) or error
+            cause = cause_of(error, self.base)
             raise RegistryUnavailable(self._failure_text(cause)) from cause
         event(_LOG, logging.DEBUG, "registry answered", method=method, path=path, status=response.status)
         heard = HttpResponse.read(response.status, response.headers.items(), answer)

@@ -10,8 +10,9 @@ import aiohttp
 from aiohappyeyeballs import AddrInfoType
 
 from rmb_peer.runtime.network.authorities import http_tls
+from rmb_peer.runtime.network.failures import hidden_cause, proxy_unreachable
 from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed, proxy_for
-from rmb_peer.runtime.network.relay_trust import current_trust
+from rmb_peer.runtime.network.relay_trust import current_trust, mismatch_behind
 
 CONNECTIONS_MAX = 100
 """Maximum number of concurrent connections to one server; further requests wait."""
@@ -49,10 +50,7 @@ def open_session(url: str, *, terse: bool = False) -> Session:
         ProxyFailed: the proxy cannot be used.
         PinMismatch: the address is pinned, but `url` has no TLS.
     """
-    parts = urlsplit(url)
-    secure = parts.scheme == "https"
-    host = parts.hostname or ""
-    port = parts.port or (443 if secure else 80)
+    host, port, secure = _server_of(url)
     proxy = proxy_for(host, port, secure=secure)
     tls = current_trust().tls_for(host, port, secure=secure, proxy=proxy) or http_tls()
     failures: tuple[type[Exception], ...] = (aiohttp.ClientError, OSError, UnicodeError)
@@ -74,6 +72,22 @@ def open_session(url: str, *, terse: bool = False) -> Session:
         skip_auto_headers=_ACCEPT if terse else None,
     )
     return Session(client, failures, login if secure and login else None)
+
+
+def cause_of(error: Exception, url: str) -> BaseException:
+    """Return the error to report for one of the `failures` of the session for `url`."""
+    host, port, secure = _server_of(url)
+    proxy = proxy_for(host, port, secure=secure)
+    if proxy and isinstance(error, aiohttp.ClientSSLError) and (error.host, error.port) == (proxy.host, proxy.port):
+        return proxy_unreachable(error)
+    return mismatch_behind(error) or hidden_cause(error) or error
+
+
+def _server_of(url: str) -> tuple[str, int, bool]:
+    """Return the host and the port of `url`, and whether it has TLS."""
+    parts = urlsplit(url)
+    secure = parts.scheme == "https"
+    return parts.hostname or "", parts.port or (443 if secure else 80), secure
 
 
 def new_socket(address: AddrInfoType) -> socket.socket:

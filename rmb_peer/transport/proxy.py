@@ -6,7 +6,7 @@ import socket
 import ssl
 
 from rmb_peer.runtime.network.authorities import client_context
-from rmb_peer.runtime.network.failures import CA_ADVICE, handshake_errors_unwrapped, why_unreachable
+from rmb_peer.runtime.network.failures import handshake_errors_unwrapped, proxy_unreachable
 from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, TUNNEL_CLOSED, Proxy, ProxyFailed
 from rmb_peer.transport.tcp import connect_tcp
 
@@ -51,7 +51,7 @@ async def connect_through(
 
 async def _socks(proxy: Proxy, host: str, port: int) -> socket.socket:
     try:
-        from python_socks import ProxyError, ProxyType
+        from python_socks import ProxyConnectionError, ProxyError, ProxyType
         from python_socks.async_.asyncio import Proxy as SocksProxy
     except ImportError:
         raise ProxyFailed(f"a SOCKS proxy needs the package {SOCKS_PACKAGE}") from None
@@ -59,6 +59,8 @@ async def _socks(proxy: Proxy, host: str, port: int) -> socket.socket:
     try:
         socks = SocksProxy(kind, proxy.host, proxy.port, proxy.user, proxy.password, rdns=proxy.resolves_names)
         return await socks.connect(host, port)
+    except ProxyConnectionError as error:
+        raise proxy_unreachable(error.__cause__ or error) from None
     except ProxyError as error:
         raise ProxyFailed(f"the proxy rejected the connection: {error}") from None
 
@@ -73,7 +75,7 @@ async def _tunnel(proxy: Proxy, host: str, port: int) -> asyncio.Transport:
             _ConnectResponse, sock=sock, ssl=client_context() if secure else None, server_hostname=name
         )
     except OSError as error:
-        raise ProxyFailed(f"no connection to the proxy: {why_unreachable(error, CA_ADVICE)}") from None
+        raise proxy_unreachable(error) from None
     target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     request = f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n"
     if proxy.login is not None:

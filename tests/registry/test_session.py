@@ -1,6 +1,7 @@
 """Registries that only a proxy leads to."""
 
 import asyncio
+import ssl
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -9,7 +10,8 @@ import pytest
 
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.http import JsonClient
-from tests.support.forward_proxy import ForwardProxy, forget_proxies
+from tests.support.certificates import plain_pair
+from tests.support.forward_proxy import ForwardProxy, forget_proxies, hang_up
 from tests.support.ports import CLOSED
 
 ANSWER = b'HTTP/1.1 200 OK\r\nContent-Length: 8\r\nConnection: close\r\n\r\n{"a": 1}'
@@ -59,6 +61,30 @@ async def test_a_proxy_that_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
             await ask("https://relay.test")
     assert heads[0].startswith(b"CONNECT relay.test:443 ")
     assert "secret" not in str(refused.value)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("fault", "reason"),
+    [
+        ("proxy's CA", "no connection to the proxy: CERTIFICATE_VERIFY_FAILED.*SSL_CERT_FILE"),
+        ("relay's name", "(?!no connection to the proxy).*mismatch"),
+        ("relay hangs up", "(it closed the connection|Connection reset)"),
+    ],
+)
+async def test_a_failed_tls_handshake_with_an_https_proxy_on_the_way(fault, reason, tmp_path, monkeypatch):
+    """The error says whose handshake failed, and why."""
+    authority, server = plain_pair()
+    if fault != "proxy's CA":
+        monkeypatch.setenv("SSL_CERT_FILE", str(authority.write(tmp_path, "ca")[0]))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(*server.write(tmp_path))
+    async with await asyncio.start_server(hang_up, "127.0.0.1", 0, ssl=tls if fault == "relay's name" else None) as far:
+        proxy = ForwardProxy(far.sockets[0].getsockname()[1])
+        async with await asyncio.start_server(proxy.http, "127.0.0.1", 0, ssl=tls) as near:
+            monkeypatch.setenv("https_proxy", f"https://127.0.0.1:{near.sockets[0].getsockname()[1]}")
+            with pytest.raises(RegistryUnavailable, match=f"did not answer: {reason}"):
+                await ask("https://wrong.test")
 
 
 async def test_a_socks_proxy(monkeypatch: pytest.MonkeyPatch) -> None:

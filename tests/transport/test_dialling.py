@@ -153,6 +153,12 @@ async def test_a_failed_tls_handshake_with_the_proxy(context, monkeypatch, proxy
         assert re.match(f"no connection to the proxy: {cause}", await reason_for("wss://relay.test"))
 
 
+@pytest.mark.parametrize("scheme", ["http", "socks5h"])
+async def test_a_dead_proxy_is_named(monkeypatch, scheme):
+    monkeypatch.setenv("https_proxy", f"{scheme}://127.0.0.1:{CLOSED}")
+    assert await reason_for("ws://relay.test") == "no connection to the proxy: Connection refused"
+
+
 async def test_a_socks_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     """It looks the name up."""
     async with server() as port:

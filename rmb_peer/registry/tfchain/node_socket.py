@@ -24,7 +24,13 @@ from rmb_peer.registry.tfchain.errors import NodeFailed
 from rmb_peer.runtime.concurrency.loop_threads import loop_in_thread
 from rmb_peer.runtime.network.aborting import abort
 from rmb_peer.runtime.network.authorities import client_context
-from rmb_peer.runtime.network.failures import CA_ADVICE, handshake_errors_unwrapped, unexpected, why_unreachable
+from rmb_peer.runtime.network.failures import (
+    CA_ADVICE,
+    handshake_errors_unwrapped,
+    proxy_unreachable,
+    unexpected,
+    why_unreachable,
+)
 from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, TUNNEL_CLOSED, ProxyFailed, proxy_for
 
 log = logging.getLogger(__name__)
@@ -170,7 +176,7 @@ async def _open(url: str, route: dict[str, Any]) -> ClientConnection:
             return await connect(url, open_timeout=None, max_size=MESSAGE_BYTES_MAX, user_agent_header=None, **options)
     except OSError as error:
         if awaits_proxy:
-            raise ProxyFailed(f"no connection to the proxy: {_reason(error)}") from None
+            raise proxy_unreachable(error) from None
         raise
     except (AssertionError, AttributeError):  # `websockets` does not expect a tunnel to close before it is used
         if route["proxy"]:

@@ -11,6 +11,8 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
+from rmb_peer.runtime.network.proxies import ProxyFailed
+
 _VALIDITY_ERRORS = {9: "is not valid yet", 10: "has expired"}
 """Descriptions of the OpenSSL codes X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
 
@@ -28,14 +30,22 @@ def unexpected(error: Exception) -> str:
     return f"unexpected {type(error).__name__}{place}: {str(error)[:200]!r}"
 
 
+def hidden_cause(error: BaseException) -> OSError | None:
+    """Return why a TLS handshake behind an HTTPS proxy failed, if Python before 3.11.8 hid that behind `error`."""
+    cause: BaseException | None = error
+    while isinstance(cause, TypeError | AttributeError):
+        cause = cause.__context__
+    return cause if cause is not error and isinstance(cause, OSError) else None
+
+
 @contextmanager
 def handshake_errors_unwrapped() -> Iterator[None]:
-    """Raise the cause of a failed TLS handshake behind an HTTPS proxy. Before Python 3.11.8, a `TypeError` hides it."""
+    """Raise the `hidden_cause` of an error in its place."""
     try:
         yield
     except TypeError as error:
-        if isinstance(error.__context__, OSError):
-            raise error.__context__ from None
+        if cause := hidden_cause(error):
+            raise cause from None
         raise
 
 
@@ -62,6 +72,11 @@ def why_unreachable(error: BaseException, advice: str = _SITE_ADVICE) -> str:
     if isinstance(cause, ssl.SSLCertVerificationError) and cause.verify_code in _UNKNOWN_AUTHORITY:
         return f"{cause.reason}: {cause.verify_message}; {advice}"  # short, because a status shortens long errors
     return _system_reason(error) or _TLS_CONTEXT.sub("", str(error)) or type(error).__name__
+
+
+def proxy_unreachable(error: BaseException) -> ProxyFailed:
+    """Return the error to raise if the connection to a proxy, or its TLS handshake, failed with `error`."""
+    return ProxyFailed(f"no connection to the proxy: {why_unreachable(error, CA_ADVICE)}")
 
 
 def _system_reason(error: BaseException) -> str | None:
