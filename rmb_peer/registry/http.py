@@ -9,13 +9,13 @@ import orjson
 
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.read_limits import PageBudget, parse_body, read_body
-from rmb_peer.registry.session import Session, cause_of, open_session
+from rmb_peer.registry.session import Session, failed_at_proxy, open_session
 from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.network.failures import why_unreachable
+from rmb_peer.runtime.network.failures import hidden_cause, proxy_unreachable, why_unreachable
 from rmb_peer.runtime.network.http_response import HttpResponse
 from rmb_peer.runtime.network.proxies import ProxyFailed
-from rmb_peer.runtime.network.relay_trust import PinMismatch, current_trust
+from rmb_peer.runtime.network.relay_trust import PinMismatch, current_trust, mismatch_behind
 
 keep_former_names(__name__)
 
@@ -126,8 +126,9 @@ class JsonClient:
         except TimeoutError as error:
             raise RegistryUnavailable(f"{self.base} did not answer in time") from error
         except session.failures as error:
-            cause = cause_of(error, self.base)
-            raise RegistryUnavailable(self._failure_text(cause)) from cause
+            cause = mismatch_behind(error) or hidden_cause(error) or error
+            shown = proxy_unreachable(cause) if failed_at_proxy(cause, self.base) else cause
+            raise RegistryUnavailable(self._failure_text(shown)) from cause
         event(_LOG, logging.DEBUG, "registry answered", method=method, path=path, status=response.status)
         heard = HttpResponse.read(response.status, response.headers.items(), answer)
         reply = Reply(response.status, parse_body(answer, self.base), heard)

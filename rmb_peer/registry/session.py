@@ -10,9 +10,8 @@ import aiohttp
 from aiohappyeyeballs import AddrInfoType
 
 from rmb_peer.runtime.network.authorities import http_tls
-from rmb_peer.runtime.network.failures import hidden_cause, proxy_unreachable
 from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed, proxy_for
-from rmb_peer.runtime.network.relay_trust import current_trust, mismatch_behind
+from rmb_peer.runtime.network.relay_trust import current_trust
 
 CONNECTIONS_MAX = 100
 """Maximum number of concurrent connections to one server; further requests wait."""
@@ -74,13 +73,13 @@ def open_session(url: str, *, terse: bool = False) -> Session:
     return Session(client, failures, login if secure and login else None)
 
 
-def cause_of(error: Exception, url: str) -> BaseException:
-    """Return the error to report for one of the `failures` of the session for `url`."""
+def failed_at_proxy(error: BaseException, url: str) -> bool:
+    """Return whether a request to `url` failed with `error` in the TLS handshake with its proxy."""
+    if not isinstance(error, aiohttp.ClientSSLError):
+        return False
     host, port, secure = _server_of(url)
     proxy = proxy_for(host, port, secure=secure)
-    if proxy and isinstance(error, aiohttp.ClientSSLError) and (error.host, error.port) == (proxy.host, proxy.port):
-        return proxy_unreachable(error)
-    return mismatch_behind(error) or hidden_cause(error) or error
+    return proxy is not None and (error.host, error.port) == (proxy.host, proxy.port)
 
 
 def _server_of(url: str) -> tuple[str, int, bool]:

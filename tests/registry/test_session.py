@@ -83,8 +83,10 @@ async def test_a_failed_tls_handshake_with_an_https_proxy_on_the_way(fault, reas
         proxy = ForwardProxy(far.sockets[0].getsockname()[1])
         async with await asyncio.start_server(proxy.http, "127.0.0.1", 0, ssl=tls) as near:
             monkeypatch.setenv("https_proxy", f"https://127.0.0.1:{near.sockets[0].getsockname()[1]}")
-            with pytest.raises(RegistryUnavailable, match=f"did not answer: {reason}"):
+            with pytest.raises(RegistryUnavailable, match=f"did not answer: {reason}") as failure:
                 await ask("https://wrong.test")
+    is_final_for_join = isinstance(failure.value.__cause__, ssl.SSLCertVerificationError)
+    assert is_final_for_join == (fault != "relay hangs up")
 
 
 async def test_a_socks_proxy(monkeypatch: pytest.MonkeyPatch) -> None:

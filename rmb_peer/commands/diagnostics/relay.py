@@ -42,13 +42,15 @@ async def examine_relay(url: str) -> AsyncIterator[Finding]:
         return
     if proxy is not None:
         yield good("proxy", f"the environment selects the proxy {proxy.address}")
+        advice = "check that the proxy works, and that it can reach the relay"
     else:
+        advice = "check that the reverse proxy forwards all requests to the relay"
         for step in (_name, _port, *([_tls] if secure else [])):
             finding = await step(host, port)
             yield finding
             if finding.result == "wrong":
                 return
-    async for finding in _check_response(url):
+    async for finding in _check_response(url, advice):
         yield finding
 
 
@@ -112,12 +114,12 @@ async def _issuer(host: str, port: int) -> str:
     return ""
 
 
-async def _check_response(url: str) -> AsyncIterator[Finding]:
+async def _check_response(url: str, if_unavailable: str) -> AsyncIterator[Finding]:
     try:
         reply = await ask_relay(url)
     except RegistryUnavailable as error:
-        advice = "check that the reverse proxy forwards all requests to the relay"
-        yield wrong("relay", printable(error.detail), "" if isinstance(error.__cause__, PinMismatch) else advice)
+        advice = "" if isinstance(error.__cause__, PinMismatch) else if_unavailable
+        yield wrong("relay", printable(error.detail), advice)
         return
     facts = facts_of(reply)
     if (clock := reply.heard.wrong_clock(time.time())) is not None:

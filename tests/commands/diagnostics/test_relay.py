@@ -14,6 +14,8 @@ from aiohttp import web
 from rmb_peer.commands.diagnostics.findings import Finding
 from rmb_peer.commands.diagnostics.relay import examine_relay
 from tests.support.certificates import authority_pem, issue
+from tests.support.forward_proxy import forget_proxies
+from tests.support.ports import CLOSED
 
 
 @asynccontextmanager
@@ -72,3 +74,12 @@ async def test_no_such_host() -> None:
     """A name that DNS can never know."""
     [dns] = await found("ws://relay.invalid")
     assert (dns.what, dns.result) == ("DNS", "wrong")
+
+
+async def test_a_dead_proxy(monkeypatch):
+    """The advice is about this site's proxy, not the reverse proxy in front of the relay."""
+    forget_proxies(monkeypatch)
+    monkeypatch.setenv("https_proxy", f"http://127.0.0.1:{CLOSED}")
+    last = (await found("wss://relay.test"))[-1]
+    assert last.result == "wrong"
+    assert last.advice == "check that the proxy works, and that it can reach the relay"
