@@ -60,6 +60,6 @@ Startup and shutdown
 reasons, and links to the design pages of the packages.
 """
 
-from rmb_peer import __version__  # with it comes the finder of modules that have moved
+from rmb_peer import __version__
 
 __all__ = ["__version__"]

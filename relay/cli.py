@@ -5,12 +5,9 @@ from collections.abc import Sequence
 from importlib import import_module
 
 from relay.commands import COMMANDS, module_of
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.processes.command import exit_quickly, run_command, start_quickly
 from rmb_peer.runtime.processes.core_dumps import write_no_core_dumps
 from rmb_peer.runtime.processes.init_process import leave_process_1
-
-keep_former_names(__name__)
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -43,7 +43,7 @@ LAYERS = {
         __main__
         cli
         testing
-        commands former
+        commands
         gateway remaphore http
         connections apps
         order durable streaming
@@ -62,7 +62,7 @@ LAYERS = {
     "relay": """
         __main__
         cli
-        commands former
+        commands
         processes
         app
         limit_reload redis_setup delivery_setup http_setup federation_setup signin_setup network_start
@@ -114,7 +114,6 @@ COMPUTED_IMPORTS = {
     "rmb_peer.commands.completion": "rmb_peer.commands.",
     "rmb_peer.sdk": "rmb_peer.sdk.",
     "relay.cli": "relay.commands.",
-    "rmb_peer.runtime.former_names": "",  # whatever another program asks for
 }
 
 CLASSIFIERS = (
@@ -244,7 +243,7 @@ def _wrong(module: str, target: str) -> Iterator[str]:
         yield f"imports {target}: the gateway never imports the relay"
     if below(module, "relay") and below(target, "rmb_peer") and not below(target, *RELAY_MAY_USE):
         yield f"imports {target}: of the gateway's package the relay imports only {', '.join(RELAY_MAY_USE)}"
-    if ours and CONCRETE.fullmatch(target) and not below(module, *APPS, "rmb_peer.former"):
+    if ours and CONCRETE.fullmatch(target) and not below(module, *APPS):
         yield f"imports {target}: only {' and '.join(APPS)} know concrete queues and mailboxes; take it as an argument"
     for way in WAYS:
         if below(module, *WAYS) and not below(module, way) and below(target, way):
@@ -430,7 +429,7 @@ PLACEHOLDERS = {
 
 def test_constructors_finish_their_objects() -> None:
     """Make a collaborator a required parameter. If two parts need each other, first build the state that they share."""
-    found = [name for path in FILES if "former" not in path.parts for name in placeholders(path.read_text("utf-8"))]
+    found = [name for path in FILES for name in placeholders(path.read_text("utf-8"))]
     assert sorted(found) == sorted(PLACEHOLDERS)
 
 

@@ -18,9 +18,6 @@ from rmb_peer.monitoring.status_page.access import read_token
 from rmb_peer.protocol.errors import BadRequest, LocalError
 from rmb_peer.registry.checking import check_registry
 from rmb_peer.runtime.configuration.shown_settings import lines_of
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 NAME = "check-config"
 

@@ -32,11 +32,8 @@ from relay.routing_rules import Refusal
 from rmb_peer.protocol.heartbeat import Heartbeat, KeepaliveSettings, LinkDead
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.concurrency.tasks import TaskGroup, TaskSet, end_tasks
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.transport.splitter import BINARY, PING, PONG
 from rmb_peer.transport.tcp import arriving_at
-
-keep_former_names(__name__)
 
 TURN_FRAMES = 64
 """Number of frames from one client that are handled before yielding to other tasks.

@@ -22,10 +22,7 @@ from relay.routing_rules import Refusal
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-
-keep_former_names(__name__)
 
 READ_RETRY_S_FIRST = 0.05
 READ_RETRY_S_MAX = 2.0

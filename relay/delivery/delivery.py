@@ -14,9 +14,6 @@ from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal, mailbox_full, store_failed
 from relay.store.batcher import settle
 from rmb_peer.protocol.address import Address
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 PACED_DEPTH = ENTRIES_MAX // 2
 """Number of entries in a connected client's mailbox above which senders to that client are slowed down.

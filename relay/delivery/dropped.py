@@ -6,9 +6,6 @@ from relay.monitoring.metrics import Metrics
 from relay.routing_rules import EXPIRED
 from rmb_peer.protocol.envelope import Envelope, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 
 class DropHandler:

@@ -16,10 +16,7 @@ from typing import Any, cast
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import JOINS, PROCESSES, PROCESSES_CHANNEL
 from relay.store.settings import LIFE_S
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.heartbeats import FILE_END, FILE_STATE
-
-keep_former_names(__name__)
 
 _BEAT = (
     FILE_STATE

@@ -37,10 +37,7 @@ from relay.store.settings import Timing
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.concurrency.tasks import TaskGroup, end_tasks
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-
-keep_former_names(__name__)
 
 CHECKS_PER_S_MAX = 1000
 """Maximum number of sessions that the periodic presence check verifies per second.

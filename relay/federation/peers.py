@@ -15,10 +15,7 @@ from typing import Protocol
 from relay.limits.address_rates import AddressRates
 from rmb_peer.protocol.errors import PeerError
 from rmb_peer.runtime.concurrency.tasks import end_tasks
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.lru import Lru
-
-keep_former_names(__name__)
 
 FRESH_S = 600.0
 """Age after which another relay's cached public key is refetched in the background.

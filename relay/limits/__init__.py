@@ -12,7 +12,3 @@
 
 `twin_state` keeps the counters of disconnected twins, so that reconnecting does not reset them.
 """
-
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)

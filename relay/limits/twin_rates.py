@@ -11,10 +11,7 @@ from dataclasses import dataclass
 
 from relay.limits.twin_state import TwinState
 from relay.routing_rules import Refusal
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.token_bucket import Bucket, Rate
-
-keep_former_names(__name__)
 
 EXCESS = Rate(250, 25)
 """Combined envelopes per second that the relay reads from all rmb.1 twins that keep exceeding their own limit.

@@ -16,9 +16,6 @@ from typing import Literal, NamedTuple, Protocol
 from relay.mailboxes.retention import RETAIN_AGE_S, RETAIN_COUNT
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import LocalError
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 EntryId = tuple[int, int]
 """A Redis stream entry id as (milliseconds, sequence number); older ids compare lower."""

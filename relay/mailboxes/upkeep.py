@@ -23,10 +23,7 @@ from relay.store.keys import (
     twin_of_stored,
 )
 from rmb_peer.protocol.address import Address
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.slots import Node
-
-keep_former_names(__name__)
 
 SCAN_KEYS = 200
 """Number of Redis keys that one SCAN call examines in the search for mailboxes.

@@ -7,12 +7,9 @@ from typing import Any
 from relay.monitoring.probe import PROBE_TWIN, ProbeFailed
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import write_check_key
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.shortages import shortage
 from rmb_peer.store.slots import slot_of
 from rmb_peer.store.topology import Topology
-
-keep_former_names(__name__)
 
 PROBE_EVERY_S = 3.0
 """Seconds for which `/readyz` reuses the result of a test message, so that clients cannot cause load by polling."""

@@ -28,10 +28,7 @@ from typing import Any, Self
 
 from relay.settings.config import RelayConfig
 from rmb_peer.runtime.configuration.reloads import ReloadResult
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-
-keep_former_names(__name__)
 
 LINE_BYTES_MAX = 16 * 1024 * 1024
 """Maximum size of a control message; the metrics of a relay with very many peers take a few hundred KB."""

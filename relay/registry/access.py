@@ -17,9 +17,6 @@ from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.credentials import proven_account
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 MEMBERS_ONLY = (
     "only members may read this registry: say who you are with --mnemonic-file or --relay-ticket-file; for other "

@@ -2,10 +2,7 @@
 
 import socket
 
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.network.address import address_text
-
-keep_former_names(__name__)
 
 BACKLOG = 1024
 """Listen backlog, sized for all clients reconnecting at once; the kernel caps it (net.core.somaxconn)."""

@@ -19,7 +19,3 @@ Each access check of the relay is implemented in one place:
 
 `http/server.py` runs the checks in this order, and makes no decisions itself.
 """
-
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)

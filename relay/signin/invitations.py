@@ -35,9 +35,6 @@ from relay.store.keys import (
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.protocol.site_names import SITE_NAME_CHARS_MAX, is_site_name
 from rmb_peer.registry.errors import RegistryUnavailable
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 LOOK_S = 3.0
 """Seconds between checks for revoked invitations. A twin whose invitation was revoked is disconnected.

@@ -16,9 +16,6 @@ from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import INVITATIONS, TICKET_CHANGES, TICKET_HOLDERS, TICKET_LOG
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.concurrency.ticks import until_tick_s
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 LOOK_EVERY_S = 1.0
 """Seconds between reloads of the twins' admission tickets from Redis.

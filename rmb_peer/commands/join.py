@@ -31,12 +31,10 @@ from rmb_peer.runtime.configuration.quantities import read_duration
 from rmb_peer.runtime.configuration.settings import flag_type, path_type
 from rmb_peer.runtime.configuration.site_files import CONFIG_NAME as CONFIG
 from rmb_peer.runtime.configuration.site_files import DIRECTORY_DEFAULT, named_config
-from rmb_peer.runtime.former_names import keep_former_names
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.invitation import Invitation
 
-keep_former_names(__name__)
 
 PROG = "rmb-peer join"
 

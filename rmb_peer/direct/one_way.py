@@ -6,9 +6,6 @@ from typing import Any
 
 from rmb_peer.direct.errors import NoDirectLink
 from rmb_peer.direct.quic import BaseIncoming, BaseSocket, FrameReader, FrameWriter, open_endpoint, told
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 STREAMS_MAX = 256
 """Maximum number of concurrent streams that one peer may open."""

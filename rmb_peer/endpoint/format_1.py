@@ -16,11 +16,8 @@ from rmb_peer.protocol.boundaries import check_boundaries
 from rmb_peer.protocol.envelope import Envelope, source_of
 from rmb_peer.protocol.errors import Displaced, NotSealed, OldFormat, PeerError, UnexpectedPlaintext, UnsafeToSign
 from rmb_peer.protocol.forgery import contains_header, is_simple_session
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
-
-keep_former_names(__name__)
 
 WARNED_MAX = 1024
 """Maximum number of twins in the cache that suppresses repeated warnings.

@@ -5,10 +5,7 @@ from typing import Literal, NamedTuple
 
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.transport.relay_pool import RelayPool
-
-keep_former_names(__name__)
 
 RELAYS_WANTED = 2
 """The number of relays up to which a site adds those of its network. With two, it survives the loss of either."""

@@ -17,9 +17,6 @@ from rmb_peer.gossip.membership import JoinedTopic
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.gossip.store import Position
 from rmb_peer.protocol.shares import ShareOf, share_of
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 GAP_S = 60.0
 """Seconds to wait for a restarted publisher's missing messages from before the restart.

@@ -11,9 +11,6 @@ from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import InvalidPayloadData, RefusedByRelay, RmbError
 from rmb_peer.protocol.forgery import safe_uid
 from rmb_peer.protocol.names import PIECE_UID_PREFIX, TOPIC_COMMAND, TOPIC_DATA_COMMAND
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 LIFETIME_S = 20
 """Seconds that gossip messages may take to arrive.

@@ -8,9 +8,6 @@ from dataclasses import dataclass, field
 
 from rmb_peer.gossip.core.messages import Held, Stamp
 from rmb_peer.gossip.core.node import LIVES_BITS
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 STEP_MAX = 2**20
 """Largest random step from one incarnation number (the id of a gateway run) to the next.

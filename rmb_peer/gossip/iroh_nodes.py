@@ -17,11 +17,8 @@ from rmb_peer.direct.quic import FrameReader, FrameWriter
 from rmb_peer.gossip.core import postcard
 from rmb_peer.gossip.core.messages import TOPIC_BYTES, Message, PeerId, TopicId
 from rmb_peer.protocol.errors import InvalidPayloadData
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.network.address import address_text, parse_address
-
-keep_former_names(__name__)
 
 ALPN = b"/iroh-gossip/1"
 

@@ -20,9 +20,6 @@ from rmb_peer.gossip.swarm import Swarm
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.pasted import words_of
 from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 WAITING_MAX = 16_384
 """Maximum number of received messages that wait for `IrohSubscription.take`. On overflow the oldest is dropped."""

@@ -33,9 +33,6 @@ from rmb_peer.protocol.signatures import verify
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry, NotCached
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 HELD_MAX = 512
 HELD_BYTES_MAX = 8 * 1024 * 1024

@@ -14,15 +14,12 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.lists.list_room import ListRoom
 from rmb_peer.queues.scripts import script_source
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.capacity import Capacity
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES, pack
 from rmb_peer.store.full import DESPITE_FULL, call_of
 from rmb_peer.store.script import Script
-
-keep_former_names(__name__)
 
 TAKE_COUNT = 512
 """Maximum number of ordered-list messages that are taken from Redis and submitted to the px log as one batch.

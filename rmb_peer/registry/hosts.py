@@ -17,12 +17,9 @@ from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.http import JsonClient, Reply
 from rmb_peer.registry.urls import SHARED_FEED_PREFIX, parse_registry_url
 from rmb_peer.runtime.concurrency.tasks import end_tasks
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.network.http_response import TICKET_HEADER
 from rmb_peer.runtime.network.relay_trust import current_trust
-
-keep_former_names(__name__)
 
 STRANGER = 401
 _TOO_MANY = 429

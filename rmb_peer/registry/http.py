@@ -10,14 +10,11 @@ import orjson
 from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.read_limits import PageBudget, parse_body, read_body
 from rmb_peer.registry.session import Session, failed_at_proxy, open_session
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.network.failures import hidden_cause, proxy_unreachable, why_unreachable
 from rmb_peer.runtime.network.http_response import HttpResponse
 from rmb_peer.runtime.network.proxies import ProxyFailed
 from rmb_peer.runtime.network.relay_trust import PinMismatch, current_trust, mismatch_behind
-
-keep_former_names(__name__)
 
 CONNECT_S_MAX = 5.0
 """Timeout in seconds for connecting to a registry server: enough for several round trips around the world."""

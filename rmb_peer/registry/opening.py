@@ -9,9 +9,6 @@ from urllib.parse import unquote, urlsplit
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.urls import HOW_TO_CHOOSE, network_key_of, scheme_of
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 if TYPE_CHECKING:
     from rmb_peer.registry.credentials import Credentials

@@ -12,10 +12,7 @@ from rmb_peer.protocol.errors import InvalidSignature
 from rmb_peer.protocol.fingerprint import fingerprint
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.lru import Lru
-
-keep_former_names(__name__)
 
 PINS_MAX = 10_000
 """Maximum number of twins whose latest record is kept in memory. It equals the size of the registry cache.

@@ -9,11 +9,8 @@ from asyncio.subprocess import DEVNULL
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.processes import program as programs
 from rmb_peer.runtime.processes.executable import obstacle
-
-keep_former_names(__name__)
 
 NOT_RUN = -1
 """Exit code of a command that was killed by a signal or could not be started."""

@@ -41,9 +41,6 @@ from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
 from rmb_peer.remaphore.options import DEFAULT_GRACE_NS
 from rmb_peer.remaphore.supervised import Supervised
 from rmb_peer.remaphore.timeouts import RunDeadlines
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 BUCKET_BYTES_MAX = 64 * 1024 * 1024
 """Size limit of the JetStream key-value bucket that stores the locks; enough for an estimated 200,000 locks."""

@@ -15,9 +15,6 @@ from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.links import Connection, Dialer, Lost
 from rmb_peer.remaphore.sending import Outgoing, PendingPublish, timed_out
 from rmb_peer.remaphore.timeouts import RunDeadlines
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 TELL_AFTER_S = 5.0
 """Delay after which a request without a timeout (`-t`) prints the peers that have not replied yet."""

@@ -11,9 +11,6 @@ from rmb_peer.remaphore.diagnostics import StderrWriter
 from rmb_peer.remaphore.durable import DEFAULT_RETENTION_NS, DurableMessages, NoQuorum, despite_election
 from rmb_peer.remaphore.links import Connection, Dialer, LinkError, Lost, Unanswered
 from rmb_peer.remaphore.timeouts import RunDeadlines
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,11 +12,8 @@ from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.codec.json_fields import U32_MAX
 from rmb_peer.queues.codec.program_side import request_json
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.sdk.errors import BadAnswer, CallError, NoAnswer, NotTaken, call_error
 from rmb_peer.sdk.payloads import Payload, decode_json, encode
-
-keep_former_names(__name__)
 
 TIMEOUT_S_DEFAULT = 60.0
 TIMEOUT_S_MAX = 1800.0

@@ -49,7 +49,6 @@ from rmb_peer.registry.name_queue import NameQueue
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.network.relay_trust import RelayTrust, current_trust
 from rmb_peer.sdk.calls import ResponseTracker
@@ -58,8 +57,6 @@ from rmb_peer.sdk.handling import Command, Commands, F, Request
 from rmb_peer.sdk.pending_calls import BaseLoopClient, PendingCall
 from rmb_peer.store.url import normal_url
 from rmb_peer.transport.tickets import tickets_by_url
-
-keep_former_names(__name__)
 
 CONNECT_S_MAX = 30.0
 """Seconds that a `DirectClient` may take to reach the registry and connect to one relay. The value is an estimate."""

@@ -18,7 +18,6 @@ from redis import RedisCluster, exceptions
 
 from rmb_peer import __version__
 from rmb_peer.protocol.errors import LocalError
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.archive import BackupBad, Entry, Header, check_archive, entries_of, new_archive
 from rmb_peer.store.backup_effort import Effort
 from rmb_peer.store.data_format import FORMAT, RELEASE, RESTORING, VERSION, check_fields, format_fields
@@ -26,8 +25,6 @@ from rmb_peer.store.dump_payload import VERSION_OLDEST, UnknownType, empty_strin
 from rmb_peer.store.errors import StoreCause, store_cause
 from rmb_peer.store.replicas import MARKER
 from rmb_peer.store.whole_cluster import steady_primaries
-
-keep_former_names(__name__)
 
 if TYPE_CHECKING:
     from redis import Redis

@@ -8,10 +8,6 @@ import asyncio
 from typing import Protocol
 from weakref import WeakKeyDictionary, WeakSet
 
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
-
 
 class ReconnectableClient(Protocol):
     """The interface of a Redis client that can be told to reconnect when its server becomes a replica in a failover."""

@@ -4,11 +4,8 @@ import re
 from enum import Enum
 from typing import Any, cast
 
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store import exceptions
 from rmb_peer.store.url import SENTINEL_FORM
-
-keep_former_names(__name__)
 
 FENCED = "FENCED"
 """Code of the error that rejects a new connection of a process that has lost its lease; see `fence`."""

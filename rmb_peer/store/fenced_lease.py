@@ -14,7 +14,6 @@ from typing import Any
 from redis import exceptions
 
 from rmb_peer import __version__
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.errors import StoreCause, demoted, is_unknown_reply, reason_of, store_cause
@@ -26,8 +25,6 @@ from rmb_peer.store.lease_members import members_key as members_key
 from rmb_peer.store.lease_members import members_of as members_of
 from rmb_peer.store.lease_members import members_text as members_text
 from rmb_peer.store.replicas import CannotConfirm
-
-keep_former_names(__name__)
 
 _STEP = f"""
 local holder, step, token = ARGV[1], ARGV[2], ARGV[3]

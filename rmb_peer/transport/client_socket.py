@@ -20,13 +20,10 @@ from websockets.protocol import State
 from rmb_peer import __version__
 from rmb_peer.protocol.link.outcomes import LinkBroken
 from rmb_peer.protocol.user_agent import user_agent
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.network.aborting import abort
 from rmb_peer.runtime.network.http_response import HttpResponse
 from rmb_peer.transport.frame_writer import FrameWriter, frame_of
 from rmb_peer.transport.splitter import BINARY, PING, PONG, RAW, Splitter
-
-keep_former_names(__name__)
 
 CLOSE_S_MAX = 1.0
 """How long to wait for the relay's Close frame before aborting the connection.

@@ -4,9 +4,6 @@ import re
 from collections.abc import Callable
 
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 GOING_AWAY = 1001
 """Close code: the relay is shutting down (RFC 6455, 7.4.1). The reason may include a retry delay."""

@@ -6,10 +6,6 @@ from collections.abc import Callable, Sequence
 from operator import itemgetter
 from typing import NamedTuple
 
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
-
 INBOX_FRAMES_MAX = 2048
 """Default number of frames from relays that may wait to be processed; enough for several batches.
 

@@ -5,9 +5,6 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from rmb_peer.protocol.link.outcomes import LinkOutcome
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 
 class DeliveryState(StrEnum):

@@ -22,7 +22,6 @@ from rmb_peer.protocol.link.outcomes import SUBPROTOCOL, Block, LinkBroken, Link
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.user_agent import user_agent
 from rmb_peer.runtime.concurrency.tasks import is_set_within
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.network.failures import unexpected, why_unreachable
@@ -42,8 +41,6 @@ from rmb_peer.transport.retries import Retries
 from rmb_peer.transport.rmb1 import Rmb1
 from rmb_peer.transport.rmb2 import Rmb2, frame_bytes_max
 from rmb_peer.transport.tcp import limit_buffers
-
-keep_former_names(__name__)
 
 RHYTHM = KeepaliveSettings(idle_s=23.0, gap_s=0.05)
 """Timing of the gateway's WebSocket pings to a relay: after 23 s of silence, and never less than 50 ms apart.

@@ -14,10 +14,6 @@ from typing import NamedTuple
 
 from aiohappyeyeballs import start_connection
 
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
-
 NEXT_ADDRESS_S = 0.25
 """Happy Eyeballs delay before the next address is tried in parallel (RFC 8305, section 5)."""
 

@@ -29,12 +29,6 @@ pytestmark = pytest.mark.slow
 
 ED25519 = ("--key-type", "ed25519")
 
-EARLIER_METRICS = [
-    line.split()
-    for line in (Path(__file__).parents[1] / "monitoring" / "earlier_metrics.txt").read_text("utf-8").splitlines()
-]
-"""Names that dashboards and alarms of an earlier version use, by program."""
-
 
 async def until_code(code: int, *arguments: str) -> Ended:
     """Run a command until it ends with this code."""
@@ -161,10 +155,6 @@ async def test_the_port_for_metrics_and_health(tmp_path: Path) -> None:
             "rmb_gateway_store_up 1",
         ):
             assert line in metrics.splitlines()
-        async with http.get(f"{net.relay.url.replace('ws', 'http', 1)}/metrics") as response:
-            now = {"gateway": metrics, "relay": await response.text()}
-        for program, *names in EARLIER_METRICS:
-            assert set(names) - set(re.findall(r"^# TYPE (\S+)", now[program], re.MULTILINE)) == set()
         sealed = re.search(r'^rmb_gateway_messages_total\{event="sealed"\} (\d+)$', metrics, re.MULTILINE)
         assert sealed is not None
         assert 2 <= int(sealed[1]) < 2 * questions  # each probe and its answer

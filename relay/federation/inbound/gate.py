@@ -41,10 +41,7 @@ from relay.limits.address_rates import AddressRates
 from relay.limits.client_address import read_address
 from relay.monitoring.metrics import Metrics
 from relay.routing_rules import Refusal
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-
-keep_former_names(__name__)
 
 CALLERS_MAX = 10_000
 """Maximum number of remote relays (by name or IP address) whose request rates are tracked, with LRU eviction."""

@@ -17,10 +17,7 @@ from typing import Any
 
 import orjson
 
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.network.http_response import CLOCK_S_MAX
-
-keep_former_names(__name__)
 
 RETRY_AFTER_S_MAX = 300.0
 """Maximum seconds that this relay waits because of another relay's `Retry-After`.

@@ -34,11 +34,8 @@ from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.concurrency.tasks import end_tasks
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
-
-keep_former_names(__name__)
 
 MOVE_S_MAX = 8.0
 """Maximum seconds that a new envelope waits while its twin's older mailbox entries are moved to an outbox.

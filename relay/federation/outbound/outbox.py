@@ -50,13 +50,10 @@ from relay.store.lease import RELEASE
 from relay.store.lua import read_lua
 from relay.store.script_calls import script_calls
 from rmb_peer.runtime.concurrency.tasks import end_tasks
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.connection import LARGE_BYTES
 from rmb_peer.store.full import DESPITE_FULL
 from rmb_peer.store.script import KeyedScript
-
-keep_former_names(__name__)
 
 START = "0-0"
 NEWEST = "+"

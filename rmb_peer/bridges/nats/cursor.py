@@ -18,10 +18,7 @@ from rmb_peer.bridges.nats.budget import BUDGET_BYTES
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.pulls import Pulls
 from rmb_peer.bridges.nats.pulls import StreamGone as StreamGone
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.transport.nats_client import Raw
-
-keep_former_names(__name__)
 
 BATCH_MESSAGES = 2000
 """Maximum messages per pull request; about as many small messages as fit in one bridge response."""

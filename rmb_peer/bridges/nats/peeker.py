@@ -15,10 +15,7 @@ from rmb_peer.bridges.core.subjects import covers
 from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, StreamGone, StreamMessage
 from rmb_peer.bridges.nats.stream import StreamFacts, nanoseconds
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.transport.nats_client import INVALID_BYTE, Client
-
-keep_former_names(__name__)
 
 LOOK_EVERY_S = 0.25
 """Polling interval while the stream has no new messages; without a consumer the server sends no notification."""

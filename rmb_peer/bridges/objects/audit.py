@@ -22,9 +22,6 @@ from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.s3.headers import Headers, lacks_headers
 from rmb_peer.bridges.s3.store import BucketMissing, ObjectArchived, ObjectChanged, ObjectGone, StoreError, Version
 from rmb_peer.runtime.concurrency.tasks import is_set_within
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 EVERY_S = 15.0
 RETRY_S = 3.0

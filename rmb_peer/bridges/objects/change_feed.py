@@ -19,9 +19,6 @@ from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.sources import Sources
 from rmb_peer.bridges.objects.subscriber_db import SubscribedBucket
 from rmb_peer.protocol.errors import RmbError
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 WAIT_S = 8.0
 TIMEOUT_S = 20.0

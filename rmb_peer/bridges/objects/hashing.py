@@ -23,9 +23,6 @@ from rmb_peer.bridges.s3.read_ahead import ReadAhead
 from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, Version
 from rmb_peer.runtime.files.disk_sync import sync_file
 from rmb_peer.runtime.files.output_files import make_directory
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 UNDER_WAY = 2
 """Number of byte ranges of an object, 4 MiB each, that are read or hashed concurrently."""

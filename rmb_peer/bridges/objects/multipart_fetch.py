@@ -34,9 +34,6 @@ from rmb_peer.bridges.objects.tree_file import TreeFile
 from rmb_peer.bridges.objects.tree_parts import gaps
 from rmb_peer.bridges.s3.headers import lacks_headers
 from rmb_peer.bridges.s3.store import ObjectGone, Part, S3Store
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 PARTS_UNDER_WAY = 3
 WRONG_MAX = 5

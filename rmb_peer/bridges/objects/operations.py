@@ -19,10 +19,7 @@ from rmb_peer.bridges.objects.subscriber_db import FILE, SubscribedBucket, known
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.s3.store import S3Store, StoreError
 from rmb_peer.protocol.errors import BadRequest, OtherError
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
-
-keep_former_names(__name__)
 
 _LOG = get_logger("bridge")
 

@@ -39,12 +39,10 @@ from rmb_peer.bridges.s3.store import AccessDenied, ObjectArchived, ObjectChange
 from rmb_peer.protocol.errors import PeerError
 from rmb_peer.protocol.live_sets import includes
 from rmb_peer.runtime.concurrency.tasks import is_set_within
-from rmb_peer.runtime.former_names import keep_former_names
 
 if TYPE_CHECKING:
     from nacl.signing import SigningKey
 
-keep_former_names(__name__)
 
 READING = 6
 """Maximum number of requests for object data (`bridge.bytes`) that are served at once; further requests wait."""

@@ -13,9 +13,6 @@ from rmb_peer.bridges.core.fetch_window import FetchWindow, Reservation
 from rmb_peer.bridges.core.object_requests import ARCHIVED, BYTES, BytesQuestion, Piece, read_bytes_answer
 from rmb_peer.direct.paths import avoiding_relays
 from rmb_peer.protocol.errors import NoAnswer, RmbError
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 PIECE_OVERHEAD_BYTES = 4096
 """Bytes by which a peer's response may exceed the requested data, per byte range.

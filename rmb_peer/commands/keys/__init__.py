@@ -18,9 +18,6 @@ from rmb_peer.commands.shared.secret import add_secret_flags, read_secret, write
 from rmb_peer.commands.shared.site import add_site_defaults
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
 from rmb_peer.runtime.files.secret_output import add_output_flag, print_secret, warn_if_readable
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.identity import Identity

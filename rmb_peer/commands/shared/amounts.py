@@ -1,9 +1,5 @@
 """Human-readable formatting of sizes."""
 
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
-
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
 

@@ -10,9 +10,6 @@ from collections.abc import Callable, Hashable
 
 from rmb_peer.endpoint.workers.frames import Frame
 from rmb_peer.endpoint.workers.jobs import Job, Result, UnknownJob, result_of
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 BATCH_JOBS = 16
 """Maximum number of jobs sent to a worker process in one write.

@@ -9,9 +9,6 @@ from rmb_peer.px.codec import Malformed, encode_message
 from rmb_peer.px.transport.compressed import COMPRESSED_TAG, decompress_message
 from rmb_peer.px.transport.handshake import LENGTH, frame
 from rmb_peer.px.transport.streams import Stream, pour
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 SILENT_TICKS = 4
 """Seconds without received data after which a connection is closed and redialled."""

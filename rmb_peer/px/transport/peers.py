@@ -42,11 +42,8 @@ from rmb_peer.px.transport.streams import UNPROVEN_MAX, Stream, a_task_each
 from rmb_peer.px.transport.tcp import Carrier, make_carriers
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.display.printable import printable
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.network.address import address_text
-
-keep_former_names(__name__)
 
 CONNECT_S = 3.0
 ATTEMPTS_BEFORE_TCP = 3

@@ -14,10 +14,7 @@ from scalecodec.base import RuntimeConfigurationObject, ScaleBytes
 from scalecodec.type_registry import load_type_registry_preset
 from substrateinterface import SubstrateInterface
 
-from rmb_peer.runtime.former_names import keep_former_names
 from rmb_peer.runtime.lru import Lru
-
-keep_former_names(__name__)
 
 REMEMBERED_MAX = 4
 """Maximum number of chain runtime versions whose decoded metadata is cached; each takes tens of megabytes.

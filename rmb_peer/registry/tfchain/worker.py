@@ -16,9 +16,6 @@ from typing import Any
 
 from rmb_peer.registry.tfchain.errors import NodeDeclined, NodeFailed, NodeRefused, unavailable
 from rmb_peer.registry.tfchain.node import Node
-from rmb_peer.runtime.former_names import keep_former_names
-
-keep_former_names(__name__)
 
 SILENT_S = 5.0
 """Seconds after which a node that has not accepted a connection counts as unreachable, although the attempt goes on.
