@@ -42,7 +42,7 @@ async def test_each_flask_job_has_a_context_that_ends_with_its_error(flask, kind
         ended[flask.g.get("uid")] = type(error), flask.g.get("thread") is threading.current_thread()
 
     def begin(request):
-        assert flask.g.uid == "service"
+        assert "uid" not in flask.g
         flask.g.uid = request.uid
 
     def end(request):
