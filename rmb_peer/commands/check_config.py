@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from rmb_peer.commands import run
 from rmb_peer.commands.shared.command_line import EXIT_OK, EXIT_USAGE, complain
 from rmb_peer.runtime.configuration.settings import read_flags, read_toml
+from rmb_peer.runtime.configuration.site_files import retired_note
 
 if TYPE_CHECKING:
     from rmb_peer.gateway.configuration.config import GatewayConfig
@@ -71,6 +72,8 @@ def main(argv: list[str]) -> int:
     except (LocalError, ValueError) as error:
         complain(PROG, str(error))
         return EXIT_USAGE
+    if note := retired_note(flags.get("config")):
+        complain(PROG, note)
     values = argparse.Namespace(**{name: getattr(config, name) for name in origins})
     for line in lines_of(parser, Settings(values, origins)):
         print(line)

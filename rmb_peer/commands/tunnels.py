@@ -19,7 +19,7 @@ from rmb_peer.commands.shared.command_line import (
 from rmb_peer.commands.shared.metrics_port import MetricsUnavailable, add_metrics_flag, serve_metrics
 from rmb_peer.commands.shared.site import require_config
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.configuration.site_files import CONFIG_VARIABLE, read_config_file
+from rmb_peer.runtime.configuration.site_files import CONFIG_VARIABLE, log_retired, read_config_file
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.files.directory_owner import STAY_ROOT, author_of
 from rmb_peer.store.url import normal_url
@@ -97,6 +97,7 @@ def main(argv: list[str]) -> int:
     os.chdir(file.parent)
     os.environ[CONFIG_VARIABLE] = str(file)  # for programs that call other sites
     setup_logging(arguments.debug, arguments.log_format)
+    log_retired(file)
     raise_open_files()
     run_tuned(_run(runner, arguments.metrics))
     return EXIT_FAILED if runner.aborted else EXIT_OK

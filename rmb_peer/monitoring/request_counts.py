@@ -15,13 +15,11 @@ class RequestCounts:
         running: number of requests in progress.
         responses: the responses of an HTTP service, by status.
         errors: this program's own errors, by code.
-        cut_off: number of served programs whose children were killed at their exit.
     """
 
     def __init__(self) -> None:
         self.started = 0
         self.running = 0
-        self.cut_off = 0
         self.responses: Counter[int] = Counter()
         self.errors: Counter[int] = Counter()
 

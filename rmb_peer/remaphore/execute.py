@@ -82,7 +82,6 @@ async def run(
                 keep,
                 stop=stop,
                 executable=executable,
-                may_leave_children=True,
                 may_finish=may_finish,
             )
         else:

@@ -17,10 +17,7 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.cli import main
-from rmb_peer.commands.serving.handler import ProgramHandler
 from rmb_peer.embedded.valkey import EmbeddedValkey
-from rmb_peer.queues.leasing.worker_reports import KILLED_CHILDREN
-from rmb_peer.sdk import Payload, Request
 from tests.support.ports import CLOSED
 from tests.support.processes import background, exit_code, run_peer, start_peer, with_constants
 from tests.support.schemas import faults
@@ -214,32 +211,20 @@ async def test_the_asker_hears_why_a_script_cannot_be_started(tmp_path: Path, re
 @pytest.mark.slow
 @pytest.mark.parametrize("ending", ["exits", "times out"])
 async def test_nothing_of_a_program_is_left_running(tmp_path: Path, redis_url: str, redis: Redis, ending: str) -> None:
-    """When the program ends, or its time is over, its children end, too."""
+    """A child that holds the output keeps the request open until the timeout, which ends that child."""
     pid_file = tmp_path / "pid"
     wait = "wait" if ending == "times out" else "true"
     script = f"sleep 300 & echo $! >{pid_file}; {wait}"
 
     async def child_of_a_run() -> str:
         made = await ask(redis, request())
-        assert (made["err"] is None) is (ending == "exits")
+        assert made["err"]["code"] == 504
         return pid_file.read_text()  # empty if the timeout came before the child
 
     pid_file.touch()
-    async with serving(
-        redis_url, "--timeout", "1" if ending == "times out" else str(NEVER_S), "--", "sh", "-c", script
-    ):
+    async with serving(redis_url, "--timeout", "1", "--", "sh", "-c", script):
         child = int(await until(child_of_a_run))
         await until(lambda: not _runs(child))
-
-
-async def test_a_child_that_is_cut_off_is_logged_and_counted(caplog: pytest.LogCaptureFixture) -> None:
-    """Also one that does not hold the output. The response stays a success."""
-    script = 'sleep 600 > /dev/null 2>&1 & echo ok; [ "$RMB_REF" = left ] || { kill $!; wait; }'
-    handler = ProgramHandler(["sh", "-c", script], NEVER_S, 100, None)
-    for uid in ("waited", "left"):
-        assert await handler(Request("7", "x", b"", None, None, uid, 0)) == Payload(b"ok\n")
-    assert [record.fields["uid"] for record in caplog.records if "were killed" in record.msg] == ["left"]
-    assert handler.counts.cut_off == 1
 
 
 @pytest.mark.slow
@@ -249,40 +234,15 @@ async def test_the_output_for_a_one_way_message_has_no_size_limit(redis_url: str
 
 
 @pytest.mark.slow
-async def test_killed_children_are_recorded_until_serve_keeps_them(tmp_path, redis_url, redis) -> None:
-    async def recorded():
-        return await KILLED_CHILDREN.recent(redis.execute_command)
-
-    await redis.zadd(KILLED_CHILDREN.key, {"long ago": 1})
-    async with serving(redis_url, "--", "sh", "-c", "sleep 300 &"):
-        await ask(redis, request())
-        await until(recorded, equals=["x"])
+async def test_a_programs_children_finish(tmp_path, redis_url, redis) -> None:
     late = "while kill -0 $$; do sleep 0.01; done; echo late"
     job = "until [ -e go ]; do sleep 0.01; done; touch done"
     script = f"cd {tmp_path}; ({late}) & ({job}) >log 2>&1 &"
-    async with serving(redis_url, "--keep-children", "--", "sh", "-c", script):
+    async with serving(redis_url, "--", "sh", "-c", script):
         made = await ask(redis, request())
         (tmp_path / "go").touch()
         assert data(made) == b"late\n"
         await until((tmp_path / "done").exists)
-        await until(recorded, equals=[])
-
-
-@pytest.mark.slow
-async def test_the_sites_file_keeps_children_even_if_a_url_names_the_redis(tmp_path, redis_url, redis) -> None:
-    (tmp_path / "gateway.toml").write_text("keep-children = true")
-    script = "(while kill -0 $$; do sleep 0.01; done; echo late) &"
-    async with serving(redis_url, "--", "sh", "-c", script, env={"RMB_CONFIG": str(tmp_path)}):
-        assert data(await ask(redis, request())) == b"late\n"
-
-
-@pytest.mark.slow
-async def test_an_invalid_sites_file_is_reported_and_does_not_stop_serve(tmp_path, redis_url, redis) -> None:
-    (tmp_path / "gateway.toml").write_text("keep-children = true\n[")
-    process = await start_peer("serve", "x", "-r", redis_url, "--", "echo", "up", env={"RMB_CONFIG": str(tmp_path)})
-    async with background(process):
-        assert data(await ask(redis, request())) == b"up\n"
-        assert b"keep-children is off" in await process.stderr.readline()
 
 
 @pytest.mark.slow
@@ -454,7 +414,7 @@ async def test_it_waits_for_a_redis_that_is_not_there_yet_and_can_be_stopped() -
         (["x", "--timeout", "inf", "--", "cat"], "expected seconds"),
         (["x", "--retry-timeouts", "--http", "http://localhost"], "needs a program"),
         (["x", "--retry-exit-codes", "75,0", "--", "cat"], "from 1 to 255"),
-        (["x", "--keep-children", "--tcp", "1"], "needs a program"),
+        (["x", "--retry-timeouts", "--tcp", "1"], "needs a program"),
         (["x", "cat", "--", "cat"], "unrecognized arguments"),
     ],
 )

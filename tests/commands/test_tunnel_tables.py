@@ -46,18 +46,6 @@ def file(tmp_path):
     return tmp_path / "gateway.toml"
 
 
-def test_keep_children_of_the_site_is_for_programs_whose_table_sets_none(file):
-    before = read_entries(file)
-    file.write_text(f'keep_children = true\n{VALID}{SERVE}program = "true"\nkeep-children = false\n')
-    greet, _, stock, other = read_entries(file)
-    assert [one.arguments.keep_children for one in (before[0], greet, other)] == [False, True, False]
-    assert stock == before[2] and greet.rules != before[0].rules
-    assert load_site(file).relay
-    file.write_text(f'keep-children = "perhaps"\n{VALID}')
-    with pytest.raises(BadRequest, match="true or false"):
-        read_entries(file)
-
-
 def test_a_table_means_what_the_flags_mean(file):
     greet, ssh, stock = read_entries(file)
     assert (greet.table.allow, greet.program[0], ssh.name) == (("porto", "7"), "sh", "forward 2222")

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import signal
-import subprocess
 import sys
 import time
 from contextlib import suppress
@@ -12,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from rmb_peer.runtime.processes import program
-from rmb_peer.runtime.processes.process_group import has_only_exited
 from rmb_peer.runtime.processes.program import run
 from tests.support.waiting import NEVER_S, PATIENCE_S, until
 
@@ -36,22 +34,21 @@ async def test_payload_in_output_and_errors_apart() -> None:
     assert (code, len(output), bytes(errors)) == (0, 200_000, b"e\n")
 
 
-@pytest.mark.parametrize("how", ["stopped", "cancelled", "ended"])
+@pytest.mark.parametrize("how", ["stopped", "cancelled"])
 async def test_nothing_is_left(how: str, tmp_path: Path) -> None:
-    """A child in the background ends with the program, when that is stopped, cancelled, or ends by itself."""
-    stop, ended, cut_off = asyncio.Event(), how == "ended", asyncio.Event()
-    script = f"sleep 600 & echo $! > {tmp_path}/new; mv {tmp_path}/new {tmp_path}/pid; {'true' if ended else 'wait'}"
-    running = asyncio.ensure_future(run([*SHELL, script], PATH, bytearray().extend, stop=stop, on_cut_off=cut_off.set))
+    """A child in the background ends with the program, when that is stopped or cancelled."""
+    stop = asyncio.Event()
+    script = f"sleep 600 & echo $! > {tmp_path}/new; mv {tmp_path}/new {tmp_path}/pid; wait"
+    running = asyncio.ensure_future(run([*SHELL, script], PATH, bytearray().extend, stop=stop))
     await until(lambda: (tmp_path / "pid").exists())
     if how == "stopped":
         stop.set()
-    elif how == "cancelled":
+    else:
         running.cancel()
     await asyncio.wait({running}, timeout=PATIENCE_S)
     assert running.done()
     child = int((tmp_path / "pid").read_text())
     await until(lambda: not _runs(child))
-    assert cut_off.is_set() is ended
 
 
 async def test_nothing_is_left_of_a_program_that_is_cancelled_while_its_pipes_are_connected(tmp_path) -> None:
@@ -65,28 +62,11 @@ async def test_nothing_is_left_of_a_program_that_is_cancelled_while_its_pipes_ar
     await until(lambda: not _runs(child))
 
 
-@pytest.mark.parametrize(
-    "script",
-    [
-        "while :; do echo .; done &",
-        "exec 3<&0; while :; do :; done <&3 &",
-        "while :; do echo .; done | cat &",
-        ": | while :; do echo .; done &",
-    ],
-    ids=["writes", "has the request's input", "feeds a filter", "reads a pipe"],
-)
-async def test_a_busy_child_ends_with_the_program(script) -> None:
-    cut_off = asyncio.Event()
-    async with asyncio.timeout(PATIENCE_S):
-        assert await run([*SHELL, script], PATH, len, stop=asyncio.Event(), on_cut_off=cut_off.set) == 0
-    assert cut_off.is_set()
-
-
 async def test_a_filter_that_is_waited_for_completes_the_output() -> None:
-    written, cut_off = bytearray(), asyncio.Event()
+    written = bytearray()
     command = [*SHELL, "head -c 1000000 /dev/zero | cat & wait"]
-    code = await run(command, PATH, written.extend, stop=asyncio.Event(), on_cut_off=cut_off.set)
-    assert (code, len(written), cut_off.is_set()) == (0, 1_000_000, False)
+    code = await run(command, PATH, written.extend, stop=asyncio.Event())
+    assert (code, len(written)) == (0, 1_000_000)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
@@ -110,7 +90,7 @@ async def test_children_may_be_waited_for() -> None:
     """The run is over when nobody holds the output any more."""
     written = bytearray()
     script = "(sleep 0.3; echo late) & echo early"
-    assert await run([*SHELL, script], PATH, written.extend, stop=asyncio.Event(), may_leave_children=True) == 0
+    assert await run([*SHELL, script], PATH, written.extend, stop=asyncio.Event()) == 0
     assert bytes(written) == b"early\nlate\n"
 
 
@@ -123,9 +103,7 @@ async def test_the_child_of_a_finished_program_outlives_a_stop(is_cancelled, end
     monkeypatch.setattr(program, "PIPE_GRACE_S", 0)
     child = "until [ -e go ]; do sleep 0.01; done; head -c 1000000 /dev/zero && touch done"
     command = [*SHELL, f"cd {tmp_path}; ({child}) & echo $!"]
-    running = asyncio.create_task(
-        run(command, PATH, written.extend, stop=stop, may_leave_children=True, ends_with_us=ends_with_us)
-    )
+    running = asyncio.create_task(run(command, PATH, written.extend, stop=stop, ends_with_us=ends_with_us))
     await until(lambda: exited.is_set() and written)
     (running.cancel if is_cancelled else stop.set)()
     await asyncio.wait({running}, timeout=PATIENCE_S)
@@ -133,15 +111,6 @@ async def test_the_child_of_a_finished_program_outlives_a_stop(is_cancelled, end
     assert running.cancelled() or running.result() == 0
     await until(lambda: not _runs(int(written)))
     assert (tmp_path / "done").exists() is not ends_with_us
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
-def test_a_child_that_only_waits_to_be_reaped_has_exited() -> None:
-    with subprocess.Popen(["/bin/cat"], stdin=subprocess.PIPE, start_new_session=True) as child:
-        assert not has_only_exited(child.pid)
-        child.stdin.close()
-        os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
-        assert has_only_exited(child.pid)
 
 
 def _runs(pid: int) -> bool:

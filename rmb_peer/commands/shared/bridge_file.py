@@ -21,6 +21,7 @@ from rmb_peer.protocol.groups import Groups, is_in_network
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.site_names import IdOf, is_site_name
 from rmb_peer.registry.live_groups import groups_without_pins
+from rmb_peer.runtime.configuration.retired import migrated
 from rmb_peer.runtime.configuration.settings import read_toml
 from rmb_peer.runtime.configuration.site_files import with_resolved_paths, with_service_data
 from rmb_peer.runtime.files.directory_owner import reading_settings
@@ -75,7 +76,7 @@ class BridgeFile:
     def _read(self) -> dict[str, Any]:
         try:
             with reading_settings():
-                values = with_resolved_paths(read_toml(self._path), self._path)
+                values = with_resolved_paths(migrated(read_toml(self._path), self._path)[0], self._path)
                 return with_service_data(values, self._path, DATA_DEFAULT, BRIDGE)
         except OSError as error:
             raise BadSetting(f"cannot read {self._path}: {error.strerror}") from None

@@ -40,7 +40,7 @@ class Entry:
         program: the program of a `[[serve]]` table, if it has one.
         allow: who may call it, with the members of the file's groups in their place.
         description: that of a service. It is not in `arguments`.
-        rules: the file's general access rules and `keep-children`, as text for the digest.
+        rules: the file's general access rules, as text for the digest.
     """
 
     name: str
@@ -60,12 +60,11 @@ def read_entries(path: Path) -> list[Entry]:
     """
     tables = read_tunnel_tables(path, (*SETTINGS, *OF_OTHER_COMMANDS, "bridge"))
     settings = {setting_name(name): value for name, value in read_config_file(path).items()}
-    keeps_children = serve.keeps_children(settings)
-    entries = [_entry(table, keeps_children=keeps_children) for table in tables]
+    entries = [*map(_entry, tables)]
     for first, second in combinations((entry for entry in entries if entry.table.kind != SERVE), 2):
         if _overlap(first.arguments.listen, second.arguments.listen):
             raise second.table.error(f"listen: the table in line {first.table.line} already uses this port", "listen")
-    rules = ascii([settings.get(name) for name in _RULES]) + ("keep-children" if keeps_children else "")
+    rules = ascii([settings.get(name) for name in _RULES])
     try:
         groups = Groups(read_groups(settings.get("group", ())), live=LiveSet)
     except (TypeError, ValueError):
@@ -96,7 +95,7 @@ def outline_of(entries: Sequence[Entry]) -> Outline:
     )
 
 
-def _entry(table: Table, *, keeps_children: bool) -> Entry:
+def _entry(table: Table) -> Entry:
     def reject(message: str) -> Never:
         words = [*_FLAG.findall(message.replace("--allow-remote", "--listen")), *message.split()]
         raise table.error(_FLAG.sub(r"\1", message), next(filter(table.values.__contains__, words), ""))
@@ -109,8 +108,6 @@ def _entry(table: Table, *, keeps_children: bool) -> Entry:
     words = _command_line(table, {key: action for key, action in actions.items() if key not in _NO_KEYS})
     if table.kind == SERVE:
         arguments, program = serve.parse_arguments([*words, *_program(table)], parser)
-        if program and arguments.keep_children is None:
-            arguments.keep_children = keeps_children
         description = arguments.description or ""
         arguments.description = None
         return Entry(f"{SERVE} {table.command}", arguments, program, table, description=description)

@@ -38,9 +38,6 @@ class ReportedCommands(NamedTuple):
         return sorted(name[:256].decode(errors="replace") for name in names)
 
 
-KILLED_CHILDREN = ReportedCommands(keys.KILLED_CHILDREN, 24 * 3600)
-"""The commands for which `serve` has killed a program's children. A day lets an operator see that of a nightly job."""
-
 FAILING_HTTP = ReportedCommands(keys.FAILING_HTTP, 900)
 """The commands whose server behind `serve --http` keeps failing. A report lasts as long as `calls_failing`."""
 

@@ -6,11 +6,13 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from rmb_peer.runtime.configuration.retired import retired_flag
+
 _COMMAND_FIRST = "write the command first, and its flags and arguments after it: {} COMMAND …"
 
 
 class SuggestingParser(ArgumentParser):
-    """A parser that suggests the closest subcommand for a mistyped one.
+    """A parser that suggests the closest subcommand for a mistyped one, and explains a retired flag.
 
     Attributes:
         commands: names of the subcommands that the program dispatches before it calls this parser.
@@ -27,6 +29,8 @@ class SuggestingParser(ArgumentParser):
         found: Namespace
         self._given = args or ()
         found, rest = super().parse_known_args(args, namespace)
+        if retired := retired_flag(rest):
+            self.error(retired)
         for complete in self.completions:
             complete(found)
         return found, rest

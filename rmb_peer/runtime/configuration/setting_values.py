@@ -44,7 +44,7 @@ def plain(text: str) -> str:
 
 
 def setting_name(written: str) -> str:
-    """Return a setting's name as the manual spells it: `Keep_Children` and `--keep-children` are `keep-children`."""
+    """Return a setting's name as the manual spells it: `Own_Sites` and `--own-sites` are `own-sites`."""
     return written.strip().lower().replace("_", "-").removeprefix("--")
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.runtime.configuration.retired import migrated
 from rmb_peer.runtime.configuration.setting_values import file_path, plain, variable
 from rmb_peer.runtime.configuration.settings import CONFIG_BYTES_MAX, read_toml
 from rmb_peer.runtime.configuration.tunnel_tables import KINDS, Table, tables_of
@@ -142,11 +143,28 @@ def read_config_file(path: Path) -> dict[str, Any]:
         raise BadRequest(f"cannot read the configuration {path}: {error.strerror}{hint}") from None
     except ValueError as error:
         raise BadRequest(f"the configuration {path} {error}") from None
+    settings, _ = migrated(settings, path)
     if "mnemonic" in settings:
         raise BadRequest(f"{path}: put the mnemonic into a file of its own and name it with mnemonic-file")
     for name in ("bridge", *KINDS):  # `rmb-peer bridge` and `rmb-peer tunnels` share the file
         settings.pop(name, None)
     return with_resolved_paths(settings, path)
+
+
+def retired_note(path: Path | None) -> str:
+    """Return a line about the retired keys in a settings file that has been found valid; empty if it has none."""
+    with suppress(OSError, ValueError, BadRequest):  # it has changed since, and the next reload reports that
+        if path and (names := migrated(read_toml(config_file(path)), path)[1]):
+            return f"{config_file(path)}: you can remove these settings, which are now built in: {', '.join(names)}"
+    return ""
+
+
+def log_retired(path: Path | None) -> None:
+    """Log the `retired_note` of a program that starts with this file."""
+    from rmb_peer.runtime.logs import get_logger
+
+    if note := retired_note(path):
+        get_logger("site").info(note)
 
 
 def read_tunnel_tables(path: Path, settings: Collection[str] = ()) -> list[Table]:

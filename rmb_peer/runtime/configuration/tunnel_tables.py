@@ -11,6 +11,7 @@ from typing import Any
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import check_command
 from rmb_peer.runtime.configuration.copied_text import parse_toml, toml_statements
+from rmb_peer.runtime.configuration.retired import migrated
 from rmb_peer.runtime.configuration.setting_values import plain, setting_name, several
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 
@@ -54,7 +55,7 @@ def tables_of(text: str, file: str, settings: Collection[str] = ()) -> list[Tabl
         ValueError: the text is not TOML.
         BadRequest: a table is invalid; the message names `file` and the line.
     """
-    document = parse_toml(text)
+    document, _ = migrated(parse_toml(text), file)
     known = [*KINDS, *map(setting_name, settings)]
     for name in document:
         if settings and setting_name(name) not in known:

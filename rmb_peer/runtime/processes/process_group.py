@@ -8,8 +8,6 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-_PF_EXITING = 4  # in the flags of proc_pid_stat(5)
-
 
 def kill_session(leader: int) -> None:
     """Kill the process groups that timeout(1) or job control have made in the session of `leader`."""
@@ -18,18 +16,6 @@ def kill_session(leader: int) -> None:
             with suppress(OSError):  # it has exited
                 if os.getsid(int(process.name)) == leader:
                     os.killpg(os.getpgid(int(process.name)), signal.SIGKILL)
-
-
-def has_only_exited(group: int) -> bool:
-    """Return whether all processes of a group are known to have exited. They stay in it until they are reaped."""
-    processes = list(Path("/proc").glob("[0-9]*"))
-    for process in processes:
-        with suppress(OSError):  # it has been reaped
-            if os.getpgid(int(process.name)) == group:
-                fields = (process / "stat").read_bytes().rpartition(b")")[2].split()
-                if fields and fields[0] != b"Z" and not int(fields[6]) & _PF_EXITING:
-                    return False
-    return bool(processes)
 
 
 @contextmanager

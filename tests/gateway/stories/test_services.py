@@ -11,7 +11,7 @@ from rmb_peer.commands import app, cancel, dead
 from rmb_peer.inspection.waiting_work import LISTED_MAX
 from rmb_peer.monitoring.failure_run import REPORTED_S, SPAN_S_MIN
 from rmb_peer.queues import keys
-from rmb_peer.queues.leasing.worker_reports import FAILING_HTTP, KILLED_CHILDREN, LATE_HANDLERS
+from rmb_peer.queues.leasing.worker_reports import FAILING_HTTP, LATE_HANDLERS
 from rmb_peer.queues.lists.held_senders import GAP_S
 from rmb_peer.registry.site_names import REJECTED_S
 from rmb_peer.runtime.problem_levels import wakes
@@ -31,7 +31,7 @@ from tests.gateway.stories.steps import (
     sites,
 )
 from tests.support.ports import server_port
-from tests.support.processes import background, run_here, start_peer
+from tests.support.processes import run_here
 from tests.support.stepped.stories import clock, eventually, story
 from tests.support.waiting import until
 
@@ -72,14 +72,6 @@ async def test_workers_are_absent_or_lose_a_request(network):
     await paste(hq, problem, "rmb-peer queues --requeue")
     assert await hq.redis.lpop(OTHER_LEASE)
     await serve(hq, "export")
-    await healthy(hq)
-
-    async with background(await start_peer("serve", "--redis", hq.config.redis, "x", "--", "sh", "-c", "sleep 300 &")):
-        await hq.send("hq", "x", exp=900, ret="served")
-        with clock().real_time():
-            await until(lambda: hq.redis.exists(KILLED_CHILDREN.key))
-    await comes(hq, "service_children_killed")
-    clock().leap(86400)
     await healthy(hq)
 
     await LATE_HANDLERS.record(hq.redis.execute_command, "export")

@@ -1,0 +1,100 @@
+"""The migration of settings files: the table of deleted settings and flags. A file is never rewritten. No I/O."""
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from rmb_peer.runtime.configuration.setting_values import plain, setting_name, switch
+
+
+class Retired(NamedTuple):
+    """A deleted switch.
+
+    Attributes:
+        value: the value that is now the only behaviour.
+        behaviour: what happens now.
+        step: what to do if you relied on the other value.
+    """
+
+    value: bool
+    behaviour: str
+    step: str
+
+
+RETIRED = {
+    "keep-children": Retired(
+        True,
+        "`serve` always lets a program's children finish",
+        "let the program end a child that must not stay, or redirect that child's output",
+    ),
+    "keep-copies": Retired(
+        True,
+        "the copy of a one-way message always stays until that message ends",
+        "let workers respond to one-way messages",
+    ),
+    "pin-partner-names": Retired(
+        True,
+        "a rule for a partner's site always allows a new holder only after `twin accept`",
+        "set `follow-names` to accept new holders at once",
+    ),
+    "select-one-command": Retired(
+        True,
+        "`failed_durable.selection` has either letters that never ran, or only those of one command",
+        "let a script retry until no selection is left",
+    ),
+    "skip-outdated": Retired(
+        True,
+        "`dead retry --all` always skips outdated letters",
+        "retry such a letter by its id",
+    ),
+}
+
+
+def migrated(document: Mapping[str, Any], file: object) -> tuple[dict[str, Any], list[str]]:
+    """Return the content of the settings file named `file` without the retired keys, and the names of those.
+
+    Raises:
+        BadRequest: a key asks for a behaviour that is gone; the message names the step.
+    """
+    kept: dict[str, Any] = {}
+    dropped: list[str] = []
+
+    def migrate_table(table: Any) -> Any:
+        if not isinstance(table, dict):
+            return table
+        table, names = migrated(table, file)
+        dropped.extend(names)
+        return table
+
+    for key, value in document.items():
+        if (name := setting_name(key)) in RETIRED:
+            if not _is_harmless(value, RETIRED[name]):
+                from rmb_peer.protocol.errors import BadRequest  # imports protobuf, which `--help` does not need
+
+                raise BadRequest(f"{file}: {_text(name, name)}")
+            dropped.append(name)
+        elif name == "serve":  # its keys are the flags of that command
+            kept[key] = [*map(migrate_table, value)] if isinstance(value, list) else migrate_table(value)
+        else:
+            kept[key] = value
+    return kept, sorted(set(dropped))
+
+
+def retired_flag(arguments: Iterable[str]) -> str | None:
+    """Return the error for the first retired flag among a command's unknown arguments."""
+    for flag in (word.partition("=")[0] for word in arguments if word.startswith("--")):
+        if (name := flag.removeprefix("--").removeprefix("no-")) in RETIRED:
+            return _text(flag, name)
+    return None
+
+
+def _is_harmless(value: Any, retired: Retired) -> bool:
+    """An empty string counts as no value, as for any setting."""
+    with suppress(ValueError):
+        return (isinstance(value, str) and not plain(value)) or switch(value) == retired.value
+    return False
+
+
+def _text(written: str, name: str) -> str:
+    retired = RETIRED[name]
+    return f"{written} no longer exists: {retired.behaviour}. Remove it; if you relied on the opposite, {retired.step}"
