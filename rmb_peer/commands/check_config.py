@@ -57,7 +57,7 @@ def main(argv: list[str]) -> int:
     from rmb_peer.commands.diagnostics.names import examine_names
     from rmb_peer.gateway.configuration.config import settled
     from rmb_peer.protocol.errors import LocalError
-    from rmb_peer.runtime.configuration.settings import Settings
+    from rmb_peer.runtime.configuration.settings import DEFAULT, Settings
     from rmb_peer.runtime.configuration.shown_settings import lines_of
 
     try:
@@ -75,6 +75,8 @@ def main(argv: list[str]) -> int:
     if note := retired_note(flags.get("config")):
         complain(PROG, note)
     values = argparse.Namespace(**{name: getattr(config, name) for name in origins})
+    if origins["allow"] == DEFAULT:
+        values.allow = None  # not shown as an empty list, which would close the gateway
     for line in lines_of(parser, Settings(values, origins)):
         print(line)
     print(f"# access: {access_line(config)}")

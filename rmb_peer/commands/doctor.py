@@ -11,14 +11,13 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from rmb_peer.commands import run
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, complain
 from rmb_peer.commands.twin.common import twin_or_name
 from rmb_peer.monitoring.offers import Selection
 from rmb_peer.runtime.configuration.settings import read_flags, read_toml
-from rmb_peer.runtime.configuration.site_files import config_file, read_config_file
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 if TYPE_CHECKING:
@@ -78,7 +77,6 @@ def main(argv: list[str]) -> int:
         config, identity = run.load_gateway(flags, mnemonic)
         findings = _examine_names(config, flags.get("config"), quiet=as_json)
         findings += asyncio.run(_examine(config, identity, twins, flags.get("config"), selection, quiet=as_json))
-        findings += _examine_safe_values(config, flags, quiet=as_json)
     except LocalError as error:
         complain(PROG, f"{error} (`rmb-peer check-config` validates only the settings)")
         return EXIT_USAGE
@@ -103,25 +101,6 @@ def _examine_names(config: "GatewayConfig", path: Path | None, *, quiet: bool) -
     for finding in () if quiet else found:
         _print(finding)
     return found
-
-
-def _examine_safe_values(config: "GatewayConfig", flags: dict[str, Any], *, quiet: bool) -> "list[Finding]":
-    """Suggest the safe values that neither the site's file nor a flag sets. Their lack is no fault."""
-    from rmb_peer.commands.diagnostics.findings import Finding
-    from rmb_peer.gateway.configuration.safe_values import missing_lines
-    from rmb_peer.protocol.groups import is_in_network
-
-    if (path := flags.get("config")) is None:
-        return []
-    stated = [*read_config_file(path), *flags, *(["substrate"] if config.is_on_tfchain else ())]
-    if not (lines := missing_lines(stated, in_network=is_in_network(config.registry))):
-        return []
-    text = f"for safer behaviour, paste these lines at the top of {config_file(path)}, and restart the site's programs"
-    advice = "\n".join(lines)
-    if not quiet:
-        _print(Finding("ok", "settings", text))
-        print(advice)
-    return [Finding("ok", "settings", text, advice)]
 
 
 async def _examine(

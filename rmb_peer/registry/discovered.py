@@ -5,7 +5,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import urlsplit
 
 from rmb_peer.protocol.errors import BadRequest
@@ -26,6 +26,11 @@ if TYPE_CHECKING:
 
 PAUSE_S = 1.0
 """Seconds to wait before asking the relays again for their registry's URL, after none of them supplied one."""
+
+
+class _Offer(NamedTuple):
+    registry: str
+    is_named_network: bool
 
 
 async def describe_relay(url: str) -> Reply:
@@ -54,6 +59,10 @@ async def registry_of_relay(relay_url: str) -> str:
         RegistryUnavailable: the relay did not respond.
         RegistryRefused: the relay advertises no registry, or one that is not allowed.
     """
+    return (await _offer_of(relay_url)).registry
+
+
+async def _offer_of(relay_url: str) -> _Offer:
     root = http_of_relay(relay_url)
     path = urlsplit(relay_url).path.rstrip("/")
     try:
@@ -65,7 +74,7 @@ async def registry_of_relay(relay_url: str) -> str:
         raise
 
 
-async def _offered_by(base: str) -> str:
+async def _offered_by(base: str) -> _Offer:
     client = JsonClient(base)
     try:
         reply = await client.request("GET", WELL_KNOWN_PATH)
@@ -74,7 +83,7 @@ async def _offered_by(base: str) -> str:
     offered = reply.body.get("registry") if reply.status == 200 and isinstance(reply.body, dict) else None
     if offered is None:
         raise RegistryRefused(f"the relay {base} offers no registry: {HOW_TO_CHOOSE}")
-    return _check_offer(offered, base)
+    return _Offer(_check_offer(offered, base), "network" in reply.body)
 
 
 def _check_offer(offered: Any, base: str) -> str:
@@ -99,7 +108,11 @@ def _check_offer(offered: Any, base: str) -> str:
 
 
 class DiscoveredRegistry(Registry):
-    """A registry that queries the relays in order until one advertises a registry, and then delegates to that one."""
+    """A registry that queries the relays in order until one advertises a registry, and then delegates to that one.
+
+    Attributes:
+        is_named_network: whether that relay says that it belongs to a named network.
+    """
 
     def __init__(
         self,
@@ -122,6 +135,7 @@ class DiscoveredRegistry(Registry):
             raise BadRequest("no relay to ask for a registry: give --relay or --registry")
         for relay in relays:
             relay_of_url(relay)
+        self.is_named_network = False
         self._relays = list(relays)
         self._clock = clock
         self._opener = opener
@@ -239,7 +253,8 @@ class DiscoveredRegistry(Registry):
         silent: RegistryUnavailable | None = None
         for relay in self._relays:
             try:
-                inner = self._opener(await registry_of_relay(relay))
+                url, self.is_named_network = await _offer_of(relay)
+                inner = self._opener(url)
                 if isinstance(inner, RelayHostedRegistry):
                     inner.hosts.offers = [partial(registry_of_relay, one) for one in self._relays]
                     inner.hosts.use_copies(self._relays)

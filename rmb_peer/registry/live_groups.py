@@ -89,9 +89,8 @@ class LiveGroups:
             self._recheck(view.directory.partners.guests)
         self._follow()
 
-    def accept_by(self, changes: "NameChanges", *, pins_rules: bool) -> None:
-        """With `pins_rules`, make each of `full_names` stand only for the holder that `changes` has accepted."""
-        changes.pins_rules = pins_rules
+    def accept_by(self, changes: "NameChanges") -> None:
+        """Make each of `full_names` stand only for the holder that `changes` has accepted."""
         changes.on_accept = self._accepted
         self._is_accepted = changes.is_accepted
 

@@ -24,7 +24,6 @@ class NameChanges:
         names_of: by twin, the names that have stood for it here.
         count: grows whenever a pinned name may have begun or ceased to stand for a twin.
         listeners: called with each such name.
-        pins_rules: the setting `pin-partner-names`.
         on_accept: called with a twin for which `is_accepted` may have become true.
     """
 
@@ -36,7 +35,6 @@ class NameChanges:
         self.names_of: dict[int, set[str]] = {}
         self._in_rules: dict[str, tuple[int, int]] = {}
         """The accepted and the present holder of each full name in the settings; 0 before its first."""
-        self.pins_rules = False
         self.on_accept: Callable[[int], None] = lambda twin_id: None
         self.count = 0
         self.listeners: list[Callable[[str], None]] = []
@@ -96,7 +94,7 @@ class NameChanges:
             holder = NamePin(twin_id, self._view.directory.partners.guests[twin_id].account)
             accepted = await pins.compare_in_rule(name, holder, follow=self.follows)
         self._in_rules[name] = accepted, twin_id
-        if accepted == twin_id and self.pins_rules:
+        if accepted == twin_id:
             self.on_accept(twin_id)
         if accepted != twin_id and before != (accepted, twin_id):
             text = "a name in the rules has a new holder"
@@ -105,7 +103,7 @@ class NameChanges:
     def is_accepted(self, name: str, twin_id: int) -> bool:
         """Return whether a rule with a full name may allow its holder. A pin that is not read yet allows nobody."""
         accepted, _ = self._in_rules.get(name, (None, None))
-        return self.follows or not self.pins_rules or accepted in (0, twin_id)
+        return self.follows or accepted in (0, twin_id)
 
     def awaits_successor(self, twin_id: int | None) -> bool:
         """Return whether durable messages for a twin's names wait for their next holder, because it was removed."""
@@ -129,10 +127,9 @@ class NameChanges:
 
     def problems(self, flags: str = "") -> list[tuple[str, str]]:
         """Return a text and advice for each conflict that can be accepted. `flags` say where the pins are."""
-        effect = "so it allows nobody" if self.pins_rules else "and so have the rules for it"
         in_rules = [
             (
-                f"The name {name} has passed from twin {accepted} to twin {present}, {effect}",
+                f"The name {name} has passed from twin {accepted} to twin {present}, so it allows nobody",
                 f"if twin {present} is the right site, run `rmb-peer twin accept {name}{flags}`; "
                 "otherwise edit those rules",
             )

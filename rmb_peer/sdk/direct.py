@@ -44,6 +44,7 @@ from rmb_peer.queues.codec.messages import incoming_request
 from rmb_peer.registry.base import Registry, RegistryRefused
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.discovered import DiscoveredRegistry
 from rmb_peer.registry.guests import KnownGuests, no_response
 from rmb_peer.registry.name_queue import NameQueue
 from rmb_peer.registry.opening import open_registry
@@ -114,7 +115,7 @@ class DirectClient(BaseLoopClient):
         ticket: str | Mapping[str, str] | None = None,
         known_twins: str | Path | None = None,
         any_schema: bool = False,
-        least_format: int = 1,
+        least_format: int | None = None,
         relay_pin: str | Sequence[str] = (),
         ca_file: str | Path | None = None,
         configured_relays_only: bool = False,
@@ -133,7 +134,8 @@ class DirectClient(BaseLoopClient):
             known_twins: a Redis URL (such as a gateway's) or a directory in which to pin the keys of other twins.
                 Without it, each new client trusts the registry again. Ignored if `registry` is already open.
             any_schema: accept requests whose content type is invalid, see docs/reference/access.md.
-            least_format: 2 disables sending and accepting format 1, see docs/operations/key-management.md.
+            least_format: 2 disables sending and accepting format 1, see docs/operations/key-management.md. The default
+                is 2 in a named network, and otherwise 1.
             relay_pin: entries `HOST:PORT=sha256/…`; such a relay or registry is accepted by that TLS key alone.
             ca_file: CAs to trust besides the system's. Neither this nor `relay_pin` affects an open `registry`.
             configured_relays_only: in a named network, use no relays but these, even if the record lists others.
@@ -144,7 +146,7 @@ class DirectClient(BaseLoopClient):
         super().__init__()
         if not 1 <= len(relays) <= RELAYS_MAX:
             raise ValueError(f"a twin uses 1 to {RELAYS_MAX} relays, not {len(relays)}")
-        if least_format not in (1, 2):
+        if least_format not in (None, 1, 2):
             raise ValueError(f"least_format is 1 or 2, not {least_format!r}")
         self._least_format = least_format
         self._relays = tuple(relays)
@@ -262,9 +264,9 @@ class DirectClient(BaseLoopClient):
             cache = CachedRegistry(registry)
             plan = plan_relays(cache, self._identity, self._policy)
             self.twin = twin = await self._own_twin(registry, plan)
-            who = LocalTwin(
-                twin.id, self._identity, self.session, any_schema=self._any_schema, least_format=self._least_format
-            )
+            is_advertised = isinstance(registry, DiscoveredRegistry) and registry.is_named_network
+            least = self._least_format or (2 if is_advertised or cache.network() is not None else 1)
+            who = LocalTwin(twin.id, self._identity, self.session, any_schema=self._any_schema, least_format=least)
             relays = Relays(self._relays, ticket_of=self._ticket_of)
             async with AsyncExitStack() as stack, until_stopped() as tasks:
                 names = SiteNames(cache, {})

@@ -21,7 +21,7 @@ from tests.support.relay_process import RelayProcess
 OFFER = '[[bridge.publish.buckets]]\nbucket = "{0}"\nreaders = [2]\nread-only = true\n'
 WISH = (
     '[[bridge.subscribe.buckets]]\nbucket = "{0}"\nlocal-bucket = "{0}-copy"\ntwin = 1\n'
-    "small-sidecars = false\ntrash-days = 30\n"
+    "small-sidecars = false\ntrash-days = 30\nmax-delete = '100%'\n"
 )
 
 

@@ -99,8 +99,9 @@ async def _random_edits(seed, own_sites):
     ("settings", "is_open", "is_held"),
     [
         ({"allow": ["*@acme:status"]}, False, True),
-        ({"allow": []}, False, True),
-        ({"allow": ""}, False, True),
+        ({"allow": []}, False, False),
+        ({"allow": ""}, False, False),
+        ({"allow": [], "own-sites": "allow"}, True, False),
         ({"allow": ["*@acme:status"], "own-sites": "deny"}, False, False),
         ({"own-sites": "DENY"}, False, False),
         ({"allow": ["*@acme:status"], "own-sites": "allow"}, True, False),
@@ -116,8 +117,15 @@ async def test_a_closed_gateway_opens_only_if_the_settings_say_so(apply, setting
     assert (7, "payroll") in await apply(gateway)
 
 
-@pytest.mark.parametrize("allow", [[], ["*@acme:status"]])
-async def test_a_gateway_that_was_never_closed_stays_open_and_warns(allow, caplog):
+@pytest.mark.parametrize("apply", [Gateway.reload, Gateway.start])
+async def test_an_empty_list_closes_a_gateway_that_was_never_closed(apply):
+    assert (7, "payroll") in await (gateway := Gateway()).start()
+    assert not await apply(gateway, allow=[])
+    assert not list(gateway.rules.problems()) and not list(examine_rules(config(allow=[])))
+
+
+async def test_rules_for_partners_leave_an_open_gateway_open_and_warn(caplog):
+    allow = ["*@acme:status"]
     assert (7, "payroll") in await Gateway().start(allow=allow)
     assert UNSTATED in caplog.text
     assert [one.text for one in examine_rules(config(allow=allow))] == [UNSTATED]

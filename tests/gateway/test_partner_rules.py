@@ -1,5 +1,7 @@
 """Partners' sites in the settings of a gateway and of a bridge, with a view that the tests fill."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from rmb_peer.bridges.configuration.fields import BadSetting
@@ -32,6 +34,8 @@ class Site:
         self.rules.groups.attach(self.view)
         self.rules.enforce_at(self.gate, OWN)
         self.view.tell(*GUESTS, Membership(WAREHOUSE, "shops"), Membership(SHOP, "shops"))
+        # Every holder of a name counts as accepted here. test_rule_holders.py tests the pins.
+        self.rules.groups.accept_by(SimpleNamespace(is_accepted=lambda name, twin: True))
 
     def allowed(self, command="stock.count"):
         allowed = [twin for twin in TWINS if self.rules.permits(twin, command)]
@@ -42,7 +46,7 @@ class Site:
         return [f"{problem.cause}: {problem.remedy}" for problem in self.rules.problems()]
 
 
-@pytest.mark.parametrize("allow", [[], ["*:*"], ["7,21:*"], ["7,alias:*"], ["@shops:*"]])
+@pytest.mark.parametrize("allow", [None, ["*:*"], ["7,21:*"], ["7,alias:*"], ["@shops:*"]])
 def test_only_a_full_name_allows_a_guest(allow):
     site = Site(allow=allow)
     assert site.allowed() == site.allowed("rmb.commands") == [SHOP]
@@ -69,7 +73,7 @@ def test_rules_for_guests(settings, allowed):
     assert Site(**settings).allowed() == allowed
 
 
-def test_a_rule_follows_the_name_that_the_partner_gives():
+def test_a_rule_follows_the_name_to_an_accepted_holder():
     site = Site(allow=["warehouse@acme:*"])
     site.view.tell(guest(WAREHOUSE, "old"), guest(DEPOT, "warehouse"))
     assert site.allowed() == [SHOP, DEPOT]

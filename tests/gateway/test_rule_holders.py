@@ -1,4 +1,4 @@
-"""A partner's site name in a rule is pinned only on request, but the gateway always reports its new holder."""
+"""A partner's site name in a rule is pinned, and the gateway reports its new holder."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -76,13 +76,13 @@ async def test_a_new_holder_is_reported_until_it_is_accepted(registry, settings)
         await until(lambda: not conflicts(rules))
 
 
-async def test_the_first_holder_outlasts_a_restart_and_rejects_nothing(registry):
+async def test_the_first_holder_outlasts_a_restart_and_does_not_stop_calls_to_the_name(registry):
     async with gateway(registry, allow=[f"{NAME}:*"]):
         pass
     registry.view.tell(*SWAPPED)
     async with gateway(registry, allow=[f"{NAME}:*"]) as (rules, names):
         assert await names.resolve(NAME) == SECOND
-        assert rules.groups.set_of(NAME).has(SECOND)
+        assert not rules.groups.set_of(NAME).has(SECOND)
         assert conflicts(rules)
     async with gateway(registry, allow=["*@acme:*"]) as (rules, _):
         assert not conflicts(rules)
@@ -112,7 +112,7 @@ def allowed(rules):
 
 
 async def test_a_pinned_rule_allows_a_new_holder_only_once_it_is_accepted(registry):
-    settings = {"allow": [f"{NAME}:*"], "pin_partner_names": True}
+    settings = {"allow": [f"{NAME}:*"]}
     async with gateway(registry, **settings) as (rules, _):
         assert allowed(rules) == [FIRST]
         registry.view.tell(*SWAPPED)
@@ -127,12 +127,12 @@ async def test_a_pinned_rule_allows_a_new_holder_only_once_it_is_accepted(regist
 
 
 async def test_a_pinned_rule_allows_its_first_holder_at_once(registry):
-    async with gateway(registry, allow=["store@acme:*"], pin_partner_names=True) as (rules, _):
+    async with gateway(registry, allow=["store@acme:*"]) as (rules, _):
         registry.view.tell(guest(FIRST, "store"))
         assert allowed(rules) == [FIRST]
 
 
 async def test_a_pinned_deny_rule_applies_to_a_new_holder(registry):
-    async with gateway(registry, allow=["*@acme:*"], deny=[f"{NAME}:*"], pin_partner_names=True) as (rules, _):
+    async with gateway(registry, allow=["*@acme:*"], deny=[f"{NAME}:*"]) as (rules, _):
         registry.view.tell(*SWAPPED)
         assert SECOND not in allowed(rules)

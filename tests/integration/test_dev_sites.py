@@ -94,7 +94,7 @@ async def test_two_days_of_a_network(here):
     assert (ignored[0], sorted(kept)) == ("node_modules", [".gitignore", "gateway.toml", "worker.py"])
     key = (here / "office/me.mnemonic").read_text()
     office = load_site(here / "office/gateway.toml")
-    assert office.pin_partner_names
+    assert office.lowest_format == 2
     async with AsyncExitStack() as taken:
         for port in re.findall(r'(?:wss://|http = ")127.0.0.1:(\d+)', (here / "office/gateway.toml").read_text()):
             await taken.enter_async_context(await asyncio.start_server(lambda _, to: to.close(), "127.0.0.1", port))

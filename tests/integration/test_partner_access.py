@@ -119,7 +119,6 @@ async def test_a_stream_and_a_bucket_replicate_until_the_partnership_ends(net):
         login = login_of(s3)
         (file := side.folder / "bridge.toml").write_text(
             f"relay = '{network.relay.url}'\nregistry = '{network.registry}'\n"
-            "pin-partner-names = true\n"
             f"mnemonic-file = 'key'\n[bridge.nats]\nserver = '{side.nats.url}'\n[bridge.s3]\n"
             f"endpoint = '{login.endpoint}'\naccess-key = '{login.access_key}'\nsecret-key = '{login.secret_key}'\n"
             + "".join(f"[[bridge.{table}]]\n{lines}\n" for table, lines in entries)

@@ -120,7 +120,6 @@ class BridgeSettings:
         metered: send less to relays and the registry while idle, as for a gateway.
         standby: run only while holding a lease, so that several processes can share the identity.
         follow_names: accept the new holder of a name, as for a gateway.
-        pin_partner_names: a partner's site name in the settings allows only its accepted holder, as for a gateway.
         configured_relays_only: add no relays of a named network, as for a gateway.
         configured_data: the data directory without `--data`, whose positions a standby takes over.
         waiting: the entries that wait for a site name. Such a subscription is not in `subscribe` or `buckets`.
@@ -150,7 +149,6 @@ class BridgeSettings:
     standby: bool = False
     configured_relays_only: bool = False
     follow_names: bool = False
-    pin_partner_names: bool = field(default=False, kw_only=True)
     configured_data: Path | None = None
     waiting: tuple[WaitingEntry, ...] = field(default=(), kw_only=True)
 

@@ -88,7 +88,7 @@ class RelayBridgeTransport:
         self._stored = StoredRecords(MemoryPinTable() if known is None else known.cached_table(), stale_s_of(registry))
         self._cache = CachedRegistry(registry, kept=self._stored.by_id)
         self._names = NameChanges(registry.network(), settings.follow_names, self._cache.exclusions.current)
-        settings.rules.live.accept_by(self._names, pins_rules=settings.pin_partner_names)
+        settings.rules.live.accept_by(self._names)
         self._plan = plan_relays(self._cache, identity, relay_policy(settings))
         self._endpoint: Endpoint | None = None
         self._own_lookup: asyncio.Task[Twin] | None = None

@@ -99,10 +99,10 @@ async def ask_twins(
         config, identity, registry: used for a direct connection if no gateway runs.
         gateway_store: the Redis URL of the running gateway, or None if none runs.
     """
-    tickets = Tickets(config.relay_ticket_file, config.relay)
+    ticket = Tickets(config.relay_ticket_file, config.relay).of(config.relay[0])
     guests = () if (view := registry.network()) is None else view.guests.known
     caller: Caller = (
-        DirectClient(identity, config.relay[:1], registry=registry, ticket=tickets.of(config.relay[0]))
+        DirectClient(identity, config.relay[:1], registry=registry, ticket=ticket, least_format=config.lowest_format)
         if gateway_store is None
         else Client(gateway_store)
     )

@@ -30,7 +30,7 @@ def summary(file: Path, config: GatewayConfig, relay: str, enrolment: Enrolment)
         "redis": _redis_url(config),
         "status_page": config.http and f"http://{address_text(*listen_address(config.http))}",
         **({"status_token_file": str(config.status_token_file)} if config.status_token_file else {}),
-        **({"report_problems": True} if config.report_problems else {}),
+        **({"report_problems": True} if config.reports_problems else {}),
         "allow": list(config.allow),
         "deny": list(config.deny),
         "keep": [str(path) for path in keep if path is not None],

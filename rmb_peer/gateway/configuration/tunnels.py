@@ -183,8 +183,9 @@ class Tunnels:
         try:
             if not wanted or (new := self.read()).tables.digest not in wanted:
                 return
+            is_same = replace(old, tables=new.tables) == new and old.own_sites_default == new.own_sites_default
             # Tables come last. A file without any may be half written, and any program can report its digest.
-            if new.tables.names or (replace(old, tables=new.tables) == new and old.stays_closed == new.stays_closed):
+            if new.tables.names or is_same:
                 self._reloads.reload(lambda: new)
         except LocalError as error:
             self._failure = without_wire_prefix(str(error))

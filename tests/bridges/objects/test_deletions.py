@@ -331,6 +331,7 @@ def test_the_limit_of_the_site_is_for_subscriptions_that_set_none():
     text = f'max-delete = "50%"\n{table.format("aaa")}{table.format("bbb")}max-delete = 0'
     limits = [one.max_delete for one in toml_settings.read(tomllib.loads(text)).buckets.subscribe]
     assert limits == [DeleteLimit(50, is_percent=True), DeleteLimit(0)]
+    assert subscription("").max_delete == DeleteLimit(50, is_percent=True)
     with pytest.raises(BadSetting, match="max-delete: expected"):
         toml_settings.read({"max-delete": "half"})
 

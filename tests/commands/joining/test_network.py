@@ -212,6 +212,14 @@ async def test_a_site_reads_the_directory_when_it_is_online_again(tmp_path, monk
             assert faro.id in endpoint._excluded
 
 
+async def test_a_direct_client_of_a_network_has_no_format_1_unless_it_asks_for_it(tmp_path):
+    async with named_relay(tmp_path / "relay") as relay:
+        found = await join(await relay.invite("--for", "porto"), tmp_path / "p")
+        for settings, least in (({}, 2), ({"registry": found["registry"][0]}, 2), ({"least_format": 1}, 1)):
+            async with DirectClient(loaded(tmp_path / "p")[1], [relay.url], **settings) as client:
+                assert client._endpoint.who.least_format == least
+
+
 async def test_a_removed_site_that_joins_again_is_told_to_use_a_new_key(tmp_path):
     async with named_relay(tmp_path / "relay") as relay:
         await join(await relay.invite("--for", "porto"), tmp_path / "old")

@@ -7,7 +7,6 @@ import pytest
 
 from rmb_peer.commands import topic
 from rmb_peer.gateway.app import Gateway
-from rmb_peer.gateway.configuration.settings import NoRules
 from rmb_peer.gateway.monitoring.status import PUBLISH_EVERY_S
 from rmb_peer.protocol.errors import BadRequest
 from tests.gateway.stories.steps import (
@@ -61,7 +60,7 @@ async def test_rules_are_wrong(network):
     await manage(network, "group", "add", "offices", "hq")
     await healthy(hq)
 
-    reload(hq, allow=NoRules())
+    reload(hq, allow=("*@globex:status",))
     await comes(hq, "access_held_closed")
     reload(hq, own_sites="allow")
     await healthy(hq)
