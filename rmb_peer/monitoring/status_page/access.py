@@ -93,6 +93,11 @@ class Access:
         return "welcome" if self.at_machine and is_local else "closed"
 
 
+async def open_access(file: Path | None, call: object, key: str, errors: tuple[type[Exception], ...]) -> Access:
+    """Return the access policy of a page whose program runs Redis commands with `call`. Raise like `read_token`."""
+    return Access.read(file)
+
+
 def may_be_rebound(peer: str | None, headers: Mapping[str, str]) -> bool:
     """Return whether a request may be a DNS rebinding attack: a local browser using a non-loopback host name.
 
