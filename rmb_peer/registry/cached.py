@@ -231,6 +231,16 @@ class CachedRegistry(Registry):
                 raise
             return old.twin
 
+    async def pin(self, twin_id: int) -> bool:
+        """Query the registry for a twin, which pins it, and return whether it exists.
+
+        Nothing is cached: a twin that registers a moment later must not count as absent when it calls.
+
+        Raises:
+            RegistryUnavailable: the query failed.
+        """
+        return await self._inner.get(twin_id) is not None
+
     def invalidate(self, twin: Twin) -> None:
         """Replace a twin's cached record with the changed record `twin`, and notify the listeners.
 

@@ -148,6 +148,22 @@ async def test_a_bridge_keeps_to_the_formats_of_its_gateway(tmp_path, relay):
         assert (await ask(least_format=2)).payload == bridge.author
 
 
+@pytest.mark.slow
+async def test_a_bridge_warns_of_a_reader_that_has_no_twin(tmp_path, relay):
+    def settings(*readers):
+        entry = {"subject": "a", "stream": "A", "readers": list(readers)}
+        table = {"nats": {"server": f"nats://127.0.0.1:{CLOSED}"}, "publish": {"subjects": [entry]}}
+        return replace(toml_settings.read({"relay": relay.url, "data": str(tmp_path), "bridge": table}), register=True)
+
+    def unknown():
+        return [one["cause"].split()[2] for one in bridge.status()["problems"] if one["code"] == "name_unknown"]
+
+    async with running(settings(4711), 1) as bridge:
+        await until(unknown, equals=["4711"])
+        bridge.reload(settings(bridge.twin.id))
+        await until(unknown, equals=[])
+
+
 def test_formats_that_cannot_be():
     for values in ({"least-format": 3}, {"least-format": 2, "most-format": 1}):
         with pytest.raises(BadSetting, match="least-format"):

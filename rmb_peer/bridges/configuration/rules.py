@@ -17,6 +17,11 @@ class RuleList(Protocol):
         """The site names that the rules use."""
         ...
 
+    @property
+    def allowed_ids(self) -> frozenset[int]:
+        """The twins that the `allow` rules name."""
+        ...
+
     def permits(self, twin: int, command: str) -> bool:
         """Return whether the rules let a twin send a command."""
         ...

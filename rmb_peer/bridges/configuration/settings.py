@@ -17,7 +17,7 @@ from rmb_peer.bridges.core.subjects import check_filter
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.s3.login import S3Login
-from rmb_peer.protocol.live_sets import includes, listed
+from rmb_peer.protocol.live_sets import TwinSet, includes, listed
 from rmb_peer.runtime.configuration.setting_values import listen_address
 from rmb_peer.runtime.network.address import address_text
 
@@ -236,6 +236,11 @@ class BridgeSettings:
     def is_reader(self, twin: int, *, is_guest: bool) -> bool:
         """Return whether an entry has a twin among its readers. `is_guest` says that it is a partner's site."""
         return any(includes(readers, twin, is_guest=is_guest) for readers in self._reader_lists)
+
+    def allowed_ids(self) -> frozenset[int]:
+        """Return the twins that `allow` and `readers` name, without the members of the network's groups."""
+        readers = (one.ids if isinstance(one, TwinSet) else one or () for one in self._reader_lists)
+        return frozenset(() if self.rules.allow is None else self.rules.allow.allowed_ids).union(*readers)
 
     @cached_property
     def _reader_lists(self) -> set[Readers]:

@@ -17,6 +17,7 @@ from rmb_peer.direct.nodes import Nodes
 from rmb_peer.direct.paths import Paths
 from rmb_peer.direct.quic import Socket
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.registry.configured_ids import ConfiguredIds
 
 
 class NodeBridgeTransport:
@@ -73,6 +74,9 @@ class NodeBridgeTransport:
     def guest_problems(self) -> list[tuple[str, str]]:
         """Return nothing: without a registry, there are no guests."""
         return []
+
+    async def keep_pinned(self, ids: ConfiguredIds) -> None:
+        """Do nothing: without a registry, a peer is known by its key."""
 
     async def new_holders(self) -> list[tuple[str, str]]:
         """Return nothing: without a registry, there are no partners."""

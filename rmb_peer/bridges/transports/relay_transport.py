@@ -39,6 +39,7 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.cached import CachedRegistry, stale_s_of
+from rmb_peer.registry.configured_ids import ConfiguredIds
 from rmb_peer.registry.name_changes import NameChanges
 from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.registry.stored_records import StoredRecords
@@ -201,6 +202,10 @@ class RelayBridgeTransport:
     def guest_problems(self) -> list[tuple[str, str]]:
         """Return a text and advice for each recently rejected request of a partner's site (a guest)."""
         return [] if self._endpoint is None else self._endpoint.gate.guests.problems()
+
+    async def keep_pinned(self, ids: ConfiguredIds) -> None:
+        """Pin the twins that the settings name by id, until cancelled."""
+        await ids.run(self._cache, metered=self._settings.metered)
 
     async def new_holders(self) -> list[tuple[str, str]]:
         """Return a text and advice for each partner's site name in the rules whose holder has not been accepted."""

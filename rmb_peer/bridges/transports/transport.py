@@ -25,6 +25,7 @@ from rmb_peer.registry.base import Registry
 from rmb_peer.runtime.logs import event, get_logger
 
 if TYPE_CHECKING:
+    from rmb_peer.registry.configured_ids import ConfiguredIds
     from rmb_peer.store.fence import Fence
 
 _LOG = get_logger("bridge")
@@ -91,6 +92,10 @@ class BridgeTransport(Protocol):
 
     def guest_problems(self) -> list[tuple[str, str]]:
         """Return a text and advice for each recently rejected request of a partner's site (a guest)."""
+        ...
+
+    async def keep_pinned(self, ids: "ConfiguredIds") -> None:
+        """Pin the twins that the settings name by id, until cancelled."""
         ...
 
     async def new_holders(self) -> list[tuple[str, str]]:
