@@ -15,13 +15,14 @@ from hypothesis import HealthCheck, settings
 from rmb_peer.runtime.processes.server import collect_seldom
 from tests.support.databases import databases_of
 from tests.support.forks import Forks
-from tests.support.lean_processes import keep_bytecode, trust_nobody
+from tests.support.lean_processes import keep_bytecode, spare_the_home, trust_nobody
 from tests.support.run_order import ORDINARY, TESTS, has_only_smoke, is_left_out, rank, read_a_share
 from tests.support.seeds import seeded
 from tests.support.services import valkey
 
 keep_bytecode()
 trust_nobody()
+spare_the_home()
 _forks = Forks()  # after these, because it compares each program's variables with the present ones
 
 # Here, because `read_a_share` imports them before any conftest.py of their folder is read.

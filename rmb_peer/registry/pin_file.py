@@ -1,7 +1,9 @@
-"""A gateway's copy of its pins in the site's directory, for a Redis that has lost them while the gateway was down.
+"""A gateway's copy of its pins in a file, for a Redis that has lost them while the gateway was down.
 
 The file and Redis both have the number of the last save. If that in Redis is lower, the file's missing pins are put
 back. Otherwise Redis decides, because `rmb-peer twin accept` changes only Redis.
+
+The file also has the note that the gateway is closed to own sites.
 """
 
 import asyncio
@@ -39,13 +41,18 @@ _Tables = dict[str, dict[str, str]]
 
 
 class PinFile:
-    """The file, and the task that keeps it up to date."""
+    """The file, and the task that keeps it up to date.
+
+    Attributes:
+        closed: the commands that are closed to own sites, as `ClosedCommands.text` gives them.
+    """
 
     def __init__(self, path: Path, call: "Call") -> None:
         self._changed = asyncio.Event()
         self._path = path
         self._call = call
-        self._saves, self._tables = _read(path)
+        self._saves, self._tables, self.closed = _read(path)
+        self._saved_closed = self.closed
         self._failure = ""
 
     @asynccontextmanager
@@ -58,6 +65,12 @@ class PinFile:
             yield self._note_write
         finally:
             await finish(self._save_last(saving), _LAST_SAVE_S_MAX)  # a gateway that stops may cancel this repeatedly
+
+    def keep_closed(self, text: str) -> None:
+        """Save another value of `closed`."""
+        if text != self.closed:
+            self.closed = text
+            self._changed.set()
 
     def _note_write(self, key: str) -> None:
         if key in TABLES:
@@ -100,7 +113,8 @@ class PinFile:
             async with storage("the pinned keys", _ACCESS_S_MAX):
                 tables = {key: await self._table(key) for key in TABLES}
                 saves = await self._saves_in_redis() + 1
-                if saves > self._saves and tables != self._tables and await self._write(saves, tables):
+                differs = (tables, self.closed) != (self._tables, self._saved_closed)
+                if saves > self._saves and differs and await self._write(saves, tables, self.closed):
                     await self._call("SET", SAVES, saves)
 
     async def _table(self, key: str) -> dict[str, str]:
@@ -111,10 +125,10 @@ class PinFile:
         stored = await self._call("GET", SAVES)
         return int(stored) if stored and stored.isdigit() else 0
 
-    async def _write(self, saves: int, tables: _Tables) -> bool:
+    async def _write(self, saves: int, tables: _Tables, closed: str) -> bool:
         def write() -> None:
             with replacing(self._path) as part:
-                part.write_text(json.dumps({"saves": saves, "tables": tables}), encoding="utf-8")
+                part.write_text(json.dumps({"saves": saves, "tables": tables, "closed": closed}), encoding="utf-8")
 
         try:
             await asyncio.to_thread(write)
@@ -123,17 +137,17 @@ class PinFile:
                 event(_LOG, logging.INFO, "pins are kept only in Redis", file=str(self._path), reason=error.strerror)
             self._failure = str(error.strerror)
             return False
-        self._saves, self._tables, self._failure = saves, tables, ""
+        self._saves, self._tables, self._saved_closed, self._failure = saves, tables, closed, ""
         return True
 
 
-def _read(path: Path) -> tuple[int, _Tables]:
+def _read(path: Path) -> tuple[int, _Tables, str]:
     try:
         saved = json.loads(path.read_bytes())
         tables = {key: {field: str(value) for field, value in saved["tables"][key].items()} for key in TABLES}
-        return int(saved["saves"]), tables
+        return int(saved["saves"]), tables, str(saved.get("closed", ""))
     except FileNotFoundError:
         pass
     except (OSError, ValueError, LookupError, TypeError, AttributeError, OverflowError) as error:
         event(_LOG, logging.WARNING, "the saved pins are unusable, and are replaced", file=str(path), reason=str(error))
-    return 0, {key: {} for key in TABLES}
+    return 0, {key: {} for key in TABLES}, ""

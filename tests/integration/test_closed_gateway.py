@@ -45,7 +45,9 @@ async def test_the_gateway_stays_closed_until_the_settings_open_it(tmp_path):
         assert await error_code() == 403
         await office.redis.delete("rmb:closed", "rmb:status:live")  # as after a rollback
         await until(lambda: office.redis.exists("rmb:closed"))
+        await until(lambda: json.loads(file.with_suffix(".pins.json").read_text()).get("closed"))
         await office.gateway.kill()
+        await office.redis.delete("rmb:closed")
         await office.gateway.start()
         assert await error_code() == 403
         await until_slowly(lambda: shows(CLOSED, "stays closed", 'own-sites = "deny"'))

@@ -4,6 +4,8 @@ import asyncio
 
 import pytest
 
+from rmb_peer.gateway.configuration.config import GatewayConfig
+from rmb_peer.gateway.identity.state_pins import state_pin_file
 from rmb_peer.registry.known_twins import KNOWN_TWINS
 from rmb_peer.registry.pin_copy import PinCopy
 from rmb_peer.registry.pin_file import SAVES, PinFile
@@ -62,6 +64,34 @@ async def test_a_damaged_file_is_reported_and_replaced(redis, file, content, cap
     async with gateway(redis, file):
         assert "the saved pins are unusable" in caplog.text
     assert '"first"' in file.read_text()
+
+
+async def test_the_note_of_a_closed_gateway_is_saved_until_it_opens(redis, file):
+    for before, text in (("", "*"), ("*", ""), ("", "")):
+        async with (pins := PinFile(file, redis.execute_command)).following():
+            assert pins.closed == before
+            pins.keep_closed(text)
+        await redis.flushdb()
+
+
+def state_file(account=b"a", **settings):
+    return state_pin_file(GatewayConfig(**{"relay": ("wss://relay.example.org",)} | settings), account)
+
+
+def test_each_key_and_registry_has_its_own_state_file_but_a_trial_has_none(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    assert state_file(relay=("ws://localhost:8080", "ws://127.0.0.1:9", "ws://[::1]:9")) is None
+    assert not list(tmp_path.iterdir())
+    others = {"account": b"b"}, {"relay": ("wss://other.example.org",)}, {"substrate": ("wss://chain.example.org",)}
+    assert len({state_file(), state_file(), *(state_file(**other) for other in others)}) == 4
+    assert state_file().is_relative_to(tmp_path)
+
+
+@pytest.mark.parametrize("state", ["/dev/null/state", "relative"])
+def test_a_user_without_a_usable_home_has_no_state_file(tmp_path, monkeypatch, state):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", state)
+    assert state_file() is None
 
 
 async def test_repeated_cancellation_does_not_cut_the_last_save(redis, file, monkeypatch):

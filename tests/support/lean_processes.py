@@ -5,8 +5,11 @@ measured, of which 0.3 s go into compiling our modules when Python may not keep 
 the public certificate authorities, which aiohttp does when it is imported.
 """
 
+import atexit
 import os
+import shutil
 import sys
+import tempfile
 
 _AUTHORITY_VARIABLES = ("SSL_CERT_FILE", "SSL_CERT_DIR")
 _SAVED = "BEFORE_TESTS_"
@@ -30,6 +33,12 @@ def trust_nobody() -> None:
     for name in _AUTHORITY_VARIABLES:
         os.environ.setdefault(_SAVED + name, os.environ.get(name, ""))  # pytest's workers inherit the changed value
         os.environ[name] = os.devnull
+
+
+def spare_the_home() -> None:
+    """Give the programs of this run an empty state directory, so that they write nothing into the user's."""
+    os.environ["XDG_STATE_HOME"] = folder = tempfile.mkdtemp(prefix="rmb-state-")
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
 
 
 def download_environment() -> dict[str, str]:

@@ -109,7 +109,12 @@ def unit_directories(*, is_root: bool) -> tuple[Path, Path]:
         return SYSTEM_UNITS, SYSTEM_STATE
     home = Path(os.path.expanduser("~"))  # noqa: PTH111 (`Path.home` fails for a container's user)
     units = Path(os.environ.get("XDG_CONFIG_HOME") or home / ".config") / "systemd/user"
-    return units, Path(os.environ.get("XDG_STATE_HOME") or home / ".local/state")
+    return units, state_home()
+
+
+def state_home() -> Path:
+    """Return this user's XDG state directory. The path is relative if the user has no home."""
+    return Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"))  # noqa: PTH111 (as above)
 
 
 def read_unit(path: Path, state: Path) -> InstalledUnit | None:
