@@ -128,9 +128,10 @@ async def test_a_retried_message_does_not_expire_again(site: Site, allowed_as: A
 @pytest.mark.parametrize("is_late", [False, True])
 async def test_a_sender_remembers_what_it_lacks(site: Site, is_late: bool) -> None:
     uids = []
-    for number in range(4):
-        uids.append(await site.send(one_way=True, json="x" * 15_000, keep=DAY_S + number * 60))
+    for _ in range(2):
+        uids.append(await site.send(one_way=True))
         await site.conclude()
+    await site.redis.delete(f"{keys.SPARE_PREFIX}7 {uids[0]}")  # as releases up to 0.10.0 did for their quota
     if is_late:
         await site.local.outcomes.sweep(time.time() + 3 * DAY_S)
     reports = [Message(kind=Message.FINISHED, uid=uid, error_code=7, has_copy=True) for uid in uids]

@@ -1,4 +1,4 @@
-"""`--keep-copies` on a real Redis: the gateway rejects new messages, and deletes no copy of an accepted one."""
+"""Copies on a real Redis: the gateway rejects new messages, and deletes no copy of an accepted one."""
 
 import asyncio
 import json
@@ -38,20 +38,27 @@ async def send_delivered(site, twin, size_bytes, **fields):
     return uid
 
 
+async def as_stored_by_0_10(site):
+    """Let each copy expire with its wait."""
+    await site.redis.zadd(
+        keys.SPARES, dict(await site.redis.zrange(keys.AWAITED_DEADLINES, 0, -1, withscores=True)), xx=True
+    )
+
+
 async def last_error(site):
     return json.loads(await site.redis.lpop("ret"))["err"]["message"]
 
 
-async def contents_after_random_traffic(site, seed, *, keeps_copies):
+async def contents_after_random_traffic(site, seed):
     """Return for each accepted one-way message whether its dead letter has the payload. They all fail."""
     chance = random.Random(seed)
     payloads, unfinished, has_content = {}, [], []
 
     def restart():
         if seed % 3:
-            site.start({}, bytes_max=chance.choice([30_000, 60_000, 90_000]), keeps_copies=keeps_copies)
+            site.start({}, bytes_max=chance.choice([30_000, 60_000, 90_000]))
         else:
-            site.start_on_small_disk(keeps_copies=keeps_copies)
+            site.start_on_small_disk()
 
     async def deliver_to(twin):
         unfinished.extend((twin, uid) for uid in await deliver(site, twin) if uid in payloads)
@@ -95,22 +102,16 @@ async def contents_after_random_traffic(site, seed, *, keeps_copies):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 async def test_every_failed_message_has_its_content(site, seed):
-    has_content = await contents_after_random_traffic(site, seed, keeps_copies=True)
+    has_content = await contents_after_random_traffic(site, seed)
     assert len(has_content) >= 5
     assert all(has_content)
     assert not [field for field in await site.redis.hkeys(keys.TOTALS) if field.startswith(b"spare:")]
 
 
-@pytest.mark.slow
-async def test_the_same_traffic_loses_content_without_the_option(site):
-    assert not all(await contents_after_random_traffic(site, 1, keeps_copies=False))
-
-
 async def test_copies_use_both_quotas_until_their_messages_end(site):
-    site.start({}, keeps_copies=True)
     first = await send_delivered(site, 7, 15_000)
     await send_delivered(site, 7, 15_000)
-    assert "--durable-share). The copies of delivered one-way messages use 15" in await last_error(site)
+    assert "--durable-share). The copies of delivered one-way messages use 5" in await last_error(site)
     await send_delivered(site, 8, 15_000)
     await send_delivered(site, 9, 15_000)
     assert "--durable-bytes-max). The copies of delivered one-way messages use 30" in await last_error(site)
@@ -119,8 +120,26 @@ async def test_copies_use_both_quotas_until_their_messages_end(site):
     assert await site.told() == ["accepted"]
 
 
+async def test_a_quarter_of_the_quota_in_copies_leaves_the_whole_share(site):
+    await send_delivered(site, 7, BYTES_MAX // 4 - 1000)
+    await site.send(json="x" * (BYTES_MAX // 2 - 1000), receipt="accepted")
+    assert await site.told() == ["accepted"]
+
+
+async def test_copies_beyond_the_quota_stay_and_keep_new_messages_out(site):
+    site.start({}, bytes_max=10 * BYTES_MAX)
+    uids = [await send_delivered(site, 7, 15_000) for _ in range(5)]
+    await as_stored_by_0_10(site)
+    site.start({})
+    await site.send(receipt="accepted")
+    for uid in uids:
+        await site.report(uid, kind=Message.FINISHED, error_code=7)
+    await site.send(receipt="accepted")
+    assert await site.told() == [429, *[7] * 5, "accepted"]
+    assert [bool(letter) for letter in await site.letters()] == [True] * 5
+
+
 async def test_copies_do_not_reject_a_response(site):
-    site.start({}, keeps_copies=True)
     for twin in (7, 8):
         await send_delivered(site, twin, 18_000)
     await site.receive("u")
@@ -128,9 +147,9 @@ async def test_copies_do_not_reject_a_response(site):
     assert int(await site.redis.hget(keys.TOTALS, "bytes")) > 15_000
 
 
-async def test_outcomes_have_their_own_room_behind_a_copy_from_before_the_option(site):
+async def test_outcomes_have_their_own_room_behind_a_copy_of_0_10(site):
     uid = await send_delivered(site, 7, 15_000, keep=60)
-    site.start({}, keeps_copies=True)
+    await as_stored_by_0_10(site)
     for key in "abcdefgh":
         await site.report(await site.send(dst=8, key=key), 8, payload=json.dumps("x" * 4000).encode())
     assert await site.told() == ["x" * 4000] * 8
@@ -139,12 +158,11 @@ async def test_outcomes_have_their_own_room_behind_a_copy_from_before_the_option
     assert [bool(letter) for letter in await site.letters()] == [True]
 
 
-@pytest.mark.parametrize("keeps_copies", [False, True])
-async def test_a_copy_outlasts_a_sweep_that_does_not_reach_its_wait(site, monkeypatch, keeps_copies):
+async def test_a_copy_outlasts_a_sweep_that_does_not_reach_its_wait(site, monkeypatch):
     monkeypatch.setattr(outcomes, "SWEEP_COUNT", 1)
-    site.start({}, keeps_copies=keeps_copies)
     await site.send(keep=60)
     await send_delivered(site, 7, 10)
+    await as_stored_by_0_10(site)
     while await site.local.outcomes.sweep(time.time() + 30 * DAY_S):
         pass
     assert [bool(letter) for letter in await site.letters()] == [True]
@@ -153,8 +171,8 @@ async def test_a_copy_outlasts_a_sweep_that_does_not_reach_its_wait(site, monkey
 
 async def test_a_destination_with_only_copies_is_nearly_full(site, monkeypatch):
     monkeypatch.setattr(quota, "NEAR_EVERY_S", 0.01)
-    site.start({}, keeps_copies=True)
-    await send_delivered(site, 7, 15_000)
+    for _ in range(2):
+        await send_delivered(site, 7, 13_000)
     await send_delivered(site, 8, 5000)
     watching = asyncio.create_task(site.quota.watch(lambda *words: site.client.call(words)))
     try:
@@ -163,26 +181,20 @@ async def test_a_destination_with_only_copies_is_nearly_full(site, monkeypatch):
         await end_tasks([watching])
 
 
-@pytest.mark.slow
 async def test_the_warning_says_what_happens_at_the_limit(site):
-    async def warnings(*, keeps_copies, bytes_max=BYTES_MAX):
+    async def warnings(bytes_max=BYTES_MAX):
         trimmer = DeadLetterTrimmer(site.client, DeadLetterLimits())
-        limits = 50, keys.TOTALS, keys.DEADLINES, quota.OVERHEAD_BYTES, keeps_copies
+        limits = 50, keys.TOTALS, keys.DEADLINES, quota.OVERHEAD_BYTES, True
         trimmer.durable = DurableQuota(lambda: asyncio.sleep(0, bytes_max), *limits)
         await trimmer.trim()
         summary = (await read_totals(site.redis.execute_command)).summary()
         return [repr(one) for one in _dead_letter_problems(summary)]
 
-    site.start({}, keeps_copies=True)
     await site.report(await site.send(key="a"), payload=b"1" * 9000)
     for twin in (7, 8):
         await send_delivered(site, twin, 14_000)
-    assert not await warnings(keeps_copies=True)  # the outcome does not count
+    assert not await warnings()  # the outcome does not count
     await send_delivered(site, 9, 6000)
-    (warning,) = await warnings(keeps_copies=True)
+    (warning,) = await warnings()
     assert "are rejected" in warning
-    assert "--keep-copies" not in warning
-    assert not await warnings(keeps_copies=True, bytes_max=0)
-    (warning,) = await warnings(keeps_copies=False)
-    assert "can lack content" in warning
-    assert "set --keep-copies" in warning
+    assert not await warnings(bytes_max=0)

@@ -1,4 +1,4 @@
-"""`--keep-copies` with real gateways."""
+"""The copies of delivered messages, with real gateways."""
 
 import json
 
@@ -13,7 +13,7 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
-SENDER = ("-k", "ed25519", "--durable-bytes-max", "400000", "--keep-copies")
+SENDER = ("-k", "ed25519", "--durable-bytes-max", "400000")
 shared = shared_network(SENDER, ("-k", "ed25519", "--name", "lisbon"))
 net = tidy_network()
 
@@ -25,11 +25,13 @@ async def test_a_bulk_retry_leaves_the_letters_for_which_the_copies_leave_no_roo
         await b.respond(received, err={"code": 7, "message": "no stock"})
     await until(lambda: a.redis.xlen(keys.DEAD), equals=6)
     letters = await a.redis.xrange(keys.DEAD)
-    await send(a, range(4), json="y" * 30_000)
-    await until(lambda: a.redis.zcard(durable_keys.SPARES), equals=4)
+    await send(a, range(6), json="y" * 30_000)
+    await until(lambda: a.redis.zcard(durable_keys.SPARES), equals=6)
+    await send(a, range(1), json="y" * 30_000)
+    await until(lambda: a.redis.zcard(durable_keys.SPARES), equals=7)
     await until(lambda: a.redis.hget(keys.DEAD_TOTALS, "keeps_copies"), equals=b"1")
 
     ended = await run(dead, a, "retry", "--all", "--command", "order", "--timeout", "0.2", "--json")
-    assert (ended.code, len(json.loads(ended.out)["retried"]), "--keep-copies" in ended.err) == (1, 2, True)
+    assert (ended.code, len(json.loads(ended.out)["retried"]), "The copies of delivered" in ended.err) == (1, 2, True)
     await until(lambda: is_taken(a))
     assert await a.redis.xrange(keys.DEAD) == letters[2:]

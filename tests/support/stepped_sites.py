@@ -93,7 +93,6 @@ class Site:
         config = SimpleNamespace(
             durable_bytes_max=2**24,
             durable_share=50,
-            keep_copies=False,
             spare_changed_repeats=self.spare_changed_repeats,
             redis=self.url,
             metered=False,
@@ -127,9 +126,9 @@ class Site:
         await self.redis.xtrim(keys.OUTBOX, 0, approximate=False)
         return uids
 
-    async def send(self, job, key=None, dst=HUB, cmd="work", **one_way):
+    async def send(self, job, key=None, dst=HUB, cmd="work", receipt="finished", **one_way):
         request = {"cmd": cmd, "dst": dst, "json": job, "ref": job, "ret": "ret", "keep": KEEP_S, "key": key}
-        request |= {"one_way": one_way or True, "receipt": "finished"}
+        request |= {"one_way": one_way or True, "receipt": receipt}
         await self.redis.lpush(keys.LOCAL_REQUESTS, json.dumps(request))
         (uid,) = await self.take_input()
         return uid

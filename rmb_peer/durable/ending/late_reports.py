@@ -1,8 +1,11 @@
-"""The changes for a *late* report, which arrives after its keyed message has become an `unconfirmed` letter. No I/O.
+"""The changes for a *late* report, which arrives after its message has become a dead letter. No I/O.
 
-The report replaces that letter with the one that it would have left in time, if any. If the letter was retried, and the
-key has kept that retry out, it replaces the retry's letter. Without either, one later retry *inherits* the report: it
-ends as the message would have. So at most one letter ever bypasses the key.
+The report replaces that letter with the one that it would have left in time, if any. Two kinds of letter expect one:
+
+- An *overdue* letter, whose worker has not responded in time.
+- An `unconfirmed` letter with a key. If it was retried, and the key has kept that retry out, the report replaces the
+  retry's letter. Without either, one later retry *inherits* the report: it ends as the message would have. So at most
+  one letter ever bypasses the key.
 """
 
 import time
@@ -11,10 +14,10 @@ from collections.abc import Mapping
 import orjson
 
 from rmb_peer.durable import keys
-from rmb_peer.durable.changes import Change
+from rmb_peer.durable.changes import Change, Word
 from rmb_peer.durable.ending.key_search import UNKNOWN_OUTCOME, key_name
-from rmb_peer.durable.endings import Ending, ending_after_delivery, reported_ending, with_warning
-from rmb_peer.durable.local_messages import failure_report, outcome_life_s
+from rmb_peer.durable.endings import Ending, reported_ending, with_warning
+from rmb_peer.durable.local_messages import failure_report, key_of, outcome_life_s
 from rmb_peer.durable.wire import key_digest
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.base import DeadLetter
@@ -37,21 +40,58 @@ def retry_name(twin: int, key: bytes) -> str:
     return original_name(twin, key_digest(key).hex())
 
 
+def overdue_name(twin: int, uid: str) -> str:
+    """Return the name of the same value for the overdue letter that a late response to `uid` corrects."""
+    return f"{original_name(twin, uid)} overdue"
+
+
+def expect_late_response(change: Change, twin: int, record: Record, report: Message) -> None:
+    """Remember the letter that `change` has just added, if `report` says only that no worker has responded."""
+    if report.no_response:
+        request = Message(uid=record.message.uid, key=key_of(record.message), one_way=True)
+        change.do("hold_with_letter", Record(message=request, keep_s=record.keep_s).SerializeToString())
+        change.do("keep_held", overdue_name(twin, report.uid), _until_s(record))
+
+
 def expect_late_report(change: Change, twin: int, record: Record, ending: Ending) -> None:
     """Remember the letter that `change` has just added, if it is `unconfirmed` and has a key."""
     message = record.message
     if ending is not Ending.UNCONFIRMED or not message.key:
         return
     name = retry_name(twin, message.key) if record.duplicate else original_name(twin, message.uid)
-    request = Message(uid=message.uid, key=message.key, one_way=True, wants_finished=message.wants_finished)
+    request = Message(uid=message.uid, key=message.key, one_way=True)
     change.do("hold_with_letter", Record(message=request, keep_s=record.keep_s).SerializeToString())
     change.do("keep_held", name, _until_s(record))
 
 
 def correct_letter(twin: int, expected: Record, letter: Mapping[bytes, bytes], report: Message) -> Change:
     """Return the change that gives a letter the ending of `report`. `expected` is the letter's spare value."""
-    guard = "take_letter", expected.reference, letter.get(b"order", b""), original_name(twin, report.uid)
-    change = Change(expected.message.uid, *guard)
+    change = _replace_letter(twin, expected, letter, report, original_name(twin, report.uid))
+    expect_late_response(change, twin, expected, report)
+    _store_outcome(change, twin, expected, report, None)
+    return change
+
+
+def correct_overdue(twin: int, expected: Record, letter: Mapping[bytes, bytes], report: Message) -> Change:
+    """Like `correct_letter`, for an overdue letter. A success also deletes one that the operator has acknowledged."""
+    even_given_up = () if report.HasField("error_code") else (1,)
+    return _replace_letter(twin, expected, letter, report, overdue_name(twin, report.uid), *even_given_up)
+
+
+def end_overdue(twin: int, expected: Record, report: Message, known: Record | None) -> Change:
+    """Return the change that stops expecting a response. It also corrects `known`, the key's stored outcome."""
+    name = overdue_name(twin, report.uid)
+    change = Change(report.uid, "call", "EXISTS", keys.SPARE_PREFIX + name)
+    change.do("drop_spare", name)
+    if known is not None and known.message.uid == report.uid:
+        _store_outcome(change, twin, expected, report, known.reference or None)
+    return change
+
+
+def _replace_letter(
+    twin: int, expected: Record, letter: Mapping[bytes, bytes], report: Message, *guard: Word
+) -> Change:
+    change = Change(expected.message.uid, "take_letter", expected.reference, letter.get(b"order", b""), *guard)
     ending = reported_ending(report)
     if ending.value.letter_at:
         reason = with_warning(failure_reason(twin, report), ending)
@@ -60,19 +100,16 @@ def correct_letter(twin: int, expected: Record, letter: Mapping[bytes, bytes], r
         note_error(change, twin, report)
     else:
         change.note("finished", source=str(twin))
-    _store_outcome(change, twin, expected, report, None)
     return change
-
-
-def is_conclusive(expected: Record, report: Message) -> bool:
-    """Return whether a report says more about the work than an `unconfirmed` letter."""
-    return ending_after_delivery(expected, report, is_received=True) is not Ending.UNANSWERED
 
 
 def keep_for_retry(twin: int, expected: Record, report: Message) -> Change:
     """Return the change that lets a retry inherit `report`, unless that has corrected a letter."""
     change = Change(report.uid, "call", "EXISTS", keys.SPARE_PREFIX + original_name(twin, report.uid))
     _store_outcome(change, twin, expected, report, UNCLAIMED)
+    if report.no_response:  # a response may yet change what is inherited
+        change.do("hold", Record(message=expected.message, keep_s=expected.keep_s).SerializeToString())
+        change.do("keep_held", overdue_name(twin, report.uid), _until_s(expected))
     return change
 
 
@@ -102,7 +139,7 @@ def _store_outcome(change: Change, twin: int, record: Record, report: Message, m
     outcome = Message(kind=report.kind)
     if report.HasField("error_code"):
         text = report.error_text[:_TEXT_CHARS_MAX]
-        outcome = failure_report(record.message, report.error_code, text, no_response=report.no_response)
+        outcome = failure_report(record.message, report.error_code, text, no_response=report.no_response and bool(mark))
     outcome.uid = report.uid
     change.do("hold", Record(message=outcome, reference=mark).SerializeToString())
     change.do("keep_held", key_name(twin, key), _until_s(record))
@@ -114,7 +151,7 @@ def _entry_after(entry: bytes, ending: Ending) -> bytes:
     if isinstance(options := fields["one_way"], dict):
         options.pop("replace", None)
         fields["one_way"] = options or True
-    if ending.value.bypasses_key:
+    if ending.value.bypasses_key and "key" in fields:
         fields["former_key"] = fields.pop("key")
     return orjson.dumps(fields)
 

@@ -1,4 +1,4 @@
-"""The lifetime of a reply list that error 499 creates, on the real scripts."""
+"""The lifetime of a reply list with receipts and errors of one-way messages, on the real scripts."""
 
 import json
 import os
@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from rmb_peer.durable.ending.outcomes import CANCELLED_LIST_S
+from rmb_peer.durable.changes import NOTICE_LIST_S
 from rmb_peer.queues.base import Delivery
 from rmb_peer.queues.codec.messages import local_error
 from rmb_peer.queues.database.connection import connect
@@ -42,7 +42,7 @@ async def test_the_list_of_a_cancelled_message_expires(sites, is_delivered, unre
     await shop.redis.delete("ret")
     await shop.cancel(key="visit", dst=[HUB])
     assert await codes(shop) == [499]
-    assert await shop.redis.ttl("ret") == pytest.approx(unread_age or CANCELLED_LIST_S, abs=300)
+    assert await shop.redis.ttl("ret") == pytest.approx(unread_age or NOTICE_LIST_S, abs=300)
 
 
 @pytest.mark.parametrize("option", ["replace", "supersede"])
@@ -60,18 +60,6 @@ async def test_the_list_of_a_moved_message_expires(sites, option):
     assert await shop.redis.ttl("ret") > 0
 
 
-@pytest.mark.parametrize("is_delivered", [False, True])
-async def test_the_list_of_a_message_without_a_generation_stays(sites, is_delivered):
-    shop, hub = sites
-    await shop.send("old", "visit")
-    if is_delivered:
-        await settle(shop, hub)
-    await shop.redis.delete("ret")
-    await shop.cancel(key="visit", dst=[HUB])
-    assert await codes(shop) == [499]
-    assert await shop.redis.ttl("ret") == -1
-
-
 async def test_the_list_of_a_message_for_several_sites_expires(sites):
     shop, _ = sites
     await shop.send("old", "visit", supersede=True, dst=[7, 8])
@@ -81,20 +69,25 @@ async def test_the_list_of_a_message_for_several_sites_expires(sites):
     assert await shop.redis.ttl("ret") > 0
 
 
-async def test_a_list_with_an_earlier_entry_stays(sites):
-    shop, _ = sites
-    await shop.send("old", "visit", supersede=True)
-    await shop.cancel(key="visit", dst=[HUB])
-    assert await codes(shop) == [499, None]
-    assert await shop.redis.ttl("ret") == -1
+async def test_each_receipt_and_error_renews_the_expiry(sites):
+    shop, hub = sites
+    await shop.send("job")
+    await settle(shop, hub)
+    assert await shop.redis.expire("ret", 60, xx=True)
+    await hub.respond(await hub.start_job(), 7)
+    await settle(shop, hub)
+    assert await codes(shop) == [7, None, None]
+    assert await shop.redis.ttl("ret") > 60
 
 
-async def test_a_list_with_a_later_receipt_stays(sites):
+@pytest.mark.parametrize("is_call_first", [False, True])
+async def test_a_list_with_an_entry_of_a_durable_call_stays(sites, is_call_first):
     shop, _ = sites
-    await cancel_after_reading(shop)
-    await shop.send("other")
-    assert await codes(shop) == [None, 499]
-    assert await shop.redis.ttl("ret") == -1
+    call = {"cmd": "work", "dst": HUB, "json": 1, "ret": "ret", "keep": 60, "receipt": "accepted"}
+    requests = call, call | {"one_way": True}
+    await shop.redis.lpush("msgbus.system.local", *map(json.dumps, requests if is_call_first else requests[::-1]))
+    await shop.take_input()
+    assert (await codes(shop), await shop.redis.ttl("ret")) == ([None, None], -1)
 
 
 async def test_a_list_with_the_later_error_of_a_call_stays(sites):
@@ -106,15 +99,4 @@ async def test_a_list_with_the_later_error_of_a_call_stays(sites):
     finally:
         await queues.close()
     assert await codes(shop) == [504, 499]
-    assert await shop.redis.ttl("ret") == -1
-
-
-async def test_the_list_of_a_handlers_own_499_stays(sites):
-    shop, hub = sites
-    await shop.send("job")
-    await settle(shop, hub)
-    await shop.redis.delete("ret")
-    await hub.respond(await hub.start_job(), 499)
-    await settle(shop, hub)
-    assert await codes(shop) == [499]
     assert await shop.redis.ttl("ret") == -1
