@@ -13,9 +13,11 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from statistics import median
 
+from rmb_peer.durable.keys import AWAITED_DEADLINES
 from rmb_peer.queues.keys import LOCAL_REQUESTS
 from tests.support.embedded_site import embedded_site
 from tests.support.programs import Site, network, new_secret
+from tests.support.waiting import until
 
 ROUNDS = 7
 MESSAGES = 4000
@@ -40,10 +42,13 @@ async def one_round(sender: Site, receiver: Site) -> dict[str, float]:
     lone_s = median([await accept_s(sender, receiver.twin, 1) for _ in range(LONE_MESSAGES)])
     accepted_s = await accept_s(sender, receiver.twin, MESSAGES)
     await receiver.gateway.start()
-    await receiver.pop_all(LONE_MESSAGES, "msgbus.order")
+    requests = await receiver.pop_all(LONE_MESSAGES, "msgbus.order")
     began_s = time.monotonic()
-    await receiver.pop_all(MESSAGES, "msgbus.order")
+    requests += await receiver.pop_all(MESSAGES, "msgbus.order")
     drained_s = time.monotonic() - began_s
+    for request in requests:
+        await receiver.respond(request)
+    await until(lambda: sender.redis.exists(AWAITED_DEADLINES), equals=0)
     return {"lone_ms": 1000 * lone_s, "accepted_per_s": MESSAGES / accepted_s, "drained_per_s": MESSAGES / drained_s}
 
 

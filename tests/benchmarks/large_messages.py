@@ -18,10 +18,12 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from statistics import median
 
+from rmb_peer.durable.keys import AWAITED_DEADLINES
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.queues import keys
 from tests.support.ports import server_port
 from tests.support.programs import GatewayProgram, RelayProgram, Site, new_secret, request_json, running
+from tests.support.waiting import until
 
 LOADS = [("durable", 200_000, 60), ("durable", 3_000_000, 6), ("topic", 1_000_000, 12)]
 """The kind, size and number of the messages of one run."""
@@ -61,11 +63,16 @@ async def megabytes_per_s(sender: Site, receiver: Site, kind: str, size_bytes: i
     entries = [json.dumps(fields | {"ver": 1, "dat": payload}) for payload in payloads]
     began_s = time.monotonic()
     await sender.redis.lpush(name, *entries)
-    arrived = 0
-    while arrived < count:
+    arrived = []
+    while len(arrived) < count:
         _, entry = await receiver.redis.brpop(LIST, 60)
-        arrived += len(entry) > size_bytes
-    return count * size_bytes / 1e6 / (time.monotonic() - began_s)
+        if len(entry) > size_bytes:
+            arrived.append(entry)
+    seconds = time.monotonic() - began_s
+    for entry in arrived if kind == "durable" else ():
+        await receiver.respond(json.loads(entry))
+    await until(lambda: sender.redis.exists(AWAITED_DEADLINES), equals=0)
+    return count * size_bytes / 1e6 / seconds
 
 
 async def main(baseline: str, rounds: int) -> int:

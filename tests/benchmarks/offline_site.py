@@ -178,7 +178,9 @@ class Scenario:
         numbers: list[int] = []
         while len(numbers) < count:
             name, size = keys.command_list(COMMAND), min(AT_ONCE, count - len(numbers))
-            numbers += [json.loads(payload(one))[0] for one in await self._sites["receiver"].pop_all(size, name, 120)]
+            for request in await self._sites["receiver"].pop_all(size, name, 120):
+                await self._sites["receiver"].respond(request)
+                numbers.append(json.loads(payload(request))[0])
         return numbers
 
     async def _wipe_relay(self) -> None:

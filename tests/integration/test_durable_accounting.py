@@ -130,6 +130,6 @@ async def test_an_evicted_list_is_never_taken_for_processed(net, policy):
         await b.redis.zadd(durable_keys.OWED_DEADLINES, {owed: (await b.redis.time())[0] - 1})
         await until(lambda: a.redis.exists(durable_keys.AWAITED_DEADLINES), equals=0)
         errors = [json.loads(one)["err"]["message"] for one in await a.redis.lrange("my-ret", 0, -1)]
-        assert ["evicted" in text for text in errors] == [True] * (policy == "allkeys-lru")
+        assert ["evicted" in text for text in errors] == [policy == "allkeys-lru"]
     finally:
         await b.redis.config_set("maxmemory", before, "maxmemory-policy", "noeviction")

@@ -31,6 +31,16 @@ async def is_taken(site):
     )
 
 
+async def work(sender, receiver, count):
+    """Respond to so many orders, wait until their sender knows that, and return their numbers."""
+    numbers = []
+    for _ in range(count):
+        await receiver.respond(request := await receiver.pop("msgbus.order"))
+        numbers.append(request["json"])
+    await until(lambda: sender.redis.exists(durable_keys.DEADLINES, durable_keys.AWAITED_DEADLINES), equals=0)
+    return numbers
+
+
 async def run(command, site, *arguments):
     return await run_here(command.main, *arguments, "--redis", site.store.url)
 
@@ -56,19 +66,18 @@ async def test_a_backlog_above_the_quota_is_retried_in_its_order(net):
     assert (await a.redis.zcard(durable_keys.DEADLINES), await a.redis.xlen(keys.DEAD)) == (moved, 600 - moved)
     await b.gateway.start()
     assert (await run(dead, a, "retry", "--all", "--site", "lisbon", "--timeout", "60")).code == 0
-    assert [one["json"] for one in await b.pop_all(600, "msgbus.order")] == list(range(600))
+    assert await work(a, b, 600) == list(range(600))
     assert not await a.redis.xlen(keys.DEAD)
 
 
 async def test_messages_that_failed_at_the_service_are_retried_in_their_order(net):
     a, b = net.sites
-    await a.redis.delete(durable_keys.SPARES)  # the copies of other tests' messages would leave no room for these
     await send(a, range(20))
     for received in reversed(await b.pop_all(20, "msgbus.order")):
         await b.respond(received, err={"code": 7, "message": "no stock"})
     await until(lambda: a.redis.xlen(keys.DEAD), equals=20)
     assert (await run(dead, a, "retry", "--all", "--command", "order")).out == b"retried: 20\n"
-    assert [one["json"] for one in await b.pop_all(20, "msgbus.order")] == list(range(20))
+    assert await work(a, b, 20) == list(range(20))
 
 
 async def test_cancelling_by_site_command_and_ordering_key(net):
@@ -87,7 +96,7 @@ async def test_cancelling_by_site_command_and_ordering_key(net):
     await a.gateway.start()
     await b.gateway.start()
     assert [one["err"]["code"] for one in await a.pop_all(3)] == [499] * 3
-    assert [one["json"] for one in await b.pop_all(2, "msgbus.order")] == [23, 24]
+    assert await work(a, b, 2) == [23, 24]
     ended = await run(cancel, a, "--site", "lisbom")
     assert (ended.code, "does not know the name lisbom" in ended.err) == (1, True)
     assert not await a.redis.xlen(keys.DEAD)
