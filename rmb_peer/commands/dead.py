@@ -4,7 +4,7 @@ import argparse
 import base64
 import re
 import sys
-from itertools import chain, filterfalse, islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.bulk.selection import add_selection_flags, selection_of
@@ -83,7 +83,8 @@ retry --all also resends what you have acknowledged, what the receiver has cance
 command that `status` offers is narrower. show and list --wide have a message's ending, and the state of its work:
 not run, failed, or may be done. A received message stays if another one has taken its idempotency key.
 A message stays, too, while its cancellation by key or a superseding message waits here. So does the copy of a
-message that its sender can retry, unless you add --take-over. Neither of these two changes the exit code.
+message that its sender can retry, unless you add --take-over. With --all, so does a message whose later replacement
+got error 409. None of these three changes the exit code.
 
 When a site is removed or no longer shared, its unfinished requests become dead letters. retry leaves them, unless you
 add --any-sender. After a restore, retry --all leaves earlier messages, which may have run, unless you add --restored.
@@ -146,9 +147,6 @@ def build_parser() -> argparse.ArgumentParser:
             action.add_argument("--take-over", action="store_true", help="also copies that their senders can retry")
             action.add_argument(
                 "--restored", action="store_true", help="with --all: also messages from before a restore"
-            )
-            action.add_argument(
-                "--skip-outdated", action="store_true", help="no message whose later replacement got error 409"
             )
             action.add_argument(
                 "--timeout",
@@ -302,7 +300,7 @@ def _show(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 
 def _retry(store: "StoreReader", arguments: argparse.Namespace) -> int:
-    from rmb_peer.commands.bulk.retry import NOT_FAILURES, Retry
+    from rmb_peer.commands.bulk.retry import NOT_FAILURES, OUTDATED, Retry
     from rmb_peer.inspection.dead_versions import RejectedReplacements
 
     missing: list[str] = []
@@ -317,10 +315,13 @@ def _retry(store: "StoreReader", arguments: argparse.Namespace) -> int:
             complain(PROG, f"{name} was not retried: {printable(reason)}")
 
     retry = Retry(store, arguments.timeout if arguments.all else 0.0, on_stay)
-    replacements = RejectedReplacements(store.letters() if arguments.skip_outdated else (), store.site_names())
+    replacements = RejectedReplacements(store.letters() if arguments.all else (), store.site_names())
     restored = arguments.restored or not arguments.all
-    for letter in filterfalse(replacements.outdates, _chosen(store, arguments, missing, "reading")):
-        retry.add(letter, any_sender=arguments.any_sender, restored=restored, take_over=arguments.take_over)
+    for letter in _chosen(store, arguments, missing, "reading"):
+        if replacements.outdates(letter):
+            on_stay(letter.id, OUTDATED)
+        else:
+            retry.add(letter, any_sender=arguments.any_sender, restored=restored, take_over=arguments.take_over)
     code = _report(store, arguments, "retried", retry.ids() if arguments.dry_run else retry.run(), len(retry))
     if stayed > COMPLAINTS_MAX:
         complain(PROG, f"{stayed} letters were not retried, and remain dead letters")

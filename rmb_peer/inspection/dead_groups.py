@@ -85,7 +85,7 @@ def letter_groups(letters: Iterable[Letter], names: Mapping[int, str]) -> list[L
     return [LetterGroup(count, *newest[key]) for key, count in counts.most_common()]
 
 
-def selection_text(letter: Letter, names: Mapping[int, str], until: str = "") -> str:
+def selection_text(letter: Letter, names: Mapping[int, str], until: str = "", *, only_not_run: bool = False) -> str:
     """Return the arguments of `dead retry` for this letter, and those of its site that are at least as safe to retry.
 
     They span commands and endings, because only one retry keeps the messages' order. They select no letter after the id
@@ -95,13 +95,16 @@ def selection_text(letter: Letter, names: Mapping[int, str], until: str = "") ->
     match sites_of(letter, fields_of(letter)):
         case [site] if offer and (names_a_site(site) or _TWIN.fullmatch(site)):
             name = _named(site, names)
-            return offer_selection(offer, until or letter.id, name if names_a_site(name) else site)
+            return offer_selection(
+                offer, until or letter.id, name if names_a_site(name) else site, only_not_run=only_not_run
+            )
     return letter.id
 
 
-def offer_selection(offer: Offer, until: str, site: str = "") -> str:
+def offer_selection(offer: Offer, until: str, site: str = "", *, only_not_run: bool = False) -> str:
     """Return the quoted arguments of `dead retry` for the unacknowledged letters with this offer or a plain one."""
-    endings = ",".join(one.value.label for one in Ending if one.value.offer in ("retry", offer))
+    rules = [one.value for one in Ending if one.value.offer in ("retry", offer)]
+    endings = ",".join(rule.label for rule in rules if rule.work == "not run" or not only_not_run)
     sites = ("--site", site) if site else ()
     return shlex.join(("--all", *sites, "--ending", endings, "--unacknowledged", "--until", until))
 

@@ -8,9 +8,6 @@ from rmb_peer.inspection.dead_groups import fields_of, sites_of
 from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.queues import keys
 
-SKIP_OUTDATED = "--skip-outdated"
-"""The flag with which `dead retry` does not select them."""
-
 
 class Subject(NamedTuple):
     """What all versions of a message have in common. `site` is a twin id in decimal, if that is known."""
