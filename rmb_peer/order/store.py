@@ -13,7 +13,7 @@ import orjson
 from rmb_peer.queues import keys
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.lists.list_room import ListRoom
-from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.scripts import script_source, with_size_check
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.capacity import Capacity
 from rmb_peer.store.client import StoreClient
@@ -125,12 +125,15 @@ class OrderStore:
     """
 
     def __init__(self, address: StoreAddress, *, capacity: Capacity | None = None) -> None:
-        self._clients = (StoreClient(address), StoreClient(address, answer_s_max=WAIT_S + ANSWER_S_MAX))
+        self._clients = (
+            StoreClient(address),
+            StoreClient(address, answer_s_max=WAIT_S + ANSWER_S_MAX, skips_large=True),
+        )
         self._store, self._taker = map(RetryingStore, self._clients)
         self._room = ListRoom(call_of(self._clients[0]), capacity)
         self.accepts_value = self._store.accepts_value
         outbox = (keys.ORDER_OUTBOX, keys.ORDER_STAMP)
-        self._take = Script(DESPITE_FULL + script_source("order_take.lua"), (keys.ORDERED, *outbox), (TAKE_COUNT,))
+        self._take = Script(DESPITE_FULL + with_size_check("order_take.lua"), (keys.ORDERED, *outbox), (TAKE_COUNT,))
         self._finish = Script(
             script_source("order_finish.lua"), outbox, (keys.LIST_ENTRIES_MAX, keys.CALLER_GONE, keys.UNREAD_ERROR_S)
         )

@@ -22,15 +22,17 @@ from rmb_peer.store.script import Script, with_source
 class StoreClient:
     """A Redis client that multiplexes any number of callers on one connection, keeping each caller's command order."""
 
-    def __init__(self, address: StoreAddress, *, answer_s_max: float = ANSWER_S_MAX) -> None:
+    def __init__(self, address: StoreAddress, *, answer_s_max: float = ANSWER_S_MAX, skips_large: bool = False) -> None:
         """Create the client. It connects on first use.
 
         Args:
             address: the server's address.
             answer_s_max: the reply timeout, as in `StoreConnection`.
+            skips_large: as in `StoreConnection`.
         """
         self._address = address
         self._answer_s_max = answer_s_max
+        self._skips_large = skips_large
         self._connection: StoreConnection | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._closed = False
@@ -203,6 +205,7 @@ class StoreClient:
             watch = watch_of(address.primary)
         kind = ConfirmedConnection if address.replicas else StoreConnection
         connection = kind(self._answer_s_max, partial(demotion.leave, address.name))
+        connection.skips_large = self._skips_large
         demotion.connected(self, address.name)
         place = None if watch is None else await watch.resolve()
         if place is not None:

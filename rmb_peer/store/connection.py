@@ -9,6 +9,7 @@ replica, because a new connection may reach the new primary.
 """
 
 import asyncio
+import re
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -52,6 +53,9 @@ Writing this much takes under a millisecond.
 
 _INCOMPLETE = object()
 
+_LARGE_STRING = re.compile(rb"\$(\d{7,10})\r\n")
+_NOT_YET_KNOWN = -1
+
 Packed = list[bytes]
 
 _Pending = tuple[asyncio.Future[Any] | None, float, list[Any] | None, Sequence[Packed]]
@@ -94,6 +98,8 @@ class StoreConnection(asyncio.Protocol):
     Attributes:
         ready: whether it can accept commands: it is connected and below its limits.
         lost: whether the connection has closed.
+        skips_large: if the first reply on an idle connection is a string of a megabyte or more, it is discarded as it
+            arrives, and returned empty. BLMOVE needs that: it always replies with the entry, however large.
     """
 
     def __init__(self, answer_s_max: float = ANSWER_S_MAX, on_demoted: Callable[[], None] = lambda: None) -> None:
@@ -105,6 +111,8 @@ class StoreConnection(asyncio.Protocol):
         """
         self.ready = False
         self.lost = False
+        self.skips_large = False
+        self._skip_bytes = 0
         self._loop = asyncio.get_running_loop()
         self._answer_s_max = answer_s_max
         self._on_demoted = on_demoted
@@ -210,6 +218,8 @@ class StoreConnection(asyncio.Protocol):
         reader = self._reader
         pending = self._pending
         self._reply_bytes += len(data)
+        if self._skip_bytes:
+            data = self._without_skipped(data)
         try:
             reader.feed(data)
             while (reply := reader.gets()) is not _INCOMPLETE:
@@ -245,6 +255,17 @@ class StoreConnection(asyncio.Protocol):
 
     # --- internals ---
 
+    def _without_skipped(self, data: bytes) -> bytes:
+        header = b""
+        if self._skip_bytes == _NOT_YET_KNOWN:
+            if (large := _LARGE_STRING.match(data)) is None:
+                self._skip_bytes = 0
+                return data
+            header, self._skip_bytes, data = b"$0\r\n", int(large[1]), data[large.end() :]
+        skipped = min(len(data), self._skip_bytes)
+        self._skip_bytes -= skipped
+        return header + data[skipped:]
+
     def _error_of(self, text: str) -> "exceptions.RedisError":
         error = error_of(text)
         if self._pending:
@@ -262,6 +283,8 @@ class StoreConnection(asyncio.Protocol):
             raise exceptions.ConnectionError(self._refusal or "the connection is closed")
         transport = self._transport
         is_idle = not self._pending
+        if self.skips_large and is_idle:
+            self._skip_bytes = _NOT_YET_KNOWN
         size_bytes = len(pieces[0]) if len(pieces) == 1 else sum(map(len, pieces))
         self._pending += waiting
         fits_one_write = size_bytes <= LARGE_BYTES or (len(pieces) == 1 and size_bytes <= _SLICE_BYTES)

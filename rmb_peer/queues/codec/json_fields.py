@@ -13,6 +13,9 @@ from rmb_peer.queues.codec import base64_text
 U32_MAX = 2**32 - 1
 U64_MAX = 2**64 - 1
 
+REFERENCE_CHARS_MAX = 16 * 1024
+"""Maximum length of a program's `ref`, which is stored with its request and repeated in each response."""
+
 
 def object_of(raw: bytes) -> dict[str, Any]:
     """Parse a JSON document that must be an object.
@@ -51,6 +54,24 @@ def optional_text(fields: dict[str, Any], name: str) -> str | None:
     if value is not None and not isinstance(value, str):
         raise BadRequest(f"`{name}` must be a string or null")
     return value
+
+
+def reference(fields: dict[str, Any]) -> str | None:
+    """Return the optional field `ref` of a program's request.
+
+    Raises:
+        BadRequest: it is no string, or is too long.
+    """
+    value = fields.get("ref")
+    if value is not None and (not isinstance(value, str) or len(value) > REFERENCE_CHARS_MAX):
+        kind = f"at most {REFERENCE_CHARS_MAX} characters long" if isinstance(value, str) else "a string or null"
+        raise BadRequest(f"`ref` must be {kind}")
+    return value
+
+
+def returnable(reference: str | None) -> str | None:
+    """Return the `ref` for the error of an invalid request: `None` if it is too long."""
+    return None if reference is None or len(reference) > REFERENCE_CHARS_MAX else reference
 
 
 def integer(fields: dict[str, Any], name: str, most: int) -> int:

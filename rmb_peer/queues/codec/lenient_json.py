@@ -8,7 +8,7 @@ import json
 import math
 import re
 import reprlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -84,6 +84,12 @@ def find_text(raw: bytes, name: str) -> str | None:
     except ValueError:
         return None
     return None if "\ufffd" in value else value
+
+
+def sets_any(raw: bytes, names: Iterable[str]) -> bool:
+    """Return whether text that is not valid JSON seems to give one of these fields a value other than null or false."""
+    field = rf"""[{{,]\s*["']?(?:{"|".join(names)})["']?\s*:(?!\s*(?:null|None|[fF]alse))"""
+    return re.search(field, raw.decode(json.detect_encoding(raw), "replace")) is not None
 
 
 def request_fields(fields: Fields) -> Fields:

@@ -1,35 +1,33 @@
-"""Finds the options of `one_way` that a durable request has beside it, where they have no effect. No I/O."""
+"""Rejects the options of `one_way` that a durable request has beside it, where they would have no effect."""
 
 import math
+import time
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import Any
 
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues.codec import json_fields
 
-_OPTIONS = ("not_before", "replace", "supersede")
+SKEW_S = 5
+"""Seconds by which a time must lie ahead. That of a forwarded request has passed, but by the clock of Redis."""
+
+_EXAMPLES = {"not_before": '"YYYY-MM-DDThh:mm:ssZ"', "replace": "true", "supersede": "true"}
 
 
-class MisplacedOption(NamedTuple):
-    """An ignored option. It would have made a difference until the Unix time `matters_until_s`."""
+def check_placement(fields: dict[str, Any]) -> None:
+    """Check that no option that would make a difference is set beside `one_way`, and not also in it.
 
-    name: str
-    matters_until_s: float
-
-
-def misplaced_options(fields: dict[str, Any]) -> tuple[MisplacedOption, ...]:
-    """Return the options that are set beside `one_way`, and not also in it."""
-    if fields.keys().isdisjoint(_OPTIONS):
-        return ()
+    Raises:
+        BadRequest: one is.
+    """
+    if fields.keys().isdisjoint(_EXAMPLES):
+        return
     placed = one_way if isinstance(one_way := fields.get("one_way"), dict) else {}
-    found = []
-    for name in _OPTIONS:
+    for name, example in _EXAMPLES.items():
         if name in placed or not (value := fields.get(name)):
             continue
-        if name == "not_before":
-            found.append(MisplacedOption(name, _time_s(value)))
-        elif json_fields.is_true(value):
-            found.append(MisplacedOption(name, math.inf))
-    return tuple(found)
+        if _time_s(value) > time.time() + SKEW_S if name == "not_before" else json_fields.is_true(value):
+            raise BadRequest(f'`{name}` belongs inside `one_way`: send "one_way":{{"{name}":{example}}}')
 
 
 def _time_s(value: object) -> float:

@@ -8,6 +8,7 @@ import orjson
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec import base64_text, json_fields, lenient_json, plain_json, short_form
+from rmb_peer.queues.codec.oversized import oversized
 
 API_VERSION = 1
 DEFAULT_GROUP = "default"
@@ -28,6 +29,12 @@ Either the list has missed messages, or the px log has lost messages that the li
 """
 
 _GROUP = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
+
+
+class TooLarge(BadRequest):
+    """A program pushed an entry that is too large to be read."""
+
+    code = 413
 
 
 class OrderedRequest(NamedTuple):
@@ -86,6 +93,8 @@ def read_request(raw: bytes) -> OrderedRequest:
     try:
         return _request(short_form.long_form(json_fields.object_of(raw), raw))
     except BadRequest:
+        if left := oversized(raw):
+            raise TooLarge(left.text) from None
         fields = lenient_json.object_of(raw)
         if fields is None:
             raise
@@ -98,12 +107,14 @@ def salvage_request(raw: bytes) -> OrderedRequest:
     Three fields are recovered: the sender's id for the message (`ref`), the group's name (`grp`) and the reply list
     (`ret`).
     """
-    fields = lenient_json.object_of(raw)
+    fields = left.fields if (left := oversized(raw)) else lenient_json.object_of(raw)
     reference, group, reply_to = (
         lenient_json.find_text(raw, name) if fields is None else lenient_json.readable(fields.get(name))
         for name in ("ref", "grp", "ret")
     )
-    return OrderedRequest(reference, group or "", b"", None, None if _is_own(reply_to) else reply_to)
+    return OrderedRequest(
+        json_fields.returnable(reference), group or "", b"", None, None if _is_own(reply_to) else reply_to
+    )
 
 
 def write_request(request: OrderedRequest) -> bytes:

@@ -11,6 +11,7 @@ from rmb_peer.protocol.names import check_topic
 from rmb_peer.protocol.site_names import names_a_site, split_sites
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec import base64_text, json_fields, lenient_json, plain_json, short_form
+from rmb_peer.queues.codec.oversized import oversized
 
 API_VERSION = 1
 TWINS_MAX = 1000
@@ -22,6 +23,7 @@ Peers send this many to a gateway that joins the topic.
 """
 
 _MISSED = b',"missed":'
+_ADDRESS = ("top", "ret", "ref")
 
 Parsed = TypeVar("Parsed")
 
@@ -39,7 +41,7 @@ class InvalidTopicRequest(BadRequest):
         super().__init__(text)
         self.topic = topic or ""
         self.reply_to = reply_to
-        self.reference = reference
+        self.reference = json_fields.returnable(reference)
 
 
 class TooLarge(InvalidTopicRequest):
@@ -240,19 +242,22 @@ def _read(raw: bytes, make: Callable[[dict[str, Any]], Parsed]) -> Parsed:
     except BadRequest as error:
         fields = fields or lenient_json.object_of(raw)
         if fields is None:
-            topic, reply_to, reference = (lenient_json.find_text(raw, name) for name in ("top", "ret", "ref"))
+            if left := oversized(raw):
+                topic, reply_to, reference = (lenient_json.readable(left.fields.get(name)) for name in _ADDRESS)
+                raise TooLarge(left.text, topic, _not_own(reply_to), reference) from None
+            topic, reply_to, reference = (lenient_json.find_text(raw, name) for name in _ADDRESS)
             raise InvalidTopicRequest(str(error), topic, _not_own(reply_to), reference) from None
     try:
         return make(lenient_json.topic_fields(short_form.long_form(fields, raw)))
     except BadRequest as error:
-        topic, reply_to, reference = (lenient_json.readable(fields.get(name)) for name in ("top", "ret", "ref"))
+        topic, reply_to, reference = (lenient_json.readable(fields.get(name)) for name in _ADDRESS)
         raise InvalidTopicRequest(str(error), topic, _not_own(reply_to), reference) from None
 
 
 def _publication(fields: dict[str, Any]) -> NewPublication:
     via, via_names = _sites(fields, "via")
     return NewPublication(
-        reference=json_fields.optional_text(fields, "ref"),
+        reference=json_fields.reference(fields),
         topic=_topic(fields),
         data=json_fields.payload(fields),
         schema=json_fields.optional_text(fields, "shm"),
@@ -276,7 +281,7 @@ def _subscription(fields: dict[str, Any]) -> Subscription:
     (authors, author_names) = _sites(fields, "from")
     (via, via_names) = _sites(fields, "via")
     return Subscription(
-        reference=json_fields.optional_text(fields, "ref"),
+        reference=json_fields.reference(fields),
         topic=_topic(fields),
         list_name=list_name,
         last=last,

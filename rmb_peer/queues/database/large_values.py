@@ -10,7 +10,7 @@ from collections.abc import Callable
 from redis import exceptions
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.scripts import script_source, with_size_check
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import pack
@@ -57,15 +57,19 @@ class LargeValues:
         self._random_bytes = random_bytes
         self._in_pieces = True
 
-    async def fetch(self, name: str) -> bytes | None:
+    async def fetch(self, name: str, bytes_max: int = keys.ENTRY_BYTES_MAX) -> bytes | None:
         """Read a large value that is stored as the only element of the Redis list `name`; return `None` if there is no
-        such list.
+        such list. A value above `bytes_max` is returned shortened.
 
         Raises:
             exceptions.RedisError: Redis is unavailable or rejects the command.
         """
         try:
-            value = await self._store.call(("LINDEX", name, 0))
+            (size_bytes,) = await self._store.answers_of([pack(("MEMORY", "USAGE", name))])
+            if isinstance(size_bytes, int) and size_bytes <= bytes_max:
+                value = await self._store.call(("LINDEX", name, 0))
+            else:  # also if MEMORY is denied. The script's copy blocks Redis for longer
+                value = await self._store.run(Script(_ENTRY_AT, (name,)), (0, bytes_max))
         except exceptions.ResponseError as error:
             if store_cause(error) is StoreCause.WRONG_TYPE:  # the key is not a list
                 return None
@@ -123,3 +127,4 @@ class LargeValues:
 
 
 _PARCEL = script_source("parcel.lua")
+_ENTRY_AT = with_size_check("entry_at.lua")

@@ -98,6 +98,7 @@ class RedisQueues(LocalQueues):
         dead_letter_limits: DeadLetterLimits = DeadLetterLimits(),  # noqa: B008  # immutable
         waiting_limits: WaitingLimits = WaitingLimits(),  # noqa: B008  # immutable
         stated_memory: StatedMemory = NOTHING_STATED,
+        message_bytes_max: int = 0,
     ) -> None:
         """Create the queues on a Redis client.
 
@@ -109,8 +110,10 @@ class RedisQueues(LocalQueues):
             dead_letter_limits: the retention of dead letters.
             waiting_limits: the limits on requests queued for services.
             stated_memory: replaces a memory limit that Redis hides.
+            message_bytes_max: the limit of a payload. One above the default raises the limit of an entry.
         """
         self._redis = redis
+        self.entry_bytes_max = max(keys.ENTRY_BYTES_MAX, 3 * message_bytes_max)
         self._random_bytes = random_bytes
         address = StoreAddress.of(redis)
         self._store = StoreClient(address, answer_s_max=ANSWER_S_MAX)
@@ -125,6 +128,7 @@ class RedisQueues(LocalQueues):
             self._large_values,
             self._bury_entry,
             answer_s_max=ANSWER_S_MAX,
+            entry_bytes_max=self.entry_bytes_max,
             on_rollback=self.rollbacks.suspect,
         )
         self.capacity = Capacity(call_of(self._store), disk, stated_memory)

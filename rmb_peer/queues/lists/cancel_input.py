@@ -9,7 +9,7 @@ from rmb_peer.queues.codec.destinations import with_destination
 from rmb_peer.queues.codec.messages import MalformedMessage, OutgoingRequest, local_error, parse_request
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.lists.cancel_search import STEP_BYTES, STEP_ENTRIES, pause_after
-from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.scripts import with_size_check
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.store.connection import LARGE_BYTES
 from rmb_peer.store.script import Script
@@ -17,11 +17,11 @@ from rmb_peer.store.script import Script
 STEPS_MAX = 100
 """Maximum number of steps of one search: it reads the newest 25,000 requests, or about 100 MiB."""
 
-_SCRIPT = Script(script_source("cancel_input.lua"), (), (keys.UNREAD_ERROR_S,))
+_SCRIPT = Script(with_size_check("cancel_input.lua"), (), (keys.UNREAD_ERROR_S,))
 
 
 async def remove_unsent(
-    store: RetryingStore, reply_addresses: Collection[tuple[str, str]]
+    store: RetryingStore, reply_addresses: Collection[tuple[str, str]], entry_bytes_max: int = keys.ENTRY_BYTES_MAX
 ) -> dict[tuple[str, str], OutgoingRequest]:
     """Remove the requests with these pairs of `ret` and `ref`, push error 499 for each destination, and return them."""
     removed: dict[tuple[str, str], OutgoingRequest] = {}
@@ -38,7 +38,9 @@ async def remove_unsent(
             began_s = time.monotonic()
             if len(removed) == len(reply_addresses):
                 return removed
-            unread, entries = await store.run(_SCRIPT, (name, "read", unread, STEP_ENTRIES, STEP_BYTES))
+            unread, entries = await store.run(
+                _SCRIPT, (name, "read", unread, STEP_ENTRIES, STEP_BYTES, entry_bytes_max)
+            )
             async with TaskGroup() as tasks:  # concurrently, so that the removals are pipelined
                 for raw in entries:
                     try:

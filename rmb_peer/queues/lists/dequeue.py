@@ -19,6 +19,8 @@ pipelined take succeeds, it precedes any ordinary take in flight, and items are 
 A sequence number below the last one shows that Redis was rolled back. The outbox is then reread from its start,
 skipping entries that are still in flight.
 
+No item above a size limit reaches this process: the replies of BLMOVE are skipped, and the scripts shorten the item.
+
 A full Redis rejects BLMOVE, so the lists are polled. Takes go on in small steps as far as the `Reserve` allows.
 """
 
@@ -34,7 +36,7 @@ from redis.exceptions import OutOfMemoryError
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, MessageKind, TakenItem
 from rmb_peer.queues.database.large_values import LARGE_BYTES, LargeValues
-from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.scripts import with_size_check
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command, StoreAddress
@@ -90,7 +92,7 @@ class _ListWatch:
     """
 
     def __init__(self, address: StoreAddress, source: str, target: str, kind: bytes, answer_s_max: float) -> None:
-        self._client = StoreClient(address, answer_s_max=WAIT_S + answer_s_max)
+        self._client = StoreClient(address, answer_s_max=WAIT_S + answer_s_max, skips_large=True)
         self._move = pack(("BLMOVE", source, target, "RIGHT", "LEFT", WAIT_S))
         self.kind = kind
         self.counts = False  # whether the reply of its take may hold items not already read from the outbox
@@ -134,6 +136,7 @@ class Dequeuer:
         bury: Callable[[str, DeadLetter], Awaitable[None]],
         *,
         answer_s_max: float,
+        entry_bytes_max: int,
         on_rollback: Callable[[], None],
     ) -> None:
         """Create the consumer without connecting.
@@ -144,11 +147,14 @@ class Dequeuer:
             large_values: reads large items.
             bury: replaces the outbox entry with the given id by a dead letter.
             answer_s_max: timeout for a Redis reply.
+            entry_bytes_max: the size above which an item is returned shortened, for `oversized` to read.
             on_rollback: see the class.
         """
         self._store = store
         self._large_values = large_values
         self._bury = bury
+        self._entry_bytes_max = entry_bytes_max
+        self._read_range = Script(with_size_check("outbox_read.lua"), (keys.OUTBOX,), (entry_bytes_max,))
         self._watches = (
             _ListWatch(address, keys.LOCAL_REQUESTS, keys.TAKING_REQUESTS, b"q", answer_s_max),
             _ListWatch(address, keys.LOCAL_REPLIES, keys.TAKING_REPLIES, b"r", answer_s_max),
@@ -170,8 +176,8 @@ class Dequeuer:
 
     def keep_uid_key(self, key: bytes) -> None:
         """Make the first take after a flush store `key` again, in one step with its items. Empty stands for no key."""
-        source = script_source("take.lua")
-        settings = (LARGE_BYTES, keys.OUTBOX_LARGE_PREFIX, key)
+        source = with_size_check("take.lua")
+        settings = (LARGE_BYTES, keys.OUTBOX_LARGE_PREFIX, key, self._entry_bytes_max)
         self._script = Script(source, _KEYS, settings)
         self._take_all = Script(DESPITE_FULL + source, _KEYS, settings)
         self._take_responses = Script(DESPITE_FULL + source, [keys.PROBE, keys.PROBE, *_KEYS[2:]], settings)
@@ -209,7 +215,7 @@ class Dequeuer:
         for entry, rows in zip(entries, replies, strict=True):
             kind, raw = rows[0][1][:2] if rows else (b"", None)
             if kind in _LARGE_KINDS:
-                raw = await self._large_values.fetch(keys.OUTBOX_LARGE_PREFIX + entry)
+                raw = await self._large_values.fetch(keys.OUTBOX_LARGE_PREFIX + entry, self._entry_bytes_max)
             if raw is not None:
                 items.append(self._item(entry.encode(), kind, raw))
             elif entry in self.in_flight:
@@ -336,12 +342,8 @@ class Dequeuer:
         for watch in self._watches:
             watch.counts = False
         # Read the sequence number first, so that the range covers all takes up to that number.
-        (takes, remembered), rows = await self._store.call_many(
-            [
-                ("MGET", keys.TAKES, keys.REMEMBERED),
-                ("XRANGE", keys.OUTBOX, b"(" + self._last_entry, "+", "COUNT", count_max),
-            ]
-        )
+        takes, remembered = await self._store.call(("MGET", keys.TAKES, keys.REMEMBERED))
+        rows = await self._store.run(self._read_range, (b"(" + self._last_entry, count_max))
         number = int(takes) if takes is not None and takes.isdigit() else 0
         if number < self._takes:
             self._rewind()
@@ -386,7 +388,7 @@ class Dequeuer:
         while at < count and size_bytes < TAKE_BYTES_MAX:
             item = self._found[at]
             if not item.raw and item.entry in self.large:
-                raw = await self._large_values.fetch(keys.OUTBOX_LARGE_PREFIX + item.entry)
+                raw = await self._large_values.fetch(keys.OUTBOX_LARGE_PREFIX + item.entry, self._entry_bytes_max)
                 if raw is None:
                     await self._bury_damaged(item.entry, b"", "has lost its content")
                     del self._found[at]

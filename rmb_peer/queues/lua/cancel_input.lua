@@ -1,7 +1,9 @@
 -- Reads a bounded part of an input list, or removes a cancelled request from it and pushes its errors.
 -- ARGV: expiry of an unread error, the list, then either
---   "read", number of unread entries (-1 for all), entry limit, byte limit; returns the new number and the entries
+--   "read", number of unread entries (-1 for all), entry limit, byte limit, optionally the size limit of an entry;
+--     returns the new number and the entries
 --   or "remove", the request, its reply list, an error for each destination; returns 1, or 0 if it has left
+-- Needs `shortened.lua`.
 local list = ARGV[2]
 if ARGV[3] == "remove" then
   if redis.call("LREM", list, 1, ARGV[4]) == 0 then return 0 end
@@ -16,6 +18,6 @@ local length = redis.call("LLEN", list)
 if unread < 0 or unread > length then unread = length end
 while unread > 0 and #entries < tonumber(ARGV[5]) and bytes_left > 0 do
   local entry = redis.call("LINDEX", list, length - unread)
-  entries[#entries + 1], bytes_left, unread = entry, bytes_left - #entry, unread - 1
+  entries[#entries + 1], bytes_left, unread = shortened(entry, ARGV[7]), bytes_left - #entry, unread - 1
 end
 return { unread, entries }

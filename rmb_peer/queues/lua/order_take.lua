@@ -2,6 +2,7 @@
 -- KEYS: the input list, the outbox, its stamp
 -- ARGV: count limit, byte limit, the stamp for a new batch
 -- Returns: the stamp, and the batch, newest first
+-- Needs `shortened.lua`.
 local input, outbox, stamp = unpack(KEYS)
 if redis.call("EXISTS", outbox) == 0 then
   local count, bytes = tonumber(ARGV[1]), 0
@@ -13,4 +14,6 @@ if redis.call("EXISTS", outbox) == 0 then
   redis.call("DEL", stamp)
 end
 redis.call("SET", stamp, ARGV[3], "NX")
-return { redis.call("GET", stamp), redis.call("LRANGE", outbox, 0, -1) }
+local batch = redis.call("LRANGE", outbox, 0, -1)
+for at, entry in ipairs(batch) do batch[at] = shortened(entry) end
+return { redis.call("GET", stamp), batch }

@@ -2,6 +2,7 @@
 -- KEYS: the staging list of the BLMOVE, the input list, the batch
 -- ARGV: count limit, byte limit
 -- Returns: the batch, newest first
+-- Needs `shortened.lua`.
 if redis.call("EXISTS", KEYS[3]) == 0 then
   local left, bytes_left = tonumber(ARGV[1]), tonumber(ARGV[2])
   for _, list in ipairs({ KEYS[1], KEYS[2] }) do
@@ -12,4 +13,6 @@ if redis.call("EXISTS", KEYS[3]) == 0 then
     end
   end
 end
-return redis.call("LRANGE", KEYS[3], 0, -1)
+local batch = redis.call("LRANGE", KEYS[3], 0, -1)
+for at, entry in ipairs(batch) do batch[at] = shortened(entry) end
+return batch

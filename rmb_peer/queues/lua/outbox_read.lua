@@ -1,0 +1,9 @@
+-- Reads a range of the outbox. An older release may have left an oversized entry there. Needs `shortened.lua`.
+-- KEYS: the outbox
+-- ARGV: size limit of an entry, start of the range, count limit
+-- Returns: as XRANGE
+local rows = redis.call("XRANGE", KEYS[1], ARGV[2], "+", "COUNT", ARGV[3])
+for _, row in ipairs(rows) do
+  for at, value in ipairs(row[2]) do row[2][at] = shortened(value, ARGV[1]) end
+end
+return rows
