@@ -54,6 +54,7 @@ async def restart(site, keep_overdue=False):
         site.store,
         site.lists,
         site.journal,
+        stuck_age_s=0,
         has_stopped=NO,
         is_entry_down=NO,
         wall_clock=lambda: site.now_s,

@@ -1,4 +1,4 @@
-"""With `stuck_age`, a service without progress is stuck long before its requests' deadlines."""
+"""A service without a worker is stuck long before its requests' deadlines."""
 
 import asyncio
 import time
@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 
 import pytest
 
+from rmb_peer.gateway.receiving import waiting_requests
 from rmb_peer.queues import keys
 from rmb_peer.sdk import RetryLater, Service
 from tests.gateway.stories.steps import WEEK_S, comes, comes_in_gauge, healthy, pop, restart, sites
@@ -23,7 +24,7 @@ async def schedule(site, delay_s, count=1):
 
 
 @story
-async def test_a_service_is_stuck_only_with_the_setting_and_without_progress(network):
+async def test_a_service_is_stuck_only_after_the_stuck_age_and_without_progress(network):
     [hq] = await sites(network, "hq")
     await schedule(hq, 5, count=4)
     await hq.send("hq", "print", keep=WEEK_S, one_way=True)
@@ -100,7 +101,7 @@ async def test_a_failing_request_is_stuck_also_while_it_is_due_or_attempted(netw
 
 
 @story
-async def test_a_handler_is_stuck_only_once_it_has_itself_taken_that_long(network):
+async def test_a_handler_is_reported_only_once_it_has_itself_taken_that_long(network):
     [hq] = await sites(network, "hq")
     await restart(hq, stuck_age=STUCK_S)
     may_end = asyncio.Event()
@@ -117,10 +118,27 @@ async def test_a_handler_is_stuck_only_once_it_has_itself_taken_that_long(networ
     await eventually(lambda: len(taken), equals=3, timeout_s=3 * STUCK_S)
     await asyncio.sleep(STUCK_S - 15)
     assert hq.listed() == []
-    assert "handler" in (await comes(hq, "service_stuck")).cause
+    assert "handler" in (await comes(hq, "service_waiting")).cause
+    await schedule(hq, 5)  # a long job with a backlog wakes nobody
+    await asyncio.sleep(2 * STUCK_S)
+    assert [one.code for one in hq.listed()] == ["service_waiting"]
     may_end.set()
     await healthy(hq)
     serving.cancel()
+
+
+@story
+async def test_a_busy_worker_without_a_lease_is_stuck_only_once_it_may_be_dead(network):
+    waiting_requests.OVERRUN_S = 3 * STUCK_S  # a story has its own process
+    [hq] = await sites(network, "hq")
+    await restart(hq, stuck_age=STUCK_S)
+    for _ in range(2):
+        await hq.send("hq", "print", keep=WEEK_S, one_way=True)
+    await pop(hq, "msgbus.print")
+    await asyncio.sleep(3 * STUCK_S)
+    assert hq.codes() == {"service_waiting"}
+    await asyncio.sleep(STUCK_S)
+    await comes(hq, "service_stuck", everywhere=False)
 
 
 @pytest.mark.parametrize("restarts", [False, True])
