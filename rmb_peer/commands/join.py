@@ -55,7 +55,6 @@ examples:
   rmb-peer join rmbjoin2Vh…                       the invitation from the relay's operator
   rmb-peer join rmbjoin2Vh… --name lisbon --folder /etc/rmb --redis redis://localhost:6379/1
   rmb-peer join rmbjoin2Vh… --mnemonic-file saved.mnemonic     replace a lost machine: same twin, same name
-  rmb-peer join rmbjoin2Vh… --private-redis       on a machine that has other users
   pbpaste | rmb-peer join -                       from standard input
 
 Creates a directory with {CONFIG}, {MNEMONIC} and, if the relay needs one, a {TICKET}; registers a twin and its name,
@@ -63,8 +62,10 @@ connects to the relay, and sends a message to itself. Then start the gateway wit
 
 If the directory already has a site, the relay is added to it, for failover. Both relays must use the same registry.
 
-In a named network, the invitation has the name, or a pattern for --name. A new site has a private Redis;
-`--redis embedded` gives it a TCP port. At a member, an invitation updates the relay's address.
+A new site has a private Redis; `--redis embedded:6379` opens it to all users of this machine.
+
+In a named network, the invitation has the name, or a pattern for --name. At a member, an invitation updates the relay's
+address.
 
 {MNEMONIC} is your identity: keep a copy in a safe place, together with the invitation.
 
@@ -101,8 +102,8 @@ def build_parser() -> argparse.ArgumentParser:
         "-r",
         "--redis",
         metavar="URL",
-        help="Redis of a new site (default: private in a named network; else the one on port 6379 unless another site "
-        "has it, else embedded). At an existing site, embedded[:PORT] changes the port of its embedded Redis",
+        help="Redis of a new site (default: an embedded one that only this user can reach). At an existing site, "
+        "embedded[:PORT] closes or opens the port of its embedded Redis",
     )
     redis.add_argument(
         "--private-redis",

@@ -105,12 +105,12 @@ def test_the_place_of_a_mistake() -> None:
 
 
 def test_the_store_that_is_started_here_may_have_no_port() -> None:
-    """Then other users of the machine cannot reach it. Without a word about it the port is where programs look."""
+    """Then other users of the machine cannot reach it. That is the default."""
     ports = [
         config_of([("arguments", {"redis": text})]).embedded_port
         for text in ("embedded:socket", "embedded", "embedded:7")
     ]
-    assert ports == [None, 6379, 7]
+    assert ports == [None, None, 7]
 
 
 def test_config_file(tmp_path: Path) -> None:

@@ -4,14 +4,11 @@ import socket
 
 import pytest
 
-from rmb_peer.commands.joining import ports as joining
-from rmb_peer.embedded import folder
 from rmb_peer.runtime.network import ports
 
 
-@pytest.mark.parametrize("free_port", [folder.free_port, joining.free_port])
-def test_ports_are_distinct_and_below_those_of_outgoing_connections(free_port):
-    chosen = {free_port() for _ in range(400)}
+def test_ports_are_distinct_and_below_those_of_outgoing_connections():
+    chosen = {ports.free_port() for _ in range(400)}
     assert len(chosen) == 400 and max(chosen) < 32_768
 
 

@@ -154,7 +154,7 @@ def add_log_flags(parser: ArgumentParser) -> None:
 
 def redis_unreachable(url: str, reason: object) -> str:
     """Return the error message for a Redis that cannot be used, without the URL's password."""
-    from rmb_peer.sdk.site_redis import EmbeddedUrl
+    from rmb_peer.sdk.site_redis import EmbeddedUrl, GuessedUrl
 
     why = printable(str(reason)).rstrip(".")
     if advice := advice_if_full(why):
@@ -171,7 +171,8 @@ def redis_unreachable(url: str, reason: object) -> str:
             f"cannot use the embedded Redis at {public_url(url)}: {why}. Is the gateway running? That Redis runs only "
             "with it: start `rmb-peer` with the same configuration"
         )
-    return f"cannot use Redis at {public_url(url)}: {why}. Give the gateway's Redis with --redis URL"
+    other = ", or with --redis embedded in that gateway's directory" if isinstance(url, GuessedUrl) else ""
+    return f"cannot use Redis at {public_url(url)}: {why}. Give the gateway's Redis with --redis URL{other}"
 
 
 def complain(prog: str, text: str) -> None:

@@ -1,13 +1,10 @@
 """The files and ports that `join` chooses. No relay is contacted."""
 
-import socket
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
 from rmb_peer.commands.join import prepare
-from rmb_peer.commands.joining import ports
 from rmb_peer.commands.joining.directory import SiteDirectory
 from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.protocol.errors import BadRequest
@@ -77,16 +74,9 @@ def test_the_ca_is_kept_without_a_private_key(tmp_path, monkeypatch):
     assert load_site(prepare(tmp_path / "pinned", B, "embedded")).ca_file is None
 
 
-@pytest.mark.parametrize("folders", [("../a", "../b"), ("rmb-gateway", "../ghent/rmb-gateway")])
-def test_a_second_site_gets_its_own_redis(folders, tmp_path, monkeypatch):
-    for name in ("lisbon", "ghent"):
-        (tmp_path / "sites" / name).mkdir(parents=True)
-    monkeypatch.chdir(tmp_path / "sites/lisbon")
-    with socket.socket() as other:
-        other.bind(("127.0.0.1", 0))
-        monkeypatch.setattr(ports, "REDIS_PORT", other.getsockname()[1])
-    first, second = (load_site(prepare(Path(folder), A, None)) for folder in folders)
-    assert first.redis == "embedded" and second.embedded_port in ports.PORTS
+@pytest.mark.parametrize("redis", [None, "embedded"])
+def test_a_site_without_a_network_gets_a_private_redis(redis, tmp_path):
+    assert load_site(prepare(tmp_path, A, redis)).redis == "embedded:socket"
 
 
 def test_only_a_new_site_takes_the_pin_of_the_registry(tmp_path):
