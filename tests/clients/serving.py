@@ -123,8 +123,7 @@ async def lease_is_renewed_and_ends_after_a_crash(bench):
     ids, release = await push_jobs(bench, "crashed", bench.handlers)  # a free handler would also set the heartbeat
     doomed = await bench.start_worker(bench.porto.direct_url, LEASE_S)
     await until(lambda: len(bench.runs("crashed")), equals=len(ids))
-    if bench.language.concurrent:
-        await doomed.until(is_renewed)
+    await doomed.until(is_renewed)
     await kill(doomed)
     release.touch()
     await bench.serve()

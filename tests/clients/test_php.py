@@ -112,3 +112,13 @@ async def test_a_generator_is_not_sent_as_an_empty_object(bench):
     send = '(new RmbPeer\\Client())->send("porto", "unserved", (fn () => yield 1)());'
     program = await bench.start(f"""php -r 'require "vendor/autoload.php"; {send}'""")
     assert await program.end() != 0 and "iterator_to_array" in program.output, str(program)
+
+
+async def test_a_worker_without_proc_open_says_so_and_serves(bench, project):
+    (project.directory / "serve.php").write_text(SERVE.replace("upper'", "plain'", 1))
+    (project.directory / "call.php").write_text(CALL.replace("office", "lisbon").replace("upper", "plain"))
+    worker = await bench.start("exec php -d disable_functions=proc_open serve.php 2> errors")
+    caller = await bench.start("php call.php")
+    assert await caller.end() == 0 and caller.output == "HELLO", str(caller)
+    assert (project.directory / "errors").read_text().count("needs proc_open") == 1
+    await kill(worker)

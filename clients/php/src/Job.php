@@ -57,7 +57,7 @@ final class Job
         return $this->cancellation !== null && ($this->cancellation)();
     }
 
-    /** Extend the lease during a long job. Call it as often as you like: it reaches Redis at most once a second. */
+    /** Extend the lease, on a host that forbids `proc_open`. It reaches Redis at most once a second. */
     public function renew(): void
     {
         ($this->renewal)();

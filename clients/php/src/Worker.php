@@ -14,6 +14,7 @@ use RmbPeer\Internal\Handling;
 use RmbPeer\Internal\Leases;
 use RmbPeer\Internal\RedisFailure;
 use RmbPeer\Internal\RedisUrl;
+use RmbPeer\Internal\Renewer;
 use RmbPeer\Internal\Stop;
 use RmbPeer\Internal\Watch;
 use SensitiveParameter;
@@ -33,7 +34,7 @@ final class Worker
 
     /**
      * @param ?string $url from `rmb-peer app add`, by default in RMB_REDIS
-     * @param int $lease seconds; choose more than your longest job, or call `Job::renew`
+     * @param int $lease seconds after the worker's death at which its request runs again
      * @param ?Closure(Throwable): void $onError gets the errors of handlers and of Redis, instead of `error_log`
      * @param ?float $stopGrace seconds that a stop waits for a cancelled or timed-out handler; can be INF.
      *     By default, a stop interrupts only a handler whose timeout has ended, after 25 seconds
@@ -83,10 +84,13 @@ final class Worker
     {
         $commands = $this->commands ?: throw new LogicException('add a command before you run the worker');
         $leases = new Leases(new Connection($this->url, $this->lease), $commands, $this->lease);
+        $renewer = new Renewer($this->url, $leases->current(), $this->report(...));
         $request = '';
         while (!$this->stop->hasBegun()) {
+            $renewer->keepRunning();
             $request = $request === '' ? $this->take($leases) : $this->handle($leases, $request);
         }
+        $renewer->stop();
         $this->attempt(fn () => $leases->leave());
     }
 

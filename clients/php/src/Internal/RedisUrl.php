@@ -35,10 +35,13 @@ final class RedisUrl
     /** Each holds the arguments of AUTH, or an empty list. */
     public readonly SensitiveParameterValue $login;
     public readonly SensitiveParameterValue $sentinelLogin;
+    /** Holds the whole URL. */
+    public readonly SensitiveParameterValue $text;
 
     public function __construct(#[SensitiveParameter] ?string $url = null)
     {
-        $scheme = self::split(self::SCHEME, trim($url ?? $_ENV['RMB_REDIS'] ?? (string) getenv('RMB_REDIS')));
+        $this->text = new SensitiveParameterValue(trim($url ?? $_ENV['RMB_REDIS'] ?? (string) getenv('RMB_REDIS')));
+        $scheme = self::split(self::SCHEME, $this->text->getValue());
         $address = $scheme['unix'] ? self::SOCKET : self::HOSTS;
         $parts = self::split(self::LOGIN . $address . self::QUERY, $scheme['rest']);
         self::split('~^(?!.*[?&;][\w-]*password=)~is', $parts['user'] . $parts['password']); // a mistyped parameter

@@ -113,7 +113,7 @@ function work(Payload $payload, Job $job): mixed
     $task = $payload->json(associative: false);
     echo 'job ' . ($task->id ?? '') . "\n";
     while (isset($task->until) && !file_exists($task->until)) {
-        if (!isset($task->renew_when) || @unlink($task->renew_when)) {
+        if (isset($task->renew_when) ? @unlink($task->renew_when) : isset($task->polls)) {
             isset($task->polls) ? $job->isCancelled() : $job->renew();
         }
         usleep(20_000);
