@@ -173,4 +173,5 @@ async def open_own_keys(
     about = about_relay(config, port, identity.public_key, tls_pin)
     url = next(iter(config.redis_cluster), config.redis_url)
     replaced = await _replaced_keys(store)  # a new TLS key may have retired the former one
-    return OwnKeys(identity, certificates, about, store, secrets, replaced, split_replicas(url)[1] if url else 0)
+    replicas = max(0, split_replicas(url)[1]) if url else 0  # commands apply the default of a Sentinel URL themselves
+    return OwnKeys(identity, certificates, about, store, secrets, replaced, replicas)

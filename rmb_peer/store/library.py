@@ -254,8 +254,9 @@ def open_redis(url: str, *, single_connection_client: bool = False, repeats: int
     from rmb_peer.store.confirmed_library import confirmed
     from rmb_peer.store.watched import watched
 
+    replicas = split_replicas(url)[1]
     url, primary = split_primary(url)
-    url, replicas = split_replicas(url)
+    url = split_replicas(url)[0]
     retry_policy = _RetryPolicy(repeats)
     defaults = {
         "max_connections": CONNECTIONS_MAX,

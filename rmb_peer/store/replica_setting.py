@@ -7,9 +7,12 @@ from rmb_peer.store.url import is_embedded, normal_url
 REPLICAS_MAX = 16
 REPLICAS_VARIABLE = "RMB_REDIS_REPLICAS"
 
+BY_SENTINELS = -1
+"""The value for a Sentinel URL without the parameter. `replicas.required_replicas` gives its current meaning."""
+
 REPLICAS_HELP = (
     "acknowledge nothing before N replicas of Redis have it, so that a failover loses nothing; "
-    "give 1 for two replicas with Sentinel, else the number of replicas (default: 0, or ?replicas=N in the URL)"
+    "without Sentinel, give their number (default: ?replicas=N in the URL; else 1 if Sentinels know two, or 0)"
 )
 NOT_EMBEDDED = "the embedded Redis has no replicas: give --redis URL, or remove --redis-replicas"
 
@@ -30,13 +33,13 @@ def read_replicas(value: object) -> int:
 
 
 def split_replicas(url: str) -> tuple[str, int]:
-    """Return the normalised URL without the parameter `replicas`, and that parameter's value or 0.
+    """Return the normalised URL without the parameter `replicas`, and that parameter's value or default.
 
     Raises:
         ValueError: the URL or the value is invalid.
     """
     server, _, query = normal_url(url).partition("?")
-    replicas = 0
+    replicas = BY_SENTINELS if server.partition(":")[0].endswith("+sentinel") else 0
     others = []
     for parameter in filter(None, query.split("&")):
         name, _, value = parameter.partition("=")

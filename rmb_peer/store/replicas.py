@@ -1,4 +1,4 @@
-"""Confirmation that the replicas of a Redis server have its data, for URLs with `?replicas=N`.
+"""Confirmation that the replicas of a Redis server have its data, for URLs with `?replicas=N` or Sentinels.
 
 WAIT covers only the writes of its own connection. A read, or a repeated script that finds its work done, could
 therefore return data that no replica has. So a write to `MARKER` precedes each WAIT: replication keeps the order, and a
@@ -20,6 +20,7 @@ from rmb_peer.store.address import Command
 from rmb_peer.store.errors import StoreCause, demoted, store_cause
 from rmb_peer.store.info import fields_of
 from rmb_peer.store.promotion import Replicas
+from rmb_peer.store.replica_setting import BY_SENTINELS
 from rmb_peer.store.replica_setting import REPLICAS_FIELD as REPLICAS_FIELD
 from rmb_peer.store.sentinel_choice import Place
 from rmb_peer.store.shortages import note_confirmed, note_shortage
@@ -66,11 +67,20 @@ class CannotConfirm(exceptions.NoPermissionError):
     """The server lacks WAIT, or denies this user a command that a confirmation needs."""
 
 
+def required_replicas(setting: int, primary: Primary | None) -> int:
+    """Return how many replicas must confirm now. With a single one, waiting would stop delivery whenever it is down."""
+    if setting != BY_SENTINELS:
+        return setting
+    return int((watch := sentinels_of(primary)) is not None and watch.replicas().known >= 2)
+
+
 class _Procedure:
     """The steps of a confirmation on one connection, for asyncio and blocking clients. `promotion` has the reasons."""
 
     def __init__(self, replicas: int, primary: Primary | None, place: Place | None, marker: str | None = None) -> None:
-        self._replicas = replicas
+        self._setting = replicas
+        self._primary = primary
+        self._replicas = 0
         self._watch = sentinels_of(primary) if place else None
         self._place = place or ("", 0)
         self._marker = marker
@@ -79,6 +89,10 @@ class _Procedure:
 
     def steps(self, wait_s: float, wait_s_max: float = math.inf) -> _Steps[None]:
         """Confirm once, or raise as `Confirmation.confirm` does. No command takes longer than `wait_s_max`."""
+        self._replicas = required_replicas(self._setting, self._primary)
+        if not self._replicas:
+            yield [("PING",)]  # like WAIT, it returns after the replies that it covers
+            return
         if self._watch is not None:
             while not (yield from self._with_sentinels(self._watch, wait_s, min(wait_s, wait_s_max))):
                 pass
@@ -237,6 +251,7 @@ def own_marker(nodes: bytes) -> str | None:
 
 def setup_warnings(connected: int, required: int, primary: Primary | None) -> list[str]:
     """Return why a failover can lose confirmed writes, each as "observation: advice". Call it after a confirmation."""
+    required = required_replicas(required, primary)
     if not required or (watch := sentinels_of(primary)) is None:
         return list(filter(None, [replica_warning(connected, required)]))
     return list(watch.replicas().warnings(connected, required, watch.unlisted()))
@@ -281,7 +296,7 @@ def _check(reply: Any) -> None:
         return
     if isinstance(reply, exceptions.NoPermissionError) or store_cause(reply) is StoreCause.UNKNOWN_COMMAND:
         raise CannotConfirm(
-            f"--redis-replicas needs the command WAIT and the keys {MARKER}*: allow them, or remove the setting "
+            f"--redis-replicas needs the command WAIT and the keys {MARKER}*: allow them, or set it to 0 "
             f"({str(reply).partition(', with args')[0]})"
         )
     if store_cause(reply) is StoreCause.NO_REPLICAS:

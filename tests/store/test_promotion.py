@@ -79,6 +79,20 @@ async def test_a_planned_failover_loses_nothing_and_one_replica_is_enough(tmp_pa
         assert not accepted - await group.primary.client.smembers("all")
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("count", "query", "waits"), [(2, "", True), (2, "?replicas=0", False), (1, "", False)])
+async def test_by_default_a_write_waits_if_the_sentinels_know_two_replicas(tmp_path, monkeypatch, count, query, waits):
+    async with replicated(tmp_path, count, 1, down_after_ms=NEVER_MS) as group, AsyncExitStack() as stack:
+        url = group.sentinel_url + query
+        clients = (await writers(stack, url))[:2]
+        await asyncio.gather(*(write(1) for write in clients))
+        assert bool(await warnings_of(url)) is not waits
+        group.hold()
+        monkeypatch.setattr(replicas, "CONFIRM_S", 0.3)
+        results = await asyncio.gather(*(write(2) for write in clients), return_exceptions=True)
+        assert [type(one) for one in results] == [TooFewReplicas if waits else int] * 2
+
+
 async def has_left(old):
     return not (await old.client.info("replication"))["connected_slaves"]
 

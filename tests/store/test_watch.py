@@ -161,7 +161,7 @@ async def test_a_frozen_primary_is_left(tmp_path: Path) -> None:
                 by_each_client(url, "BLPOP", "empty", "0"), listener.get_message(timeout=None), return_exceptions=True
             )
             await has_blocked(group.primary, 3)
-            watchers = [one for one in await group.sentinels[0].client.client_list() if "get-master" in one["cmd"]]
+            watchers = [one for one in await group.sentinels[0].client.client_list() if "replicas" in one["cmd"]]
             assert len(watchers) == 1
 
             group.primary.freeze()

@@ -50,7 +50,7 @@ from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES
 from rmb_peer.store.facts import NOTHING_STATED, StatedMemory
 from rmb_peer.store.full import call_of, pipeline_despite_full, run_despite_full
-from rmb_peer.store.replicas import REPLICAS_FIELD
+from rmb_peer.store.replicas import REPLICAS_FIELD, required_replicas
 from rmb_peer.store.script import Script
 
 PROBE_S_MAX = 5.0
@@ -409,7 +409,7 @@ class RedisQueues(LocalQueues):
         return key
 
     async def announce(self, status: dict[str, str]) -> None:
-        if replicas := self._store.address.replicas:
+        if replicas := required_replicas(self._store.address.replicas, self._store.address.primary):
             status = {**status, REPLICAS_FIELD: str(replicas)}
         else:
             await self._retrying.call(("HDEL", keys.STATUS, REPLICAS_FIELD))
