@@ -4,8 +4,11 @@ aiohttp is imported only if the server is enabled.
 """
 
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from pathlib import Path
+from typing import Any
+
+from redis.exceptions import RedisError
 
 from rmb_peer import __version__
 from rmb_peer.gateway.monitoring.status import StatusProvider
@@ -13,7 +16,9 @@ from rmb_peer.monitoring.http import Page, json_page, serve_pages
 from rmb_peer.monitoring.offers import Selection
 from rmb_peer.monitoring.prometheus import CONTENT_TYPE
 from rmb_peer.protocol.errors import BadRequest, OtherError
+from rmb_peer.queues.keys import STATUS_TOKEN
 from rmb_peer.runtime.configuration.setting_values import listen_address
+from rmb_peer.store.library import open_redis
 
 HOST_DEFAULT = "127.0.0.1"
 """Default bind address. Metrics reveal traffic patterns, so remote access requires an explicit address."""
@@ -46,7 +51,7 @@ async def listening(
         address: see `parse_http_address`.
         observation: supplies status, metrics and readiness.
         redis_url: the gateway's Redis, which the status page and the gauge of problems read.
-        token_file: holds the token that the status page requires; see `status_page.access`.
+        token_file: holds the token that the status page requires; without it, a generated one is kept in Redis.
         selection: completes the commands that the status page offers.
 
     Raises:
@@ -55,13 +60,16 @@ async def listening(
     """
     from rmb_peer.gateway.monitoring.status_gauge import ProblemsGauge
     from rmb_peer.gateway.monitoring.status_source import GatewaySource
-    from rmb_peer.monitoring.status_page.access import Access
+    from rmb_peer.monitoring.status_page.access import open_access
     from rmb_peer.monitoring.status_page.routes import StatusPage
 
+    async def call(*words: str) -> Any:
+        async with aclosing(open_redis(redis_url)) as redis:
+            return await redis.execute_command(*words)
+
     host, port = parse_http_address(address)
-    status_page = StatusPage(
-        GatewaySource(observation, redis_url).source(), Access.read(token_file), selection=selection
-    )
+    access = await open_access(token_file, call, STATUS_TOKEN, (RedisError, OSError))
+    status_page = StatusPage(GatewaySource(observation, redis_url).source(), access, selection=selection)
     gauge = ProblemsGauge(observation, redis_url)
 
     async def metrics() -> Page:
