@@ -240,9 +240,9 @@ async def test_a_destination_nears_its_quota(network):
 @story
 async def test_a_program_misplaces_an_option(network):
     [hq] = await sites(network, "hq")
-    await hq.send("hq", "remind", keep=WEEK_S, key="visit-7", not_before="2999-01-01T00:00:00Z")
-    assert "`not_before`" in (await comes(hq, "option_ignored")).cause
-    assert await hq.redis.llen("msgbus.remind") == 1
+    await hq.send("hq", "remind", keep=WEEK_S, key="visit-7", not_before="2999-01-01T00:00:00Z", ret=None)
+    assert "`not_before`" in (await comes(hq, "durable_failed")).cause
+    assert await hq.redis.llen("msgbus.remind") == 0
 
 
 @story
