@@ -208,7 +208,8 @@ class Caller(ABC):
         Raises:
             NotTaken: no gateway is running; the message was not sent.
             NoAnswer: the stage was not reached in time. If the error has a `uid`, the message was accepted.
-            CallError: the message was rejected or has failed; the subclass gives the cause.
+            CallError: the message was rejected or has failed; the subclass gives the cause. After error 429 in place
+                of "accepted", the gateway keeps no dead letter: send the message again later.
             StoreUnavailable: Redis is unavailable; the text says whether the message may have been sent.
             ValueError: an argument is invalid, or this is a `DirectClient`, which cannot store messages.
         """
