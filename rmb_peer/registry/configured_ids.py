@@ -39,7 +39,7 @@ class ConfiguredIds:
         """Yield a warning for each id that has no twin."""
         remedy = "correct or delete the id, and run `rmb-peer reload`; or let that site join"
         for twin_id in sorted(self._unused):
-            cause = f"The id {twin_id} in the settings matches no site, so whoever gets that id has its rights"
+            cause = f"The id {twin_id} in the settings matches no site, so any twin that gets that id has its rights"
             yield Problem("name_unknown", Severity.WARNING, cause, remedy)
 
     async def run(self, cache: CachedRegistry, *, metered: bool) -> None:
