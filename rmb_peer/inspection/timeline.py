@@ -200,7 +200,7 @@ def _durable_verdict(delivered: Sequence[Event], endings: Sequence[Event]) -> tu
         return "answered", "all destinations have responded"
     if all(event.fields.get("duplicate") for event in delivered):
         return "delivered", "an earlier message had the same key, so this one was dropped as a duplicate"
-    return "delivered", "it is in the service's list, or was taken from there; no response is expected"
+    return "delivered", "it is in the service's list, or a worker has it; no response has arrived yet"
 
 
 def _without_late_copies(events: Sequence[Event]) -> list[Event]:

@@ -184,7 +184,7 @@ async def test_a_destination_with_only_copies_is_nearly_full(site, monkeypatch):
 async def test_the_warning_says_what_happens_at_the_limit(site):
     async def warnings(bytes_max=BYTES_MAX):
         trimmer = DeadLetterTrimmer(site.client, DeadLetterLimits())
-        limits = 50, keys.TOTALS, keys.DEADLINES, quota.OVERHEAD_BYTES, True
+        limits = 50, keys.TOTALS, keys.DEADLINES, quota.OVERHEAD_BYTES
         trimmer.durable = DurableQuota(lambda: asyncio.sleep(0, bytes_max), *limits)
         await trimmer.trim()
         summary = (await read_totals(site.redis.execute_command)).summary()

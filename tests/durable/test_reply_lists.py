@@ -24,12 +24,6 @@ async def codes(shop):
     return [(json.loads(entry)["err"] or {}).get("code") for entry in await shop.redis.lrange("ret", 0, -1)]
 
 
-async def cancel_after_reading(shop):
-    await shop.send("old", "visit", supersede=True)
-    await shop.redis.delete("ret")
-    await shop.cancel(key="visit", dst=[HUB])
-
-
 @pytest.mark.parametrize("unread_age", [0, 600])
 @pytest.mark.parametrize("is_delivered", [False, True])
 async def test_the_list_of_a_cancelled_message_expires(sites, is_delivered, unread_age):
@@ -92,11 +86,11 @@ async def test_a_list_with_an_entry_of_a_durable_call_stays(sites, is_call_first
 
 async def test_a_list_with_the_later_error_of_a_call_stays(sites):
     shop, _ = sites
-    await cancel_after_reading(shop)
+    await shop.send("job")
     queues = new_queues(await connect(shop.url), random_bytes=os.urandom)
     try:
         await queues.conclude([Delivery("ret", local_error("call", 504, "no response"), (), 0)], (), ())
     finally:
         await queues.close()
-    assert await codes(shop) == [504, 499]
+    assert await codes(shop) == [504, None]
     assert await shop.redis.ttl("ret") == -1

@@ -29,7 +29,7 @@ async def test_a_bulk_retry_leaves_the_letters_for_which_the_copies_leave_no_roo
     await until(lambda: a.redis.zcard(durable_keys.SPARES), equals=6)
     await send(a, range(1), json="y" * 30_000)
     await until(lambda: a.redis.zcard(durable_keys.SPARES), equals=7)
-    await until(lambda: a.redis.hget(keys.DEAD_TOTALS, "keeps_copies"), equals=b"1")
+    await until(lambda: a.redis.hget(keys.DEAD_TOTALS, "queue_bytes_max"), equals=b"400000")
 
     ended = await run(dead, a, "retry", "--all", "--command", "order", "--timeout", "0.2", "--json")
     assert (ended.code, len(json.loads(ended.out)["retried"]), "The copies of delivered" in ended.err) == (1, 2, True)

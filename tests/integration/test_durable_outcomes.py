@@ -163,6 +163,17 @@ async def test_an_ordinary_response_with_a_uid_of_the_same_form_takes_the_ordina
     await until(lambda: b.redis.xlen(keys.OUTBOX), equals=0)
 
 
+async def test_an_ordinary_response_ends_a_one_way_message(net: Network) -> None:
+    """That is how a receiver of 0.10.0 sends a late one."""
+    a, b = net.sites
+    await send(a, one_way=True)
+    received = await b.pop("msgbus.order")
+    await until(lambda: a.redis.exists(durable_keys.AWAITED_DEADLINES))
+    await b.redis.delete(durable_keys.OWED_DEADLINES, f"{durable_keys.OWED_PREFIX}{a.twin} {received['ref']}")
+    await b.respond(received)
+    await settled(net)
+
+
 async def test_responses_and_other_keys_pass_a_full_list(net: Network) -> None:
     a, b = net.sites
     await b.redis.lpush("msgbus.audit", *["{}"] * 8000)
