@@ -332,12 +332,13 @@ async def test_dead_letters_and_unfinished_messages_fill_their_room(network):
     await acknowledge(hq, "dead_letters_near_limit")
     await healthy(hq)
 
-    for _ in range(12):
-        await hq.send("shop", "photo", json="x" * 100_000, keep=WEEK_S, one_way=True)
+    receivers = [("shop", shop)] * 5 + [("hq", hq)] * 4  # one alone would reach its share first
+    for name, _ in receivers:
+        await hq.send(name, "photo", json="x" * 100_000, keep=WEEK_S, one_way=True)
         await asyncio.sleep(1)
     await comes(hq, "copies_near_limit")
-    for _ in range(12):
-        await serve(shop, "photo")
+    for _, site in receivers:
+        await serve(site, "photo")
     await healthy(hq, shop)
 
 
