@@ -99,9 +99,15 @@ VALUES: dict[str, dict[str, Any]] = {
 }
 
 
+def with_admission(values):
+    """Make a relay open if its values say nothing about who may use it."""
+    relay = values.get("relay") or {}
+    return values if relay.keys() & {"network", "joinSecret", "args"} else values | {"relay": relay | STRICT["relay"]}
+
+
 def rendered(values: dict[str, Any], release: str = "demo") -> list[dict[str, Any]]:
     with helm.Chart.load(str(CHART)) as chart:
-        files = chart.render(values, name=release, namespace="default")
+        files = chart.render(with_admission(values), name=release, namespace="default")
     texts = [text for name, text in files.items() if name.endswith(".yaml")]
     return [found for text in texts for found in yaml.safe_load_all(text) if found]
 
@@ -214,7 +220,7 @@ def valkey_command(values, folder):
 
 def warnings(values):
     with helm.Chart.load(str(CHART)) as chart:
-        notes = chart.render(values, name="demo", namespace="default")["rmb/templates/NOTES.txt"]
+        notes = chart.render(with_admission(values), name="demo", namespace="default")["rmb/templates/NOTES.txt"]
     return re.findall(r"^WARNING: (.*)", notes, re.M)
 
 
@@ -426,7 +432,7 @@ def test_unquoted_numbers_and_booleans_arrive_as_written():
         {
             "image": {"tag": 20250101},
             "valkey": {"maxMemory": 1073741824},
-            "relay": part | {"service": annotated, "ingress": annotated},
+            "relay": part | {"network": "acme", "service": annotated, "ingress": annotated},
             "gateway": GATEWAY | part,
             "bridge": BRIDGE | part,
         }
@@ -489,10 +495,11 @@ def test_a_release_name_stays_text(release):
 )
 async def test_valkey_starts_after_a_power_cut_with_every_complete_command(tmp_path, tail):
     words, env = valkey_command({}, tmp_path)
+    env["REDISCLI_AUTH"] = password = "generated"
 
     async def push():
         process = await asyncio.create_subprocess_exec(*words, env=env, stdout=subprocess.PIPE)
-        async with background(process), Redis(unix_socket_path=str(tmp_path / "socket")) as redis:
+        async with background(process), Redis(unix_socket_path=str(tmp_path / "socket"), password=password) as redis:
             await asyncio.wait_for(process.stdout.readuntil(b"Ready to accept"), 60)
             await redis.rpush("a", b"\n\0\0")
             return await redis.lrange("a", 0, -1), await redis.keys()
@@ -524,11 +531,8 @@ def test_a_paused_gateway_has_its_volume_and_invitation_and_runs_nothing():
         ({"image": {"tag": 1.0}}, "put it in quotes"),
         ({"relay": {"ingress": {"enabled": "false"}}}, "relay.ingress.enabled is text"),
         ({"gateway": GATEWAY | {"paused": "no"}}, "gateway.paused is text"),
-        ({"relay": {"network": None}}, "open to everyone"),
-        ({"relay": {"args": ["--network-key", "ab"]}}, "open to everyone"),
         ({"relay": NETWORK | STRICT["relay"]}, "admits sites without an invitation"),
         (yaml.safe_load("gateway: {enabled:true}"), "gateway.enabled:true is not a value"),
-        ({"valkey": {}}, "Valkey has no password"),
         ({"relay": NETWORK | {"trustedProxies": ["10.0.0.0/8"]}}, "set relay.ownTls to true"),
     ],
 )
@@ -586,8 +590,31 @@ def test_the_cluster_domain_and_the_memory_limit_reach_the_programs():
 @pytest.mark.slow
 def test_rendering_needs_no_cluster_and_is_repeatable():
     """Argo CD renders without a cluster, again and again."""
-    assert not [file for file in (CHART / "templates").iterdir() if "lookup" in file.read_text()]
     assert rendered(VALUES["placed"]) == rendered(VALUES["placed"])
+
+
+def test_a_relay_needs_a_network_or_an_admission():
+    for relay in ({"network": ""}, {"args": ["--registry", "hosted"]}):
+        with pytest.raises(helm.HelmError, match=r"set relay\.network"):
+            rendered({"relay": relay})
+    assert rendered({"relay": {"args": ["--substrate", "wss://tfchain.grid.tf"]}})
+
+
+def test_valkey_gets_a_password_that_cannot_change_unless_it_has_one():
+    def secrets(store):
+        return [one for one in rendered({"valkey": store}) if one["kind"] == "Secret"]
+
+    (secret,) = secrets({})
+    assert secret["immutable"] and [secret] != secrets({})
+    for part in ("valkey", "relay"):
+        (variable,) = (one for one in pod_of(part, {})["spec"]["containers"][0]["env"] if "AUTH" in one["name"])
+        assert variable["valueFrom"]["secretKeyRef"] == {"name": secret["metadata"]["name"], "key": "password"}
+    assert secrets(PASSWORD) == secrets({"args": ["--requirepass", "mine"]}) == []
+
+
+def test_containers_beside_the_gateway_reach_its_redis():
+    args = pod_of("gateway", {"gateway": GATEWAY})["spec"]["containers"][0]["args"]
+    assert ("--redis", "embedded:6379") in pairwise(args)
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-# Set this to true: likely mistakes, such as unknown keys or a Valkey without a password, are then errors, not warnings.
+# Set this to true: likely mistakes, such as unknown keys, are then errors, not warnings.
 strict: false
 
 # The image is built from the Dockerfile of this repository; push it to a registry that your cluster reads.
@@ -10,7 +10,7 @@ imagePullSecrets: []
 userId: 10001                  # user and group of the chart's containers; auto: the cluster assigns them, as OpenShift does
 clusterDomain: cluster.local   # used if relay.domain is ""
 
-# A relay: all replicas are one, on one store.
+# A relay: all replicas are one, on one store. It needs network, joinSecret, or --admission in args.
 relay:
   enabled: true
   domain: relay.example.org    # HOST or HOST:PORT, where sites, relays and partners connect; "": only within the cluster
@@ -47,7 +47,7 @@ relay:
 valkey:
   enabled: true
   image: valkey/valkey:9-alpine
-  passwordSecret: {name: "", key: password}  # a secret with a password that has no %
+  passwordSecret: {name: "", key: password}  # a secret with a password that has no %; by default one is generated
   args: []                     # more flags of valkey-server, such as [--appendfsync, always]
   podAnnotations: {}
   podLabels: {}

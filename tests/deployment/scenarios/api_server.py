@@ -22,8 +22,9 @@ PASSWORD = {"passwordSecret": {"name": "valkey"}}
 PARALLEL = {"podManagementPolicy": "Parallel"}
 PLACED = {"podLabels": {"team": 7}, "podSpec": {"nodeSelector": {"disk": "ssd"}, "tolerations": [{"key": "rmb"}]}}
 
+OPEN = {"args": ["--admission=open"]}
 SHAPES = {
-    "defaults": {},
+    "defaults": {"relay": OPEN},
     "primary": {
         "relay": {
             "network": "acme",
@@ -48,9 +49,9 @@ SHAPES = {
     },
 }
 EARLIER_SHAPES = {
-    "earlier": {"gateway": MNEMONIC, "bridge": MNEMONIC | SETTINGS},
+    "earlier": {"relay": OPEN, "gateway": MNEMONIC, "bridge": MNEMONIC | SETTINGS},
     "earlier-standbys": {
-        "relay": INGRESS | REDIS,
+        "relay": INGRESS | REDIS | OPEN,
         "gateway": MNEMONIC | REDIS | {"replicas": 2},
         "bridge": MNEMONIC | SETTINGS | REDIS | {"replicas": 2},
     },
@@ -84,7 +85,7 @@ def run(lab: Lab) -> None:
     lab.step("strict rejects a mistyped key, which is otherwise a warning")
     mistyped = {"relay": {"networkName": "acme"}}
     rejected("relay.networkName is not a value", cluster.helm, "upgrade", "placed", mistyped, "--reuse-values")
-    assert "WARNING: relay.networkName" in cluster.helm("upgrade", "defaults", mistyped)
+    assert "WARNING: relay.networkName" in cluster.helm("upgrade", "defaults", mistyped, "--reuse-values")
 
     lab.step("with Parallel, an upgrade replaces pods that are not ready")
     cluster.helm("upgrade", "placed", {"userId": 1000660000}, "--reuse-values")
@@ -101,7 +102,7 @@ def run(lab: Lab) -> None:
 
     lab.step("adopt the upgraded relay's twins into a network")
     rejected("set relay.ownTls to false", cluster.helm, "upgrade", "earlier", {"relay": NETWORK}, "--reuse-values")
-    cluster.helm("upgrade", "earlier", {"relay": NETWORK | {"ownTls": False}}, "--reuse-values")
+    cluster.helm("upgrade", "earlier", {"relay": NETWORK | {"ownTls": False, "args": []}}, "--reuse-values")
     admitted(cluster, "earlier")
     lab.note(cluster.kubectl("version").splitlines()[-1])
 
@@ -116,12 +117,16 @@ def upgrade(cluster: Cluster, namespace: str, values: dict, earlier: Path) -> No
     install(cluster, namespace, values, chart=earlier)
     admitted(cluster, namespace)
     before = ids(cluster, namespace, kinds)
+    passwords = set()
     for given, flags in (({}, ["--reuse-values"]), (values, [])):
         assert "is not a value" not in cluster.helm("upgrade", namespace, given, *flags)
+        secret = ("secret", "rmb-valkey-password", "--ignore-not-found", "--output=jsonpath={.data.password}")
+        passwords.add(cluster.kubectl("get", *secret, "--namespace", namespace))
         # A StatefulSet replaces its pods by itself only once they are ready.
         cluster.kubectl("delete", "pods", "--all", "--namespace", namespace)
         admitted(cluster, namespace)
     assert ids(cluster, namespace, kinds) == before, "the upgrade has replaced or added a volume, service or workload"
+    assert len(passwords) == 1, "an upgrade has changed Valkey's password"
 
 
 def modernise(cluster: Cluster, namespace: str) -> None:

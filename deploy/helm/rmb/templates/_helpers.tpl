@@ -58,11 +58,21 @@ ws://{{ include "rmb.name" . }}-relay:{{ .Values.relay.service.port }}
 {{ if and .Values.relay.enabled .Values.valkey.enabled (not .Values.relay.redisSecret.name) }}true{{ end }}
 {{- end }}
 
+{{- /* The name of the secret with Valkey's generated password; nothing if the values say how clients log in. */ -}}
+{{- define "rmb.generatedSecret" -}}
+{{- $inArgs := regexMatch `(^| )--(requirepass|aclfile|user) ` (.Values.valkey.args | default list | join " ") }}
+{{- if and (include "rmb.hasValkey" .) (not (.Values.valkey.passwordSecret | default dict).name) (not $inArgs) -}}
+{{ include "rmb.name" . }}-valkey-password
+{{- end }}
+{{- end }}
+
 {{- /* The variable with Valkey's password, under the name that valkey-cli reads; nothing if it has no password. */ -}}
 {{- define "rmb.valkeyPassword" -}}
-{{- with .Values.valkey.passwordSecret }}{{ if .name -}}
-{name: REDISCLI_AUTH, valueFrom: {secretKeyRef: {name: {{ .name | quote }}, key: {{ .key | default "password" | quote }}}}}
-{{- end }}{{ end }}
+{{- $secret := .Values.valkey.passwordSecret | default dict }}
+{{- with include "rmb.generatedSecret" . }}{{ $secret = dict "name" . }}{{ end }}
+{{- if $secret.name -}}
+{name: REDISCLI_AUTH, valueFrom: {secretKeyRef: {name: {{ $secret.name | quote }}, key: {{ $secret.key | default "password" | quote }}}}}
+{{- end }}
 {{- end }}
 
 {{- /* The id of the user and group; nothing if the cluster assigns them. */ -}}

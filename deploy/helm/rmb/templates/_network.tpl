@@ -39,6 +39,10 @@
 {{- if and $relay.network ($relay.joinSecret | default dict).name }}
 {{- fail "set either relay.network, to create a network, or relay.joinSecret.name, to join one" }}
 {{- end }}
+{{- $inArgs := regexMatch `(^| )(--(network|network-key|join|join-file|admission|config|substrate)[ =]|-s |--registry[ =](http|ws|none))` ($relay.args | default list | join " ") }}
+{{- if not (or (include "rmb.inNetwork" .) $inArgs (regexMatch `RMB_RELAY_(NETWORK|JOIN)` (toJson $relay.env))) }}
+{{- fail "say who may use the relay: set relay.network to a name, to admit only invited sites, or relay.joinSecret.name, to join a network. To admit everybody, set relay.args to [--admission=open]" }}
+{{- end }}
 {{- if and $relay.network (not (regexMatch `^[a-z][a-z0-9-]{0,62}$` (toString $relay.network))) }}
 {{- fail "relay.network: expected a name of lowercase letters, digits and hyphens that starts with a letter, such as acme" }}
 {{- end }}

@@ -54,14 +54,7 @@ image.tag was read as the number {{ toJson .Values.image.tag }}, which may diffe
 {{- if and $relay.enabled (include "rmb.inNetwork" .) (regexMatch `(^| )--admission[ =]open` $args) }}
 with --admission=open, the network admits sites without an invitation: remove it from relay.args. If you want that, leave strict off.
 {{- end }}
-{{- $admission := regexMatch `(^| )--(network|join|join-file|admission)[ =]` $args }}
-{{- if and $relay.enabled (not $admission) (not (include "rmb.inNetwork" .)) }}
-without relay.network, the relay is open to everyone who can reach it: set that value to admit only invited sites. If you want an open relay, set relay.args to [--admission=open].
-{{- end }}
 {{- if and $relay.enabled (eq (include "rmb.tls" .) "off") (kindIs "invalid" $relay.ownTls) (not $relay.ingress.enabled) }}
 relay.trustedProxies turns the relay's own TLS off, so sites that pin its key cannot connect: set relay.ownTls to true to keep it, or to false if the proxy adds TLS.
-{{- end }}
-{{- if and (include "rmb.hasValkey" .) (not (include "rmb.valkeyPassword" .)) }}
-Valkey has no password, and it holds the relay's keys: set valkey.passwordSecret.name to a secret. To make one: openssl rand -hex 24 | tr -d '\n' | kubectl create secret generic valkey --from-file=password=/dev/stdin
 {{- end }}
 {{- end }}

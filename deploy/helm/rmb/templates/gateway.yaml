@@ -67,7 +67,7 @@ spec:
             {{- include "rmb.redisReplicas" .Values.gateway | nindent 12 }}
             {{- else }}
             - --redis
-            - embedded
+            - embedded:6379
             {{- with $memory }}
             - --redis-bytes-max
             - {{ . | quote }}

@@ -7,6 +7,19 @@
 {{- if not (regexMatch `^(?i)\d+[kmg]?b?$` $memory) }}
 {{- fail "valkey.maxMemory: expected a whole number in Valkey's units, such as 1gb or 512mb" }}
 {{- end }}
+{{- with include "rmb.generatedSecret" . }}
+{{- $stored := dig "data" "password" "" (lookup "v1" "Secret" $.Release.Namespace .) }}
+# A tool that renders the chart without the cluster draws a new password each time. Kubernetes rejects that change.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ . }}
+  labels: {{- include "rmb.labels" $part | nindent 4 }}
+immutable: true
+data:
+  password: {{ $stored | default (randAlphaNum 32 | b64enc) | quote }}
+---
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
