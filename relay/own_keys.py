@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -54,10 +54,13 @@ class OwnKeys:
         about: RelayDescription,
         store: Store,
         secrets: dict[str, bytes | str],
-        replaced: Sequence[bytes] = (),
-        replicas: int = 0,
+        replaced: Sequence[bytes],
+        settings: Mapping[str, int],
     ) -> None:
-        """`secrets` has the private keys that `store` holds, by Redis key, and `replaced` the retired public ones."""
+        """`secrets` has the private keys that `store` holds, by Redis key, and `replaced` the retired public ones.
+
+        `settings` has what commands need of the relay's flags, by Redis key. A key with the value 0 is deleted.
+        """
         self.identity = identity
         self.certificates = certificates
         self.about = about
@@ -66,7 +69,7 @@ class OwnKeys:
         self._redis: Any = store
         self._secrets = secrets
         self._replaced = replaced
-        self._replicas = replicas
+        self._settings = settings
 
     async def store_description(self, invitations: Invitations) -> None:
         """Store what commands need to know about this relay, and put its keys on disk. A failure is only logged."""
@@ -95,7 +98,7 @@ class OwnKeys:
 
     async def restore(self, invitations: Invitations) -> None:
         """Store everything again if Redis has lost a part, as one shard can. Raise `RegistryUnavailable` on failure."""
-        optional = {keys.REPLACED_KEYS: self._replaced, keys.REPLICAS: self._replicas}
+        optional = {keys.REPLACED_KEYS: self._replaced, **self._settings}
         of_network = () if self.live is None else (keys.NETWORK, keys.FORMAT)
         expected = [keys.ABOUT, *self._secrets, *of_network, *filter(optional.get, optional)]
         if not all([await answer_of(self._redis.exists(key)) for key in expected]):
@@ -117,9 +120,8 @@ class OwnKeys:
             await answer_of(self._redis.set(key, value, nx=True))
         if self._replaced:
             await answer_of(self._redis.hset(keys.REPLACED_KEYS, mapping=dict.fromkeys(self._replaced, 1)))
-        await answer_of(
-            self._redis.set(keys.REPLICAS, self._replicas) if self._replicas else self._redis.unlink(keys.REPLICAS)
-        )
+        for key, number in self._settings.items():
+            await answer_of(self._redis.set(key, number) if number else self._redis.unlink(key))
         if self.live is not None:
             await keep_network(self._redis, self.live.network)
         await answer_of(invitations.tell(self.about))
@@ -167,11 +169,13 @@ async def open_own_keys(
     if identity.public_key.hex().encode() in replaced:
         raise StartFailed("`rmb-relay replace-key` has replaced this relay's key: set --key-file to the new file")
     try:
-        secrets = {key: value for key in (keys.IDENTITY, keys.TLS_KEY) if (value := await store.get(key))}
+        kept = (keys.GUARDED, keys.IDENTITY, keys.TLS_KEY)
+        secrets = {key: value for key in kept if (value := await store.get(key))}
     except STORE_ERRORS as error:
         raise StartFailed(f"cannot read the relay's keys: {reason_of(error)}") from error
     about = about_relay(config, port, identity.public_key, tls_pin)
     url = next(iter(config.redis_cluster), config.redis_url)
     replaced = await _replaced_keys(store)  # a new TLS key may have retired the former one
     replicas = max(0, split_replicas(url)[1]) if url else 0  # commands apply the default of a Sentinel URL themselves
-    return OwnKeys(identity, certificates, about, store, secrets, replaced, replicas)
+    settings = {keys.REPLICAS: replicas, keys.REUSABLE: int(config.network.safe_defaults is False)}
+    return OwnKeys(identity, certificates, about, store, secrets, replaced, settings)

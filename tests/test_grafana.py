@@ -22,6 +22,7 @@ from tests.support.named_network import named_relay
 from tests.support.ports import server_port
 from tests.support.processes import ROOT
 from tests.support.programs import Program, RelayProgram, running, site
+from tests.support.status_token import BEARER, TOKEN_FILE
 from tests.support.waiting import PATIENCE_S, until
 
 DASHBOARD: dict[str, Any] = json.loads((ROOT / "deploy/grafana/rmb.json").read_text(encoding="utf-8"))
@@ -122,6 +123,7 @@ async def test_prometheus_answers_every_query(tmp_path: Path) -> None:
             {"job_name": path, "metrics_path": path, "scrape_interval": "1s", "static_configs": [{"targets": targets}]}
             for path, targets in (("/metrics", [relay, other.name, tunnels]), ("/metrics/sites", [named]))
         ]
+        jobs[1]["authorization"] = {"credentials_file": str(TOKEN_FILE)}
         jobs[0]["static_configs"].append({"targets": [gateway], "labels": {"site": "shop"}})
         (tmp_path / "prometheus.yml").write_text(json.dumps({"scrape_configs": jobs}))
         address = f"127.0.0.1:{server_port()}"
@@ -179,7 +181,7 @@ def _labels(*urls: str) -> tuple[dict[str, set[str]], set[str]]:
     labels: dict[str, set[str]] = {}
     families = set()
     for url in urls:
-        with urllib.request.urlopen(url, timeout=PATIENCE_S) as answer:
+        with urllib.request.urlopen(urllib.request.Request(url, headers=BEARER), timeout=PATIENCE_S) as answer:
             text = answer.read().decode()
         families |= set(re.findall(r"(?m)^# TYPE (\S+)", text))
         for family in text_string_to_metric_families(text):

@@ -50,7 +50,7 @@ class Company:
 
     def start_relay(self):
         address = f"127.0.0.1:{self.port + 5}"
-        line = f"rmb-relay --network acme --safe-defaults --domain {address} --listen {address}"
+        line = f"rmb-relay --network acme --domain {address} --listen {address}"
         self.start("relay", "relay", line, "listening")
 
     def join(self, site):

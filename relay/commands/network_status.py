@@ -12,7 +12,7 @@ from relay.commands.network import network_in
 from relay.commands.partner_list import print_partners
 from relay.commands.scrape import Samples
 from relay.commands.store import opened_store
-from relay.monitoring.problems import NETWORK_PREFIXES, UNDISCLOSED, Notice, notice
+from relay.monitoring.problems import NETWORK_PREFIXES, Notice, notice
 from relay.network.listing import HEADS
 from relay.network.pending_withdrawals import unconfirmed_removals
 from relay.network.status import RECOVERY_ADVICE, RELAY_HEADS, UNREADABLE, NetworkStatus, read_status
@@ -20,7 +20,7 @@ from relay.store.client import STORE_ERRORS
 from rmb_peer.protocol.directory.facts import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
-from rmb_peer.runtime.problems import Problem, Severity, is_healthy
+from rmb_peer.runtime.problems import Problem
 
 SITES_MAX = 20
 """Number of sites that the status lists."""
@@ -107,16 +107,15 @@ def _from_metrics(samples: Samples, well_known: dict[str, Any]) -> dict[str, Any
 
 
 def _counted(samples: Samples) -> list[Notice]:
-    """Return the network's problems as any client of the metrics sees them: only their number."""
-    codes = samples.by("code")
-    if UNREADABLE.problem.code in codes:
+    """Return the network's problems as the metrics show them: only their codes."""
+    if UNREADABLE.problem.code in samples.by("code"):
         return [UNREADABLE]
     remedy = "To see the details, give this relay's --data or --config"
-    if (count := samples.total("relay_network_problems")) is None:
+    if samples.total("relay_network_problems") is None:
         return [notice("network_unknown", "the relay's metrics lack the state of its network", remedy, joint=None)]
-    count = codes.get(UNDISCLOSED, {}).get("rmb_problems", count)  # the other gauge is stale while Redis fails
-    cause = f"the relay's status page shows problems of the network: {count:g}"
     counted = (Problem.from_json(dict(labels)) for name, labels in samples.values if name == "rmb_problems")
-    of_network = [one for one in counted if one.code.startswith(NETWORK_PREFIXES)]  # empty before 0.6.0
-    severity = Severity.WARNING if of_network and is_healthy(of_network) else Severity.ERROR
-    return [notice(UNDISCLOSED, cause, remedy, severity=severity, joint=None)] if count else []
+    return [
+        notice(one.code, f"the relay reports {one.code}", remedy, severity=one.severity, joint=None)
+        for one in counted
+        if one.code.startswith(NETWORK_PREFIXES)
+    ]

@@ -13,7 +13,7 @@ from relay.commands import COMMANDS, FOR_SITES
 from relay.processes.control import SupervisorConnection, WorkerInfo
 from relay.settings import flags
 from relay.settings.config import RelayConfig
-from relay.settings.parser import SettingsParser, named_config
+from relay.settings.parser import SettingsParser, WrongSetting, named_config
 from rmb_peer.embedded.valkey import FSYNC_NOT_APPLIED
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.concurrency.tasks import end_tasks
@@ -94,7 +94,7 @@ def _commands_as_values(words: Sequence[str]) -> Iterator[str]:
 
 
 def _warnings(config: RelayConfig) -> Iterator[str]:
-    from relay.commands.exposure import exposures  # slow to import
+    from relay.settings.exposure import exposures, lacks_choice  # slow to import
 
     if config.redis_fsync == "always" and (config.redis_url or config.redis_cluster):
         yield FSYNC_NOT_APPLIED
@@ -105,7 +105,8 @@ def _warnings(config: RelayConfig) -> Iterator[str]:
             f"this relay listens on port {config.listen_port}, but sites connect to port {ports[1]} of its --domain: "
             f"unless that port is forwarded, add --listen :{ports[1]}"
         )
-    yield from exposures(config)
+    if not lacks_choice(config):  # otherwise the relay's data decides
+        yield from exposures(config)
 
 
 def _subcommands() -> str:
@@ -164,8 +165,14 @@ def _watch(relay: "RelayApp", stop: Callable[[], None], read: Callable[[], Relay
     reloads.on_change("debug", lambda debug: setup_logging(debug, reloads.config.log_format))
     reloads.on_change("log_format", lambda log_format: setup_logging(reloads.config.debug, log_format))
 
+    def read_checked() -> RelayConfig:
+        config = read()
+        if config.network.is_admission_unset and relay.network is None and reloads.config.limits.admission != "open":
+            raise WrongSetting('without `admission`, any twin could connect: if you want that, set it to "open"')
+        return config
+
     def reload() -> ReloadResult:
-        return reloads.reload(read) or reloads.rejection()
+        return reloads.reload(read_checked) or reloads.rejection()
 
     watch_signals("relay", stop, reload)
     return reload

@@ -27,6 +27,10 @@ class Unreachable(LocalError):
     """No relay responds at the URL. The message gives the URL and advice."""
 
 
+class TokenNeeded(Unreachable):
+    """The relay shows its metrics to this client only for its status token."""
+
+
 @dataclass(frozen=True, slots=True)
 class Samples:
     """A snapshot of Prometheus metrics.
@@ -82,8 +86,8 @@ def parse_samples(text: str) -> Samples:
     return Samples(values)
 
 
-def get(url: str, path: str) -> tuple[int, bytes]:
-    """Send a GET request for `path` to a relay; return the status code and body.
+def get(url: str, path: str, token: str | None = None) -> tuple[int, bytes]:
+    """Send a GET request for `path` to a relay, with its status token if given; return the status code and body.
 
     Raises:
         Unreachable: the URL is invalid, the request failed, or the response is too large.
@@ -102,8 +106,9 @@ def get(url: str, path: str) -> tuple[int, bytes]:
     if parts.scheme == "https":
         tls = current_trust().tls_for(host, port or http.client.HTTPS_PORT, secure=True) or client_context()
         connection = http.client.HTTPSConnection(host, port, timeout=ANSWER_S_MAX, context=tls)
+    headers = {"Authorization": f"Bearer {token}".encode()} if token else {}
     try:
-        connection.request("GET", parts.path.rstrip("/") + path)
+        connection.request("GET", parts.path.rstrip("/") + path, headers=headers)
         response = connection.getresponse()
         body = response.read(ANSWER_BYTES_MAX + 1)
     except PinMismatch:
@@ -118,13 +123,18 @@ def get(url: str, path: str) -> tuple[int, bytes]:
     return response.status, body
 
 
-def get_samples(url: str) -> Samples:
+def get_samples(url: str, token: str | None = None) -> Samples:
     """Fetch and parse a relay's `/metrics`.
 
     Raises:
         Unreachable: the URL does not serve metrics.
     """
-    status, body = get(url, "/metrics")
+    status, body = get(url, "/metrics", token)
+    if status == http.client.UNAUTHORIZED:
+        raise TokenNeeded(
+            f"{url} requires its token for /metrics: save the output of `rmb-relay status --token` there, and give "
+            "that file, or the relay's own token file, as --status-token-file"
+        )
     try:
         if status == http.client.OK:
             return parse_samples(body.decode())

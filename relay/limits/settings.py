@@ -215,8 +215,8 @@ def add_limit_flags(parser: argparse.ArgumentParser) -> None:
         "--admission",
         type=keyword,
         choices=MODES,
-        default="open",
-        help="which twins may connect: all, those on the allow list, or those with a ticket (default: %(default)s)",
+        help="which twins may connect: all, those on the allow list, or those with a ticket (default: ticket in a "
+        "network; otherwise open, and a new relay with its own registry then serves only this machine)",
     )
     add(
         "--admission-scope",
@@ -294,14 +294,15 @@ def read_limit_flags(parser: argparse.ArgumentParser, flags: argparse.Namespace)
     Raises:
         SystemExit: the flags contradict each other.
     """
+    admission: Mode = flags.admission or "open"
     listed = bool(flags.admit or flags.admit_file)
-    if listed and flags.admission == "open":
+    if listed and admission == "open":
         parser.error("--admit and --admit-file need --admission list (or ticket)")
-    if flags.ticket_file and flags.admission != "ticket":
+    if flags.ticket_file and admission != "ticket":
         parser.error("--ticket-file needs --admission ticket")
-    if flags.admission == "list" and not listed:
+    if admission == "list" and not listed:
         parser.error("--admission list needs --admit or --admit-file, or no twin could connect")
-    if flags.registry_read == "members" and flags.admission == "open":
+    if flags.registry_read == "members" and admission == "open":
         parser.error("--registry-read members needs --admission list or ticket, or every twin is a member")
     if flags.registry_read_from and flags.registry_read != "members":
         parser.error("--registry-read-from needs --registry-read members")
@@ -320,7 +321,7 @@ def read_limit_flags(parser: argparse.ArgumentParser, flags: argparse.Namespace)
         handshake_s=flags.handshake_max,
         body_s=flags.body_max,
         silent_max=flags.silent_connections,
-        admission=flags.admission,
+        admission=admission,
         admission_scope=flags.admission_scope,
         admit=admit,
         admit_accounts=admit_accounts,

@@ -33,7 +33,6 @@ from relay.network.peers.rivals import Process
 from relay.network.peers.service import Peers
 from relay.network.returned_grants import ReturnedGrants
 from relay.network.returns import Returns
-from relay.network.safe_defaults import store_safe_defaults
 from relay.network.writes import NetworkWrites
 from relay.registry.interfaces import Routes
 from relay.registry.rates import RegistryRates
@@ -242,7 +241,6 @@ async def open_network(
         if not config.domains:
             own = without_domain(live, own)
         await (peers := Peers(redis, live, identity, own, process)).start()
-        await store_safe_defaults(live.writer, config.network.safe_defaults)
     except RegistryUnavailable as error:
         raise StartFailed(f"cannot open the network: {error.detail}") from error
     invitations = NetworkInvitations(redis, live.writer)

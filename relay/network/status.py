@@ -13,8 +13,9 @@ from relay.network.foreign_entries import foreign_advice
 from relay.network.listing import ListedSite, SiteListing
 from relay.network.partners.status import PartnerStatus, read_partners
 from relay.network.peer_state import CONTACT_S_MAX, RETIRED, PeerReport, PeerState, PeerStates
-from relay.network.safe_defaults import has_safe_defaults
+from relay.store.answers import answer_of
 from relay.store.client import Store
+from relay.store.keys import REUSABLE
 from rmb_peer.protocol.directory.facts import Site, fact_of
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE, Keys
 from rmb_peer.protocol.directory.state import Directory
@@ -84,7 +85,7 @@ class NetworkStatus:
         site_count: the number of sites that have not been removed, of which `sites` has the first few by name.
         keys: `None` without a recovery key.
         is_shared: whether the relays share a px log, and so cannot have one.
-        has_safe_defaults: whether the network has the setting `--safe-defaults`.
+        has_safe_defaults: false if this relay runs with `--no-safe-defaults`.
         alarm_ms: as `Alarm.raised_ms`.
         alarm_count: as `Alarm.raised_count`.
         displaced: as `DirectoryStore.displaced`. `read_status` leaves them out, because finding them is slow.
@@ -222,7 +223,7 @@ async def read_status(
         cloned=cloned,
         keys=keys,
         is_shared=common.is_shared,
-        has_safe_defaults=await has_safe_defaults(DirectoryStore(store)),
+        has_safe_defaults=not await answer_of(store.exists(REUSABLE)),
         alarm_ms=alarm.raised_ms,
         alarm_count=alarm.raised_count,
     )

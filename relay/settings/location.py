@@ -28,11 +28,13 @@ class Location:
         url: the HTTP URL of its main port.
         admin_url: the URL of its metrics and health checks.
         certificate: the path of its TLS certificate, if it has one.
+        token_file: the path of its `--status-token-file`, if it has one.
     """
 
     url: str
     admin_url: str
     certificate: str | None = None
+    token_file: str | None = None
 
 
 def location_of(config: RelayConfig, port: int, admin_port: int) -> Location:
@@ -42,7 +44,8 @@ def location_of(config: RelayConfig, port: int, admin_port: int) -> Location:
     certificate = config.data_folder / OWN_CERTIFICATE if limits.tls_own else limits.tls_certificate
     url = f"{'https' if certificate else 'http'}://{local_address(config.listen_host, port)}"
     admin_url = url if admin_host is None else f"http://{local_address(admin_host, admin_port)}"
-    return Location(url, admin_url, str(certificate.absolute()) if certificate else None)
+    files = certificate, config.operating.status_token_file
+    return Location(url, admin_url, *(str(file.absolute()) if file else None for file in files))
 
 
 def write_location(config: RelayConfig, port: int, admin_port: int) -> None:
@@ -63,7 +66,7 @@ def read_location(folder: Path) -> Location | None:
     """Return the location that a relay last recorded in the data directory `folder`; None if none can be read."""
     try:
         fields = json.loads((folder / LOCATION_FILE).read_bytes())
-        certificate = fields["certificate"]
-        return Location(str(fields["url"]), str(fields["admin_url"]), str(certificate) if certificate else None)
+        files = fields["certificate"], fields.get("token_file")
+        return Location(str(fields["url"]), str(fields["admin_url"]), *(str(file) if file else None for file in files))
     except (OSError, ValueError, KeyError, TypeError):
         return None

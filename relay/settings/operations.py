@@ -34,8 +34,8 @@ class OperationSettings:
         drain_notice_s: how long `/readyz` returns 503 before draining starts.
         admin_host, admin_port: address of the status page, `/metrics`, `/healthz` and `/readyz`; without a host they
             are on the main port.
-        status_token_file: file with the token that gives remote clients access to the status page.
-        public_metrics: `all` if every client of the main port gets the metrics about partners.
+        status_token_file: file with the token of the status page, instead of a generated one.
+        public_metrics: `all` if every client of the main port gets the metrics, even without open admission.
     """
 
     drain_s: float = DRAIN_S
@@ -43,7 +43,7 @@ class OperationSettings:
     admin_host: str | None = None
     admin_port: int = 0
     status_token_file: Path | None = None
-    public_metrics: str = "no-partners"
+    public_metrics: str = "auto"
 
 
 def add_operating_flags(parser: argparse.ArgumentParser) -> None:
@@ -75,14 +75,14 @@ def add_operating_flags(parser: argparse.ArgumentParser) -> None:
         "--status-token-file",
         type=path_type,
         metavar="FILE",
-        help="token that the status page requires from every client (default: local clients only)",
+        help="token of the status page and the metrics (default: generated; `rmb-relay status --token` prints it)",
     )
     add(
         "--public-metrics",
-        choices=("no-partners", "all"),
-        default="no-partners",
-        help="what /metrics on --listen shows to clients without the status token; if none is set, local clients "
-        "see all (default: %(default)s)",
+        choices=("auto", "all"),
+        default="auto",
+        help="all: remote clients get /metrics on --listen without the status token; auto: only with open admission "
+        "(default: %(default)s)",
     )
 
 

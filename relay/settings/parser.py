@@ -137,6 +137,8 @@ def _words(parser: argparse.ArgumentParser, settings: Mapping[str, Any]) -> list
             near = difflib.get_close_matches(name, actions, n=1)
             hint = f"did you mean {near[0]!r}?" if near else "the settings are the flags of rmb-relay --help"
             raise WrongSetting(f"unknown setting {key!r}: {hint}")
+        if (name, value) == ("public-metrics", "no-partners"):  # the default in files that 0.10.0 has printed
+            continue
         if name in _WAYS_INTO_A_NETWORK and _without_blanks(value) is None:
             words.insert(0, "--join=")  # first, so that an invitation wins
         words += _words_of(name, action, value)

@@ -51,6 +51,10 @@ class AdmissionControl:
         """Return whether this relay was removed from its network, and so admits nobody."""
         return False
 
+    def is_open(self) -> bool:
+        """Return whether anybody may become a member."""
+        return self.rule.now.mode == "open"
+
     async def admit(self, twin: int | None, ticket: str | None, account: bytes | None = None) -> Admitted | Refusal:
         """Decide whether to admit an authenticated twin, and record its ticket. `twin` is None before it has an id.
 

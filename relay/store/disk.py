@@ -1,18 +1,19 @@
-"""Waits until the embedded Redis's writes are on disk, by syncing its append-only file from this process.
+"""The disk of an embedded Redis: its size, and a wait until writes are on it, by syncing the append-only file.
 
-Redis itself offers nothing suitable: `appendfsync always` slows every message, and WAITAOF waits for the next periodic
+Redis itself offers no such wait: `appendfsync always` slows every message, and WAITAOF waits for the next periodic
 sync or, in Valkey 9.1 without a replica, not at all. For any other Redis, its own `appendfsync` decides.
 """
 
 import asyncio
 import os
+import shutil
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from redis.exceptions import ResponseError
 
-from relay.store.client import Store, is_cluster
+from relay.store.client import STORE_ERRORS, Store, is_cluster
 from rmb_peer.embedded.valkey import STORE_FOLDER, url_in
 from rmb_peer.runtime.files.disk_sync import sync_file
 from rmb_peer.store.url import socket_url
@@ -28,6 +29,14 @@ async def sync_to_disk(store: Store) -> None:
     if (folder := await _embedded_folder(store)) is not None:
         await _until_written(store)
         await asyncio.to_thread(_sync_files, folder / STORE_FOLDER)
+
+
+async def disk_bytes(store: Store) -> int:
+    """Return the size of an embedded Redis's disk; 0 for any other Redis, or if it is unknown."""
+    with suppress(OSError, *STORE_ERRORS):
+        if (folder := await _embedded_folder(store)) is not None:
+            return shutil.disk_usage(folder).total
+    return 0
 
 
 async def _embedded_folder(redis: Any) -> Path | None:

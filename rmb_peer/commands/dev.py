@@ -46,8 +46,9 @@ is restarted; if any other process dies, the whole network stops.
 the next run continues with them. You can stop a gateway, and start it by hand: rmb-peer --config office.
 A site's directory may hold your programs; its keys and data are added to its .gitignore.
 
---json: one object: folder, parts (name, pid, address, twin, purpose), pages (URL by part), examples (shell text by
-tool), ms, steps (ms, part, what), again_ms (a second message), answer, problem (null if the payload was echoed);
+--json: one object: folder, parts (name, pid, address, twin, purpose), pages (URL by part), status_token_file,
+examples (shell text by tool), ms, steps (ms, part, what), again_ms (a second message), answer, problem (null if the
+payload was echoed);
 with --bridges also bridges: nats_urls, steps, again_ms, s3_urls, object_ms, settings (text by file);
 with --partners also operator_examples (shell text by purpose).
 
@@ -268,7 +269,7 @@ class _Dev:
         if not self._arguments.json:
             _print_parts(network.parts)
             if not self._arguments.once:
-                _print_pages(network.pages)
+                _print_pages(network)
             called = destination if partners else f"twin {destination}"
             _print_examples(f"\nCall {called} from another terminal with any of these:", shown)
             if operated:
@@ -333,6 +334,7 @@ def _as_json(
         "folder": str(folder),
         "parts": [asdict(part) for part in network.parts],
         "pages": network.pages,
+        "status_token_file": str(network.token_file),
         "examples": examples,
         "ms": trip.ms,
         "steps": [asdict(step) for step in trip.steps],
@@ -350,9 +352,9 @@ def _print_parts(parts: "list[PartInfo]") -> None:
     print_table(("part", "pid", "address", "twin", "purpose"), rows)
 
 
-def _print_pages(pages: dict[str, str]) -> None:
-    print("\nStatus pages:")
-    for name, url in pages.items():
+def _print_pages(network: "Network") -> None:
+    print(f"\nStatus pages (any user name; the password is in {network.token_file}):")
+    for name, url in network.pages.items():
         print(f"  {url}  {name}")
 
 

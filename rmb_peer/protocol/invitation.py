@@ -73,7 +73,7 @@ class Invitation:
         others: the relays of the network to try if `relay` fails.
         names: the pattern within which the site chooses its name.
         report_problems: whether the site is asked to set `report-problems`.
-        safe_defaults: whether a new site is asked to write the safe values into its file.
+        safe_defaults: makes a new site of 0.10.0 or earlier write safe values into its file; later ones ignore it.
     """
 
     relay: str

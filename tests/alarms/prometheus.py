@@ -11,6 +11,7 @@ import aiohttp
 import yaml
 
 from tests.support.processes import ROOT
+from tests.support.status_token import BEARER
 
 RULES = ROOT / "deploy/prometheus/alerts.yml"
 SCRAPE_S = 15
@@ -91,7 +92,9 @@ class Prometheus:
 
 async def _scrape(target):
     try:
-        async with aiohttp.request("GET", f"http://{target.address}{target.path}", raise_for_status=True) as response:
+        async with aiohttp.request(
+            "GET", f"http://{target.address}{target.path}", headers=BEARER, raise_for_status=True
+        ) as response:
             return [("up", "", "1"), *_SAMPLE.findall(await response.text())]
     except aiohttp.ClientError:
         return [("up", "", "0")]

@@ -24,6 +24,7 @@ from tests.benchmarks.network_setup import reached, start_direct_relay
 from tests.support.fleet import add_healthy_sites
 from tests.support.ports import server_port
 from tests.support.relay import request
+from tests.support.status_token import BEARER, TOKEN_FLAG
 
 IDLE_S = 10
 
@@ -33,7 +34,7 @@ class Measured:
 
     async def start(self, stack: AsyncExitStack, folder: Path, sites: int) -> None:
         self.admin = f"127.0.0.1:{server_port()}"
-        node = await start_direct_relay(stack, folder, "--network", "acme", "--admin-listen", self.admin)
+        node = await start_direct_relay(stack, folder, "--network", "acme", "--admin-listen", self.admin, TOKEN_FLAG)
         self.pid = node.program.pid
         self._members = [await node.operator.join(name) for name in ("a", "z")]
         await add_healthy_sites(node.operator, [f"shop-{number}" for number in range(sites - 2)], "shops")
@@ -61,7 +62,9 @@ class Measured:
 async def view(admin: str, seen: dict[str, float]) -> None:
     """Keep the page open, and note how many seconds it takes to show the problem, and to count all sites."""
     began_s = time.monotonic()
-    async with aiohttp.request("GET", f"http://{admin}/page/events", timeout=aiohttp.ClientTimeout()) as response:
+    async with aiohttp.request(
+        "GET", f"http://{admin}/page/events", headers=BEARER, timeout=aiohttp.ClientTimeout()
+    ) as response:
         async for line in response.content:
             if b"durable_failed" in line:
                 seen.setdefault("problem", round(time.monotonic() - began_s, 1))
@@ -103,7 +106,7 @@ async def measure(folder: Path, sites: int, rounds: int) -> None:
             print(f"{name}, without messages: {share:.0%} of a core, {resident_bytes(relay.pid) >> 20} MiB")
         began_s = time.monotonic()
         async with aiohttp.request(
-            "GET", f"http://{relays['open'].admin}/page/sites?name=shop-99&group=shops"
+            "GET", f"http://{relays['open'].admin}/page/sites?name=shop-99&group=shops", headers=BEARER
         ) as found:
             rows = (await found.json())["rows"]
         print(f"the filter found {len(rows)} rows in {1000 * (time.monotonic() - began_s):.0f} ms")

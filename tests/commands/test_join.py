@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from aiohttp import ClientSession
 
-from rmb_peer.commands import join, service
+from rmb_peer.commands import join, service, status
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import Invitation, read_invitation
 from tests.support.ports import CLOSED
@@ -66,7 +66,12 @@ async def test_a_guest_joins(tmp_path: Path) -> None:
                 lines.append(line)
                 assert line, lines
             [address] = [json.loads(one)["address"] for one in lines if b"http listening" in one]
-            async with ClientSession(f"http://{address}") as http, http.get("/page/events") as answer:
+            async with ClientSession(f"http://{address}") as http, http.get("/") as answer:
+                assert answer.status == 401
+            site = ("--config", told["config"])
+            assert b"--token" in (await run_here(status.main, *site)).out
+            bearer = {"Authorization": f"Bearer {(await run_here(status.main, '--token', *site)).out.decode().strip()}"}
+            async with ClientSession(f"http://{address}", headers=bearer) as http, http.get("/page/events") as answer:
                 view = json.loads((await answer.content.readline()).removeprefix(b"data: "))
                 assert view["title"] in ("Gateway of twin 1", "Gateway workshop (twin 1)")  # the name comes later
                 assert (view["tone"], view["problems"]) == ("good", [])

@@ -9,7 +9,7 @@ from rmb_peer.commands import keys
 from rmb_peer.commands.join import TICKET, prepare
 from rmb_peer.commands.joining.directory import PRIVATE_REDIS
 from rmb_peer.gateway.configuration.config import load_site
-from rmb_peer.monitoring.status_page.access import Access
+from rmb_peer.monitoring.status_page.access import read_token
 from rmb_peer.protocol.invitation import Invitation
 from tests.support.ports import CLOSED
 
@@ -44,7 +44,7 @@ def test_a_failed_keys_new_leaves_no_file(tmp_path, monkeypatch, capsys):
 
 def test_a_private_redis_comes_with_a_private_status_page(tmp_path):
     file = load_site(prepare(tmp_path, INVITATION, PRIVATE_REDIS)).status_token_file
-    assert Access.read(file).answer("127.0.0.1", {"Host": "localhost"}) == "who are you"
+    assert read_token(file)
     token = file.read_text()
     prepare(tmp_path, INVITATION, PRIVATE_REDIS)
     assert (file.read_text(), file.stat().st_mode & 0o777) == (token, 0o600)

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse
 
+from tests.support.status_token import BEARER
 from tests.support.waiting import PATIENCE_S, until
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
@@ -58,6 +59,8 @@ class Tab:
         await until(lambda: self.run(script))
 
     async def open(self, url: str) -> None:
+        await self.do("Network.enable")
+        await self.do("Network.setExtraHTTPHeaders", headers=BEARER)
         await self.do("Page.navigate", url=url)
         await self.until(f"document.readyState === 'complete' && location.href === {url!r}")
 

@@ -28,6 +28,7 @@ from rmb_peer.registry.urls import parse_registry_url
 from tests.support.hosted_registry import signer
 from tests.support.ports import server_port
 from tests.support.services import valkey
+from tests.support.status_token import TOKEN_FLAG
 
 
 class Member(NamedTuple):
@@ -109,6 +110,7 @@ async def relay_on(redis: Any, redis_url: str, folder: Path, *flags: str, port: 
     """A relay with exactly these flags on an existing Redis, for restarts and for several processes."""
     address = f"127.0.0.1:{port or server_port()}"
     place = ["--listen", address, "--domain", address, "--redis", redis_url, "--data", str(folder), "--drain-s", "0"]
+    place += [TOKEN_FLAG] * any(flag.startswith("--admin-listen") for flag in flags)
     async with RelayApp(parse_arguments([*place, *flags], raises=True)) as app:
         yield NamedRelay(app, redis, redis_url)
 

@@ -23,6 +23,7 @@ from tests.support.named_network import relay_on
 from tests.support.ports import server_port
 from tests.support.programs import new_secret
 from tests.support.services import valkey
+from tests.support.status_token import TOKEN_FILE
 from tests.support.waiting import PATIENCE_S, until
 
 
@@ -156,6 +157,7 @@ class Network:
             relay_ticket_file=ticket,
             relay_pin=(f"{self.primary.name}={invitation.tls_pin}",),
             registry=network_url(invitation.network_key),
+            status_token_file=TOKEN_FILE,
             **settings,
         )
         site = Site(config, server, redis)

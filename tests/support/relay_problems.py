@@ -13,6 +13,7 @@ from relay.network.monitor import GAUGES_S
 from tests.support.network import Relay
 from tests.support.offers import offered
 from tests.support.processes import ROOT, run_here
+from tests.support.status_token import BEARER
 from tests.support.stepped.stories import eventually
 from tests.support.waiting import until
 
@@ -54,7 +55,7 @@ async def _differing_output(relay, expected):
     assert all(one["remedy"] for one in problems), problems
 
     causes = [_lasting_part(one["cause"]) for one in problems]
-    async with aiohttp.request("GET", f"http://{admin}/page/events") as response:
+    async with aiohttp.request("GET", f"http://{admin}/page/events", headers=BEARER) as response:
         if response.status == 503:  # the pages of earlier looks count as open until their next update
             return await response.text()
         page = json.loads((await response.content.readline()).removeprefix(b"data: "))["problems"]

@@ -2,7 +2,7 @@
 #
 #   printf 'RMB_NETWORK=acme\nRMB_HOST=203.0.113.7\n' > .env
 #   docker compose up --build --wait
-#   docker compose exec relay rmb-relay invite --for porto --once
+#   docker compose exec relay rmb-relay invite --for porto
 
 name: rmb-relay
 

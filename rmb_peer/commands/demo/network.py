@@ -9,11 +9,12 @@ side B: Redis ── gateway ──┘
 import asyncio
 import os
 import shutil
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from rmb_peer.commands.demo.part import LineListener, Part
+from rmb_peer.commands.joining import STATUS_TOKEN
 from rmb_peer.commands.shared.secret import read_secret, write_secret
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.secret import mnemonic_of
@@ -62,6 +63,7 @@ class Network:
         relay_url: where gateways connect.
         secrets: the mnemonics of sides A and B.
         pages: status page URLs by process name.
+        token_file: holds the password of those pages.
     """
 
     def __init__(self, listener: LineListener) -> None:
@@ -71,6 +73,7 @@ class Network:
         self.relay_url = ""
         self.secrets: list[str] = []
         self.pages: dict[str, str] = {}
+        self.token_file: Path | None = None
         self._listener = listener
         self._children: list[Part] = []
 
@@ -103,6 +106,14 @@ class Network:
         self._children.append(part)
         stack.push_async_callback(part.stop)
         return part
+
+
+def token_flags(network: Network, folder: Path) -> list[str]:
+    """Return the flags that give all status pages of `network` one password, which is kept in `folder`."""
+    network.token_file = folder / STATUS_TOKEN
+    with suppress(FileExistsError):
+        write_secret(network.token_file, os.urandom(16).hex())
+    return ["--status-token-file", str(network.token_file)]
 
 
 async def start_network(
@@ -140,9 +151,9 @@ async def start_network(
             PartInfo(f"valkey-{side}", server.pid or 0, server.url, None, f"Redis of side {side.upper()}")
         )
 
-    relay = await network.add(
-        stack, "relay", ["relay", "--listen", "127.0.0.1:0", "--data", str(folder / "relay"), *LOG_FLAGS], folder
-    )
+    token = token_flags(network, folder)
+    place = ["--listen", "127.0.0.1:0", "--data", str(folder / "relay")]
+    relay = await network.add(stack, "relay", ["relay", *place, *token, *LOG_FLAGS], folder)
     address = _loopback((await relay.until("listening", READY_S_MAX)).fields["address"])
     network.relay_url = relay_url = f"ws://{address}"
     network.parts.append(PartInfo("relay", relay.pid, relay_url, None, "routes messages; hosts the registry of twins"))
@@ -150,7 +161,7 @@ async def start_network(
     children = []
     for side, url, secret in zip(_SIDES, network.redis_urls, secrets, strict=True):
         arguments = ["rmb_peer", "--redis", url, "--relay", relay_url, "--key-type", key_type, *LOG_FLAGS]
-        arguments += ["--http", "0"] if pages else []
+        arguments += ["--http", "0", *token] if pages else []
         children.append(await network.add(stack, f"gateway-{side}", arguments, folder, secret))
     service = await add_echo(stack, network, folder) if echo else None
 

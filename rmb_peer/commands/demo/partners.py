@@ -22,6 +22,7 @@ from rmb_peer.commands.demo.network import (
     PartInfo,
     add_echo,
     start_store,
+    token_flags,
     until_serving,
 )
 from rmb_peer.commands.demo.part import PartFailed, output_of, together
@@ -97,9 +98,10 @@ def operator_examples(folder: Path) -> dict[str, str]:
 async def _found(stack: AsyncExitStack, network: Network, folder: Path, side: _Side) -> dict[str, Any]:
     """Start a network's relay, let its site join, and return the JSON of `rmb-peer join`."""
     flags = ["--network", side.network, "--listen", "127.0.0.1:0", "--data", str(folder / side.relay), *LOG_FLAGS]
-    relay = await network.add(stack, side.relay, ["relay", *flags, "--admin-listen", "127.0.0.1:0"], folder)
+    admin = ["--admin-listen", "127.0.0.1:0", *token_flags(network, folder)]
+    relay = await network.add(stack, side.relay, ["relay", *flags, *admin], folder)
     network.pages[side.relay] = f"http://{(await relay.until('listening', READY_S_MAX)).fields['admin']}"
-    invitation = await _operate(folder, side, "invite", "--for", side.site, "--once")
+    invitation = await _operate(folder, side, "invite", "--for", side.site)
     redis_url = network.redis_urls[_SIDES.index(side)]
     join = ["rmb_peer", "join", "-", "--folder", str(folder / side.site), "--redis", redis_url, "--json"]
     site: dict[str, Any] = json.loads(await output_of(join, folder, READY_S_MAX, invitation))
@@ -127,6 +129,7 @@ async def _start_gateway(
         site["config"],
         "--http",
         "0",
+        *token_flags(network, folder),
         *LOG_FLAGS,
         *(["--allow", _RULE, "--own-sites", "allow"] if side is _B else []),
     ]

@@ -59,7 +59,7 @@ class SiteNetwork:
         for name in self._names:
             check_usable(name, None)
         self._address = relay_address(report)
-        flags = ["--network", NETWORK, "--safe-defaults", "--domain", self._address, "--listen", self._address]
+        flags = ["--network", NETWORK, "--domain", self._address, "--listen", self._address]
         self._relay = await self._add("relay", ["relay", *flags, "--data", str(RELAY_DATA)])
         listening = await self._relay.until("listening", RELAY_READY_S_MAX)
         for name in self._names:

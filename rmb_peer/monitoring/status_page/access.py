@@ -1,20 +1,21 @@
 """Access control for status pages and metrics.
 
-If an access token is configured, every request for the status page must present it, because a plain reverse proxy makes
-remote requests look local. If no token is configured, the page is served only to loopback clients that use a loopback
-host name and send no proxy header.
+Every request for a status page must present its access token, because other users of the machine, and the clients of a
+plain reverse proxy, look local. The token comes from a file, or is generated and kept in Redis.
 """
 
+import asyncio
 import hashlib
 import hmac
 import os
 import secrets
+import time
 from base64 import b64decode
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Literal
+from typing import Any, Protocol
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.configuration.setting_values import plain, secret_text
@@ -33,7 +34,21 @@ _OF_PROXIES = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-For
 FOREIGN_HOST = "a browser must use localhost or 127.0.0.1 for this address, or reach it over HTTPS"
 """The body of the 403 response to a request that may be a DNS rebinding attack (see `may_be_rebound`)."""
 
-Answer = Literal["welcome", "who are you", "closed"]
+STORE_S_MAX = 2.0
+"""Seconds that a request waits for the stored token. The page must also open while Redis hangs."""
+
+REREAD_S = 1.0
+"""Minimum seconds between two readings of the stored token, since any stranger can cause one."""
+
+Call = Callable[..., Awaitable[Any]]
+"""Runs the Redis command with these words."""
+
+
+class Access(Protocol):
+    """Decides who may see a status page."""
+
+    async def admits(self, headers: Mapping[str, str]) -> bool:
+        """Return whether a request's headers, in a case-insensitive mapping, present the token."""
 
 
 class TokenFile:
@@ -53,49 +68,58 @@ class TokenFile:
                 self._token = secrets.token_hex()
         return self._token
 
-
-@dataclass(frozen=True, slots=True)
-class Access:
-    """The access policy of a status page.
-
-    Attributes:
-        token: required from every client, local ones included; `None` if there is none.
-        at_machine: whether local clients may see the page when there is no token.
-        file: where `token` was read; a new token in that file replaces it.
-    """
-
-    token: str | None = field(default=None, repr=False)
-    at_machine: bool = True
-    file: TokenFile | None = None
-
-    @classmethod
-    def read(cls, path: Path | None, *, at_machine: bool = True) -> "Access":
-        """Return the policy with the token in the file `path`, if any. Raise like `read_token`."""
-        token = read_token(path)
-        return cls(token, at_machine, TokenFile(path, token))
-
-    @property
-    def opens(self) -> bool:
-        """Whether anybody can see the status page: local clients are allowed, or an access token is set."""
-        return self.at_machine or self.token is not None
-
-    def answer(self, peer: str | None, headers: Mapping[str, str]) -> Answer:
-        """Authorise a request: return "welcome" (allow), "who are you" (token required) or "closed" (deny).
-
-        Args:
-            peer: the client's IP address.
-            headers: the request headers, in a case-insensitive mapping.
-        """
-        if (token := self.token if self.file is None else self.file.current()) is not None:
-            password = password_of(headers.get("Authorization", ""))
-            return "welcome" if is_token(password, token) else "who are you"
-        is_local = not is_forwarded(headers) and _is_local(peer) and is_loopback_host(headers.get("Host", ""))
-        return "welcome" if self.at_machine and is_local else "closed"
+    async def admits(self, headers: Mapping[str, str]) -> bool:
+        """See `Access`."""
+        return _presents(headers, self.current())
 
 
-async def open_access(file: Path | None, call: object, key: str, errors: tuple[type[Exception], ...]) -> Access:
-    """Return the access policy of a page whose program runs Redis commands with `call`. Raise like `read_token`."""
-    return Access.read(file)
+class StoredToken:
+    """A generated access token that all processes on one Redis share, and that is stored again if Redis loses it."""
+
+    def __init__(self, call: Call, key: str, errors: tuple[type[Exception], ...]) -> None:
+        """Keep the token under `key`. `call` raises one of `errors` if Redis is unavailable."""
+        self._call = call
+        self._key = key
+        self._errors = errors
+        self._token = secrets.token_hex(16)
+        self._next_s = 0.0
+
+    async def sync(self) -> None:
+        """Adopt the stored token, or store this one if there is none. If Redis fails, the present token stays."""
+        with suppress(TimeoutError, *self._errors):
+            async with asyncio.timeout(STORE_S_MAX):
+                if (stored := await self._call("GET", self._key)) is None:
+                    await self._call("SET", self._key, self._token, "NX")
+                    stored = await self._call("GET", self._key)
+                if len(stored or b"") >= TOKEN_CHARS_MIN:
+                    self._token = stored.decode(errors="replace")
+
+    async def admits(self, headers: Mapping[str, str]) -> bool:
+        """See `Access`."""
+        if not _presents(headers, self._token) and time.monotonic() >= self._next_s:
+            self._next_s = time.monotonic() + REREAD_S
+            await self.sync()
+        return _presents(headers, self._token)
+
+
+async def open_access(file: Path | None, call: Call, key: str, errors: tuple[type[Exception], ...]) -> Access:
+    """Return the access with the token in `file`, or else with a `StoredToken`. Raise like `read_token`."""
+    if file is None:
+        await (stored := StoredToken(call, key, errors)).sync()
+        return stored
+    access = TokenFile(file, read_token(file))
+    with suppress(TimeoutError, *errors):  # otherwise `status --token` would print one that no longer works
+        await asyncio.wait_for(call("UNLINK", key), STORE_S_MAX)
+    return access
+
+
+def _presents(headers: Mapping[str, str], token: str | None) -> bool:
+    return token is not None and is_token(password_of(headers.get("Authorization", "")), token)
+
+
+def is_local_request(peer: str | None, headers: Mapping[str, str]) -> bool:
+    """Return whether a request comes from loopback, names a loopback host, and has no header of a proxy."""
+    return _is_local(peer) and is_loopback_host(headers.get("Host", "")) and not is_forwarded(headers)
 
 
 def may_be_rebound(peer: str | None, headers: Mapping[str, str]) -> bool:

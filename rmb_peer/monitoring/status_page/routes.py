@@ -33,13 +33,11 @@ NAME_CHARS_MAX = 300
 No message id or caller's reference in the gateway's event log is longer.
 """
 
-CLOSED = (
-    "This page is for local clients only. Open it there, or from here through `ssh -L {port}:localhost:{port} HOST` "
-    "at http://localhost:{port}. With --status-token-file it opens from anywhere."
+UNAUTHORIZED = (
+    "this page needs its token as the password: `rmb-peer status --token` or `rmb-relay status --token` prints it, "
+    "unless it is in a --status-token-file"
 )
-"""The body of the 403 response for remote clients."""
 
-_ENDS = ("peername", "sockname")
 _FILES = {"page.css": "text/css", "page.js": "text/javascript"}
 _HEADERS = {
     "Content-Security-Policy": "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; "
@@ -79,20 +77,16 @@ class Source:
 class StatusPage:
     """The HTTP handlers of one program's status page."""
 
-    def __init__(
-        self, source: Source, access: Access, *, hidden: bool = False, selection: Selection | None = None
-    ) -> None:
+    def __init__(self, source: Source, access: Access, *, selection: Selection | None = None) -> None:
         """Create the page; `add_to` registers it.
 
         Args:
             source: supplies the content.
             access: the access policy.
-            hidden: respond to denied clients with 404 instead of 403.
             selection: completes the commands that the page offers.
         """
         self._source = source
         self._access = access
-        self._hidden = hidden
         self._selection = selection
         self._history = History(source.series)
         self._viewers = 0
@@ -115,21 +109,10 @@ class StatusPage:
         self, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
     ) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
         async def answer(request: web.Request) -> web.StreamResponse:
-            ends = [request.transport.get_extra_info(name) if request.transport else None for name in _ENDS]
-            peer = ends[0][0] if ends[0] else None
-            port = ends[1][1] if ends[1] else 0
-            match self._access.answer(peer, request.headers):
-                case "welcome":
-                    return await handler(request)
-                case "closed" if self._hidden:
-                    return web.Response(status=404, text="page not found")
-                case "closed":
-                    return web.Response(status=403, text=CLOSED.format(port=port))
-                case _:
-                    challenge = {
-                        hdrs.WWW_AUTHENTICATE: 'Basic realm="status: any name, and the token", charset="UTF-8"'
-                    }
-                    return web.Response(status=401, text="this page needs the token of its operator", headers=challenge)
+            if await self._access.admits(request.headers):
+                return await handler(request)
+            challenge = {hdrs.WWW_AUTHENTICATE: 'Basic realm="status: any name, and the token", charset="UTF-8"'}
+            return web.Response(status=401, text=UNAUTHORIZED, headers=challenge)
 
         return answer
 

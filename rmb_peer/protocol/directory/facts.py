@@ -62,17 +62,14 @@ EVERY_RELAY = bytes(ACCOUNT_BYTES)
 
 
 class Defaults(NamedTuple):
-    """The network has, or no longer has, the setting `--safe-defaults`."""
+    """The value of `--safe-defaults` that a primary of 0.10.0 or earlier has stored. Only such relays follow it."""
 
     is_safe: bool
 
     @property
     def place(self) -> Place:
         """The place of this fact's entry."""
-        return DEFAULTS_PLACE
-
-
-DEFAULTS_PLACE = Place(COMMON, "defaults")
+        return Place(COMMON, "defaults")
 
 
 class Relay(NamedTuple):

@@ -176,7 +176,7 @@ class World:
     def _for_sites(self, action: Action, primary: str) -> None:
         match action:
             case "invite", network, label:
-                self.invitations[network, label] = self.must(primary, "invite", "--for", label).out
+                self.invitations[network, label] = self.must(primary, "invite", "--for", label, "--reusable").out
             case "revoke", _, label:
                 if (done := self.run(primary, "invite", "--revoke", label)).code:
                     self.violations.append(Violation("revoke-fails", f"at {primary}: {done.text}"))

@@ -6,6 +6,7 @@ from urllib.parse import urlencode
 
 from tests.faults.shops.checker import Page
 from tests.support.processes import ROOT
+from tests.support.status_token import TOKEN_FILE
 
 WAKE_S = 120
 """The `for` of the shipped rules that wake an operator."""
@@ -30,9 +31,15 @@ class Pager:
         self._world = world
 
     def start(self, rules, relays, others):
+        token = {"credentials_file": str(TOKEN_FILE)}
         jobs = [
             {"job_name": "rmb-relays", "static_configs": relays},
-            {"job_name": "rmb-sites", "static_configs": relays, "metrics_path": "/metrics/sites"},
+            {
+                "job_name": "rmb-sites",
+                "static_configs": relays,
+                "metrics_path": "/metrics/sites",
+                "authorization": token,
+            },
             {"job_name": "rmb-programs", "static_configs": others},
         ]
         intervals = dict.fromkeys(("scrape_interval", "evaluation_interval"), f"{_INTERVAL_S}s")

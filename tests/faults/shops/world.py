@@ -15,6 +15,7 @@ import psycopg
 from examples.shops.run import SHOPS, Company
 from tests.benchmarks.wan.link import DEVICES, bring_up, emulator, ip, new_namespace
 from tests.benchmarks.wan.profiles import PROFILES, Profile
+from tests.support.status_token import TOKEN_FLAG
 from tests.support.waiting import PATIENCE_S
 
 MOBILE, SMALL_DISK, CLOSING = SHOPS
@@ -114,7 +115,7 @@ class World(Company):
         for machine, port in RELAYS.items():
             role = "--network acme" if machine == "relay" else "--join " + self.run("relay", "rmb-relay invite --relay")
             address = f"{CENTRE}:{port + 100}"
-            flags = f"--domain {address} --listen {address} --admin-listen 127.0.0.1:{port}"
+            flags = f"--domain {address} --listen {address} --admin-listen 127.0.0.1:{port} {TOKEN_FLAG}"
             self.start(machine, "relay", f"rmb-relay {role} {flags}", "listening")
 
     def join(self, site):

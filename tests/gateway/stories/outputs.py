@@ -10,6 +10,7 @@ from rmb_peer.commands import status
 from rmb_peer.commands.diagnostics.store import examine_store
 from rmb_peer.commands.shared.payload_text import printable
 from tests.support.processes import ROOT, run_here
+from tests.support.status_token import BEARER
 
 _SECTION = (ROOT / "docs/reference/problems.md").read_text().split("\n## Gateway\n")[1].split("\n## ")[0]
 SEVERITIES = dict(re.findall(r"(?m)^\| `(\w+)` \| (\w+)", _SECTION))
@@ -29,7 +30,7 @@ async def gauge(config):
 
 
 async def page(config):
-    async with request("GET", f"http://{config.http}/page/events") as response:
+    async with request("GET", f"http://{config.http}/page/events", headers=BEARER) as response:
         return json.loads((await response.content.readline()).removeprefix(b"data: "))["problems"]
 
 

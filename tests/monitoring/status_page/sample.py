@@ -8,6 +8,7 @@ from math import sin
 from pathlib import Path
 from typing import Any
 
+from relay.settings.operations import OperationSettings
 from rmb_peer.gateway.monitoring.status_tables import Activity
 from rmb_peer.gateway.monitoring.status_view import SERIES, view_of
 from rmb_peer.inspection.dead_groups import letter_groups
@@ -15,13 +16,14 @@ from rmb_peer.inspection.dead_offers import failure_facts
 from rmb_peer.inspection.recent_messages import RecentMessage
 from rmb_peer.inspection.store_reader import Letter, Queue
 from rmb_peer.monitoring.http import serve_pages
-from rmb_peer.monitoring.status_page.access import Access
+from rmb_peer.monitoring.status_page.access import TokenFile
 from rmb_peer.monitoring.status_page.history import STEPS, History
 from rmb_peer.monitoring.status_page.routes import Source, StatusPage
 from rmb_peer.monitoring.status_page.view import View
 from tests.support.federation import nodes
 from tests.support.relay import request, send
 from tests.support.rmb_rs_relay import Whim, rmb_rs_relay
+from tests.support.status_token import TOKEN_FILE
 from tests.support.waiting import until
 
 NOW_S = 1_800_000_000.0
@@ -96,9 +98,9 @@ class FullHistory(History):
 
 
 @asynccontextmanager
-async def sample_page(view: View, access: Access | None = None) -> AsyncIterator[str]:
+async def sample_page(view: View) -> AsyncIterator[str]:
     """Serve it with an hour of numbers; the address of its port."""
-    page = StatusPage(Source(partial(_same, view), _no_numbers, (), _find), Access() if access is None else access)
+    page = StatusPage(Source(partial(_same, view), _no_numbers, (), _find), TokenFile(TOKEN_FILE, None))
     page._history = FullHistory()
     async with serve_pages("127.0.0.1", 0, {}, "test/1", page.add_to) as address:
         yield address
@@ -108,6 +110,8 @@ async def sample_page(view: View, access: Access | None = None) -> AsyncIterator
 async def relay_that_waits(folder: Path, refusals: int = 1) -> AsyncIterator[tuple[Any, Any]]:
     """A whole relay with a message for another one, which says so many times to come back in five minutes."""
     async with nodes(folder, 1) as [node], rmb_rs_relay() as far:
+        await node.stop()
+        await node.start(operating=OperationSettings(status_token_file=TOKEN_FILE))
         node.directory.add(7, relays=(node.name,))
         node.directory.add(9, relays=(far.name,))
         far.whims.extend(Whim(503, headers={"Retry-After": "300"}) for _ in range(refusals))

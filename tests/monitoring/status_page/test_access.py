@@ -1,13 +1,24 @@
-"""Who may see the page: somebody at the machine, or with the token; nobody who only looks like it."""
+"""Who may see the page: only somebody with the token."""
 
+import asyncio
 from base64 import b64encode
 from pathlib import Path
 
 import pytest
 from multidict import CIMultiDict
 
-from rmb_peer.monitoring.status_page.access import Access, is_from_the_page, may_be_rebound, read_token
+from rmb_peer.monitoring.status_page import access as module
+from rmb_peer.monitoring.status_page.access import (
+    TokenFile,
+    is_from_the_page,
+    is_local_request,
+    may_be_rebound,
+    open_access,
+    read_token,
+)
 from rmb_peer.protocol.errors import BadRequest
+from tests.commands.conftest import redis  # noqa: F401
+from tests.support.waiting import NEVER_S
 
 TOKEN = "0123456789abcdefg"
 
@@ -19,21 +30,42 @@ def basic(password: str) -> str:
 @pytest.mark.parametrize("host", ["localhost:9100", "LOCALHOST", "127.0.0.1:9100", "[::1]:9100", "[::1]", "127.0.0.1"])
 @pytest.mark.parametrize("peer", ["127.0.0.1", "::1", "::ffff:127.0.0.1"])
 def test_at_the_machine(peer: str, host: str) -> None:
-    """No token, whatever the address is called."""
-    assert Access().answer(peer, CIMultiDict(Host=host)) == "welcome"
-    assert Access(at_machine=False).answer(peer, CIMultiDict(Host=host)) == "closed"
+    assert is_local_request(peer, CIMultiDict(Host=host))
 
 
-def test_a_token_is_required_from_local_clients_too() -> None:
-    """A plain `proxy_pass` of nginx sends exactly this."""
-    assert Access(TOKEN).answer("127.0.0.1", CIMultiDict(Host="127.0.0.1:9100")) == "who are you"
-    assert Access(TOKEN).answer("127.0.0.1", CIMultiDict(Host="127.0.0.1", Authorization=basic(TOKEN))) == "welcome"
+async def test_a_generated_token_is_shared_and_survives_a_loss_of_data(redis, tmp_path, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(module, "REREAD_S", 0)
+    first, second = [await open_access(None, redis.execute_command, "token", ()) for _ in range(2)]
+    token = (await redis.get("token")).decode()
+    assert [await one.admits({"Authorization": basic(token)}) for one in (first, second)] == [True, True]
+    await redis.flushdb()
+    assert not await first.admits({})
+    assert await redis.get("token") == token.encode()
+
+    (file := tmp_path / "token").write_text(TOKEN)
+    from_file = await open_access(file, redis.execute_command, "token", ())
+    assert not await redis.exists("token") and not await from_file.admits({"Authorization": basic(token)})
+
+
+async def test_strangers_cause_few_readings_and_the_page_opens_while_redis_hangs(monkeypatch):
+    calls = []
+
+    async def call(*words):
+        calls.append(words)
+        return TOKEN.encode() if len(calls) == 1 else await asyncio.Future()
+
+    monkeypatch.setattr(module, "STORE_S_MAX", 0.01)
+    monkeypatch.setattr(module, "REREAD_S", NEVER_S)
+    access = await open_access(None, call, "token", ())
+    assert not any([await access.admits({}) for _ in range(3)])
+    assert await access.admits({"Authorization": basic(TOKEN)}) and len(calls) == 2
 
 
 @pytest.mark.parametrize(
     ("peer", "headers"),
     [
         ("192.0.2.1", {"Host": "localhost"}),
+        ("::ffff:192.0.2.1", {"Host": "localhost"}),
         (None, {"Host": "localhost"}),
         ("127.0.0.1", {}),
         ("127.0.0.1", {"Host": "rebound.example.org:9100"}),
@@ -45,10 +77,7 @@ def test_a_token_is_required_from_local_clients_too() -> None:
 )
 def test_who_is_elsewhere(peer: str | None, headers: dict[str, str]) -> None:
     """Another machine, a web server that passes strangers on, a name of another site that leads here."""
-    assert Access().answer(peer, CIMultiDict(headers)) == "closed"
-    assert Access(TOKEN).answer(peer, CIMultiDict(headers)) == "who are you"
-    for right in (basic(TOKEN), f"Bearer {TOKEN}"):
-        assert Access(TOKEN).answer(peer, CIMultiDict(headers, Authorization=right)) == "welcome"
+    assert not is_local_request(peer, CIMultiDict(headers))
 
 
 @pytest.mark.parametrize(
@@ -66,9 +95,9 @@ def test_who_is_elsewhere(peer: str | None, headers: dict[str, str]) -> None:
         f"Digest {TOKEN}",
     ],
 )
-def test_wrong_tokens(wrong: str) -> None:
+async def test_wrong_tokens(wrong: str) -> None:
     """Also what cannot be read is only wrong."""
-    assert Access(TOKEN).answer("192.0.2.1", CIMultiDict(Authorization=wrong)) == "who are you"
+    assert not await TokenFile(None, TOKEN).admits(CIMultiDict(Authorization=wrong))
 
 
 def test_the_token_file(tmp_path: Path) -> None:
@@ -78,7 +107,7 @@ def test_the_token_file(tmp_path: Path) -> None:
     with pytest.raises(BadRequest, match="cannot read"):
         read_token(file)
     file.write_text(f'"{TOKEN}"\n')
-    assert read_token(file) == TOKEN and TOKEN not in repr(Access(TOKEN))
+    assert read_token(file) == TOKEN and TOKEN not in repr(TokenFile(file, TOKEN))
     file.write_text("secretsecret123")
     with pytest.raises(BadRequest, match="16 characters") as error:
         read_token(file)
@@ -93,34 +122,30 @@ def test_the_token_file(tmp_path: Path) -> None:
         ("A-+-+-+-+-+-+-+-+", "a", False),
     ],
 )
-def test_a_token_works_as_written_and_in_its_former_form(
+async def test_a_token_works_as_written_and_in_its_former_form(
     tmp_path: Path, written: str, former: str, is_accepted: bool
 ) -> None:
     (tmp_path / "token").write_text(written + "\n")
-    access = Access(read_token(tmp_path / "token"))
-    answers = [access.answer("192.0.2.1", CIMultiDict(Authorization=basic(one))) for one in (written, former)]
-    assert answers == ["welcome", "welcome" if is_accepted else "who are you"]
+    access = TokenFile(None, read_token(tmp_path / "token"))
+    answers = [await access.admits(CIMultiDict(Authorization=basic(one))) for one in (written, former)]
+    assert answers == [True, is_accepted]
 
 
-def test_a_new_token_in_the_file_replaces_the_old_one(tmp_path):
+async def test_a_new_token_in_the_file_replaces_the_old_one(tmp_path):
     (file := tmp_path / "token").write_text(TOKEN)
-    access = Access.read(file)
+    access = TokenFile(file, TOKEN)
 
-    def welcome():
+    async def welcome():
         tokens = (TOKEN, TOKEN[::-1], "", "short")
-        return [one for one in tokens if access.answer(None, {"Authorization": f"Bearer {one}"}) == "welcome"]
+        return [one for one in tokens if await access.admits({"Authorization": f"Bearer {one}"})]
 
-    assert welcome() == [TOKEN]
+    assert await welcome() == [TOKEN]
     file.write_text(TOKEN[::-1])
-    assert welcome() == [TOKEN[::-1]]
+    assert await welcome() == [TOKEN[::-1]]
     file.unlink()
-    assert welcome() == [TOKEN[::-1]]
+    assert await welcome() == [TOKEN[::-1]]
     file.write_text("short")
-    assert welcome() == []
-
-
-def test_a_mapped_address_of_another_machine_is_not_local() -> None:
-    assert Access().answer("::ffff:192.0.2.1", {"Host": "localhost"}) == "closed"
+    assert await welcome() == []
 
 
 @pytest.mark.parametrize("browser", [{"Accept-Language": "en"}, {"User-Agent": "Mozilla/5.0"}])

@@ -7,16 +7,14 @@ import pytest
 from aiohttp import ClientSession
 
 from rmb_peer.monitoring.status_page import routes
-from rmb_peer.monitoring.status_page.access import Access
 from tests.monitoring.status_page.sample import MESSAGE, sample_page, sample_view
+from tests.support.status_token import BEARER
 from tests.support.waiting import PATIENCE_S
-
-TOKEN = "0123456789abcdefg"
 
 
 async def test_the_page_and_its_events() -> None:
     """Files with a strict policy, a view at once, single messages, nothing else."""
-    async with sample_page(sample_view()) as address, ClientSession(f"http://{address}") as http:
+    async with sample_page(sample_view()) as address, ClientSession(f"http://{address}", headers=BEARER) as http:
         for path, kind in (("/", "text/html"), ("/page/page.css", "text/css"), ("/page/page.js", "text/javascript")):
             async with http.get(path) as answer:
                 assert (answer.status, answer.content_type) == (200, kind)
@@ -35,25 +33,19 @@ async def test_the_page_and_its_events() -> None:
 
 
 async def test_who_may_not_see_it() -> None:
-    """They read what to do; with a token a browser asks for it."""
-    elsewhere = {"X-Forwarded-For": "192.0.2.1"}
-    async with sample_page(sample_view()) as address, ClientSession(f"http://{address}", headers=elsewhere) as http:
+    """A browser asks for the token, also on the same machine."""
+    async with sample_page(sample_view()) as address, ClientSession(f"http://{address}") as http:
         for path in ("/", "/page/events", "/page/where?name=x", "/page/page.js"):
             async with http.get(path) as answer:
-                assert answer.status == 403
-                assert f"ssh -L {address.split(':')[1]}:localhost" in await answer.text()
-    async with sample_page(sample_view(), Access(TOKEN)) as address, ClientSession(headers=elsewhere) as http:
-        async with http.get(f"http://{address}/") as answer:
-            assert answer.status == 401 and answer.headers["WWW-Authenticate"].startswith("Basic ")
-        async with http.get(f"http://{address}/", headers={"Authorization": f"Bearer {TOKEN}"}) as answer:
-            assert answer.status == 200
+                assert answer.status == 401 and answer.headers["WWW-Authenticate"].startswith("Basic ")
+                assert "status --token" in await answer.text()
 
 
 async def test_open_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """There is room for some, and they do not hold up a program that stops."""
     monkeypatch.setattr(routes, "VIEWERS_MAX", 1)
     monkeypatch.setattr(routes, "LOOK_S", 3600.0)
-    async with ClientSession() as http:
+    async with ClientSession(headers=BEARER) as http:
         async with sample_page(sample_view()) as address:
             first = await http.get(f"http://{address}/page/events")
             async with http.get(f"http://{address}/page/events") as second:

@@ -12,7 +12,8 @@ PUBLIC = ("--domain", "relay.test")
     ("flags", "expected"),
     [
         (("--listen", "127.0.0.1:0", "--domain", "localhost:8080"), []),
-        (("--listen", "0.0.0.0:0"), ["any twin may connect", "any client can list"]),
+        ((), []),
+        (("--listen", "0.0.0.0:0", "--admission", "open"), ["any twin may connect", "any client can list"]),
         ((*PUBLIC, "--registry", "none"), ["any twin may connect"]),
         ((*PUBLIC, "--admission", "ticket"), ["any client can list"]),
         ((*PUBLIC, "--admission", "ticket", "--registry-read", "members"), []),

@@ -8,9 +8,11 @@ import pytest
 from aiohttp import ClientSession
 
 from relay.settings.operations import OperationSettings
+from relay.store.keys import STATUS_TOKEN
 from tests.monitoring.status_page.sample import relay_that_waits
 from tests.monitoring.test_http import check_metrics_clients
 from tests.support.relay import Directory, relay
+from tests.support.status_token import BEARER
 from tests.support.waiting import until
 
 TOKEN = "0123456789abcdef" * 4  # as from `openssl rand -hex 32`
@@ -25,19 +27,20 @@ async def first_view(http: ClientSession) -> dict[str, Any]:
 
 async def test_at_home(tmp_path: Path) -> None:
     """A relay that is tried out shows it on its only port, also while gateways use the same path."""
-    async with relay(tmp_path, Directory(7), domains=()) as bed, ClientSession(bed.http) as http:
-        async with bed.client(7) as client:
+    async with relay(tmp_path, Directory(7), domains=()) as bed:
+        headers = {"Authorization": f"Bearer {(await bed.store.get(STATUS_TOKEN)).decode()}"}
+        async with ClientSession(bed.http, headers=headers) as http, bed.client(7) as client:
             await (await client.ping())
             view = await first_view(http)
         assert view["tone"] == "good" and view["title"].startswith("Relay localhost:")
         assert [chart["title"] for chart in view["charts"]][2] == "Connected gateways"
-        async with http.get("/", headers={"X-Forwarded-For": "192.0.2.1"}) as answer:
-            assert (answer.status, await answer.text()) == (404, "page not found")
+        async with ClientSession(bed.http) as http, http.get("/") as answer:
+            assert answer.status == 401
 
 
 @pytest.mark.slow
 async def test_where_strangers_come_in(tmp_path: Path) -> None:
-    """On the port of a relay with a name only the token opens it; without one there is none."""
+    """On the port of a relay with a name there is a page only with a token file."""
     async with relay(tmp_path / "a", Directory(7)) as bed, ClientSession(bed.http) as http:
         for path in ("/", "/page/events", "/page/page.js"):
             async with http.get(path) as answer:
@@ -51,25 +54,24 @@ async def test_where_strangers_come_in(tmp_path: Path) -> None:
             assert (await first_view(http))["tone"] == "good"
 
 
-@pytest.mark.parametrize("forwarded", [False, True])
-async def test_on_a_port_of_its_own(tmp_path: Path, forwarded: bool) -> None:
-    """It opens at the machine, and says to others how to come there."""
-    operating = OperationSettings(admin_host="127.0.0.1")
-    async with relay(tmp_path, Directory(7), operating=operating) as bed:
-        headers = {"X-Forwarded-For": "192.0.2.1"} if forwarded else {}
-        async with ClientSession(f"http://{bed.app.admin_address}", headers=headers) as http, http.get("/") as answer:
-            assert answer.status == (403 if forwarded else 200)
+async def test_on_a_port_of_its_own(tmp_path: Path) -> None:
+    """It needs a token even if no file is given, as on the public port."""
+    async with (
+        relay(tmp_path, Directory(7), operating=OperationSettings(admin_host="127.0.0.1")) as bed,
+        ClientSession(f"http://{bed.app.admin_address}") as http,
+        http.get("/") as answer,
+    ):
+        assert answer.status == 401
 
 
 async def test_retry_now(tmp_path: Path) -> None:
     """For those who may see the page, from the page itself, and only of a relay that has failed."""
-    ours = {"RMB-Page": "1"}
+    ours = {"RMB-Page": "1"} | BEARER
     async with relay_that_waits(tmp_path) as (node, far), ClientSession(f"http://127.0.0.1:{node.port}") as http:
         for method, name, headers, status in [
-            ("POST", far.name, {}, 403),
+            ("POST", far.name, BEARER, 403),
             ("POST", far.name, ours | {"Sec-Fetch-Site": "same-site"}, 403),
-            ("POST", far.name, ours | {"Host": "rebound.test"}, 404),
-            ("POST", far.name, ours | {"X-Forwarded-For": "192.0.2.1"}, 404),
+            ("POST", far.name, {"RMB-Page": "1"}, 401),
             ("GET", far.name, ours, 404),
             ("OPTIONS", far.name, {"Origin": "http://other.test", "Access-Control-Request-Method": "POST"}, 404),
             ("POST", "unknown.test", ours, 409),

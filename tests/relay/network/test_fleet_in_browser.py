@@ -83,5 +83,5 @@ async def test_two_sites_with_trouble_are_on_the_first_screen(tmp_path, monkeypa
             await tab.until("!byId('more').hidden")
             await tab.run("byId('more').click()")
             await tab.until(f"{NAMES}.length === 50")
-        async with aiohttp.request("GET", f"http://{relay.app.admin_address}/page/sites", headers={"Via": "a"}) as afar:
-            assert afar.status == 403
+        async with aiohttp.request("GET", f"http://{relay.app.admin_address}/page/sites") as stranger:
+            assert stranger.status == 401

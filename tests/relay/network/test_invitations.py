@@ -45,7 +45,7 @@ async def in_step(a, b):
 async def test_invitations_and_their_revocation_outlast_promotions(pair, host, tmp_path):
     first, second = pair
     a, b = first.relay, second.relay
-    fleet, for_relay = await a.invite("--for", "fleet", "--group", "shops"), await a.invite("--relay")
+    fleet, for_relay = await a.invite("--for", "fleet", "--reusable", "--group", "shops"), await a.invite("--relay")
     for_partner = await must(a, "partner", "invite", "globex")
     early = (await a.claim(signer("early"), fleet.ticket))[1]["id"]
     await in_step(a, b)

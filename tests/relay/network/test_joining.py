@@ -48,7 +48,7 @@ async def test_one_of_several_accounts_gets_a_single_use_invitation(acme):
 
 
 async def test_a_shared_invitation_gives_its_groups_to_all_and_its_name_only_to_the_first(acme):
-    ticket = (await acme.invite("--for", "kiosk", "--group", "shops")).ticket
+    ticket = (await acme.invite("--for", "kiosk", "--reusable", "--group", "shops")).ticket
     first = (await acme.claim(signer("a"), ticket))[1]["id"]
     assert await acme.live.store.holder("kiosk") == first
     await acme.command("remove", "kiosk")

@@ -17,6 +17,7 @@ from rmb_peer.protocol.directory.facts import Relay
 from tests.support.directory import key_of
 from tests.support.named_network import named_relay
 from tests.support.services import emptied
+from tests.support.status_token import BEARER
 from tests.support.waiting import NEVER_S, until
 
 
@@ -101,7 +102,7 @@ async def test_a_running_relay_shows_its_network(tmp_path, monkeypatch, capsys):
         client.user_agent_header = "rmb-peer/3.1 (directory)"
         async with client:
             await until(contact, equals=("3.1", True, True))
-            async with aiohttp.request("GET", f"{admin}/page/events") as response:
+            async with aiohttp.request("GET", f"{admin}/page/events", headers=BEARER) as response:
                 view = json.loads((await response.content.readline()).removeprefix(b"data: "))
             assert view["about"].startswith("Primary of the network acme") and len(view["problems"]) == 2
             tables = [view["sites"]["table"], *view["tables"]]
@@ -119,4 +120,4 @@ async def test_a_running_relay_shows_its_network(tmp_path, monkeypatch, capsys):
         await status("--check", code=1)
         await status("--check", "--config", str(config), code=1)
         brief = json.loads(await status("--json"))["network"]
-        assert (brief["name"], brief["role"], brief["site_count"], len(brief["problems"])) == ("acme", "primary", 2, 1)
+        assert (brief["name"], brief["role"], brief["site_count"], len(brief["problems"])) == ("acme", "primary", 2, 2)

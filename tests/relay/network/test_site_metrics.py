@@ -20,6 +20,7 @@ from tests.commands.joining.test_network import gateway, join
 from tests.support.cluster import cluster, shard_of, tolerate_stalls
 from tests.support.named_network import named_relay, relay_on
 from tests.support.ports import server_port
+from tests.support.status_token import BEARER
 from tests.support.waiting import until
 
 ADMIN = ("--admin-listen", "127.0.0.1:0")
@@ -31,7 +32,7 @@ def short_times(monkeypatch):
     monkeypatch.setattr(problem_reports, "CHECK_S", 0.05)
 
 
-async def get(address, path="/metrics/sites", **headers):
+async def get(address, path="/metrics/sites", headers=BEARER):
     async with aiohttp.request("GET", f"http://{address}{path}", headers=headers) as response:
         return response.status, await response.text()
 
@@ -85,7 +86,7 @@ async def test_an_invited_site_reports_the_outage_of_one_relay_to_the_other(tmp_
         assert await series(first) == [("porto", "")]
     assert all(before != after for reports in sent.values() for before, after in pairwise(reports))
     file = tmp_path / "p" / "gateway.toml"
-    file.write_text(file.read_text().replace("report-problems = true", "report-problems = false"))
+    file.write_text("report-problems = false\n" + file.read_text())
     assert not SiteDirectory(file.parent, invitation, None).config.report_problems
 
 
@@ -105,7 +106,7 @@ async def test_series_follow_the_directory_and_are_bounded(tmp_path, monkeypatch
             assert "relay_sites_omitted 1\n" in (await get(relay.app.admin_address))[1]
             await relay.command("remove", "braga")
             assert await series(relay) == [("faro", "")]
-            assert (await get(relay.app.admin_address, Via="proxy"))[0] == 401
+            assert (await get(relay.app.admin_address, headers={}))[0] == 401
 
 
 @pytest.mark.slow
@@ -115,9 +116,10 @@ async def test_the_public_port_names_sites_only_for_the_token(tmp_path, has_toke
     flags = ("--public-metrics=all", *[f"--status-token-file={file}"] * has_token)
     async with named_relay(tmp_path, *flags) as relay, relay.client(await relay.join("porto")):
         await until(lambda: relay.redis.exists(keys.CONTACTS))
-        assert (await get(relay.name))[0] == 401
+        assert (await get(relay.name, headers={}))[0] == 401
         assert "porto" not in (await get(relay.name, "/metrics"))[1]
-        assert ("porto" in (await get(relay.name, Authorization=f"Bearer {token}"))[1]) == has_token
+        token = token if has_token else (await relay.redis.get(keys.STATUS_TOKEN)).decode()
+        assert "porto" in (await get(relay.name, headers={"Authorization": f"Bearer {token}"}))[1]
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 import sys
 from pathlib import Path
 from uuid import uuid4
@@ -18,6 +19,7 @@ from tests.support.ports import server_port
 from tests.support.relay import request, send
 from tests.support.relay_problems import ADMIN, FORWARDED, assert_everywhere, gauge, machine
 from tests.support.small_disk import run_on_small_disk
+from tests.support.status_token import TOKEN_FLAG
 from tests.support.stepped.stories import clock, story
 from tests.support.waiting import until
 
@@ -75,10 +77,19 @@ def test_a_backlog_fills_a_disk_that_other_files_crowd(tmp_path):
 
 async def fill_and_free(disk: Path) -> None:
     (other := disk / "other").write_bytes(bytes(116 * 2**20))
-    flags = ["--network=acme", "--tls=off", ADMIN, "--drain-s=0", f"--data={disk / 'relay'}"]
+    flags = [
+        "--network=acme",
+        "--tls=off",
+        ADMIN,
+        TOKEN_FLAG,
+        "--drain-s=0",
+        "--sender-share=100",
+        f"--data={disk / 'relay'}",
+    ]
     address = f"127.0.0.1:{server_port()}"
     async with RelayApp(parse_arguments([*flags, "--listen", address, "--domain", address], raises=True)) as app:
         relay = NamedRelay(app, None, url_in(disk / "relay"))
+        assert app._retention.total_bytes == shutil.disk_usage(disk).total // 3
         office, shop = await relay.join("office"), await relay.join("shop")
         await assert_everywhere(relay, "disk_low")
         async with relay.client(office) as client:

@@ -12,12 +12,12 @@ from rmb_peer.protocol.directory.facts import Membership, Site
 from rmb_peer.protocol.directory.partner_facts import SHARED_MAX
 from rmb_peer.runtime.problem_levels import wakes
 from tests.support.directory import key_of
-from tests.support.named_network import named_relay
 from tests.support.offers import offered
 from tests.support.partners import make_partners, share
 from tests.support.ports import server_port
 from tests.support.relay import request, send
-from tests.support.relay_problems import FORWARDED, gauge, machine
+from tests.support.relay_problems import machine
+from tests.support.status_token import BEARER
 from tests.support.stepped.stories import eventually, story
 
 pytestmark = pytest.mark.slow
@@ -145,7 +145,9 @@ async def test_an_outage_wakes_from_its_first_message_until_it_ends(network):
     async with acme.now.client(shop) as client:
         await send(client, request(shop.id, plant.id))
         await acme.shows("partner_down", "partner_outbox_stuck")
-        async with aiohttp.request("GET", f"http://{acme.now.app.admin_address}/page/events") as response:
+        async with aiohttp.request(
+            "GET", f"http://{acme.now.app.admin_address}/page/events", headers=BEARER
+        ) as response:
             tables = json.loads((await response.content.readline()).removeprefix(b"data: "))["tables"]
         (queues,) = (table for table in tables if table["title"] == "Queues for other relays")
         assert queues["rows"][0][0]["text"].startswith("partner globex (")
@@ -157,18 +159,3 @@ async def test_an_outage_wakes_from_its_first_message_until_it_ends(network):
     await acme.is_healthy()
     await globex.stop()
     await acme.shows("partner_down")
-
-
-@story
-async def test_a_stranger_gets_only_the_number_of_problems(network):
-    globex = await machine(network, "globex", "--network=globex")
-    async with named_relay(network.folder / "acme") as acme:  # its metrics are on the public port
-        await make_partners(acme, globex.now)
-        await share(acme, globex.now, shop := await acme.join("shop"))
-        await share(globex.now, acme, plant := await globex.now.join("plant"))
-        await globex.stop()
-        async with acme.client(shop) as client:
-            await send(client, request(shop.id, plant.id))
-        expected = {"partner_down": ("error", 1), "partner_outbox_stuck": ("error", 1)}
-        await eventually(lambda: gauge(acme.name), equals=expected)
-        assert await gauge(acme.name, FORWARDED) == {"network_problem": ("error", 2), "proxy_untrusted": ("warning", 1)}

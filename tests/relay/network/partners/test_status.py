@@ -25,6 +25,7 @@ from tests.support.directory import key_of
 from tests.support.named_network import named_relay
 from tests.support.partners import make_partners, partner_command, share
 from tests.support.relay import request
+from tests.support.status_token import BEARER
 from tests.support.waiting import until
 
 NOW_S = 1000
@@ -115,7 +116,7 @@ async def test_a_running_relay_shows_its_partner(tmp_path, monkeypatch, capsys):
         await until(is_unreachable)
 
         await LinkStates(acme.redis).set_not_imported_there(globex.live.network.key, [porto.id])
-        async with aiohttp.request("GET", f"{admin}/page/events") as response:
+        async with aiohttp.request("GET", f"{admin}/page/events", headers=BEARER) as response:
             view = json.loads((await response.content.readline()).removeprefix(b"data: "))
         [[row]] = (one["rows"] for one in view["tables"] if one["title"] == "Partners")
         assert [cell["text"] for cell in row[3:5]] == ["porto (with @shops)", "purchasing@globex"]
@@ -129,35 +130,6 @@ async def test_a_running_relay_shows_its_partner(tmp_path, monkeypatch, capsys):
         await partner_command(acme, "end", "globex")
         assert await listed("link", "exported", "imported", "problems") == ["ended", [], [], []]
         await until(metrics, equals=set())
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("setting", ["default", "token", "all"])
-async def test_the_public_port_shows_no_partner_to_a_stranger(tmp_path, monkeypatch, caplog, setting):
-    monkeypatch.setattr(monitor, "GAUGES_S", 0.05)
-    (file := tmp_path / "token").write_text(token := "0123456789abcdef")
-    stranger = {"X-Forwarded-For": "192.0.2.1"}
-    flags, welcome, others = {
-        "default": ((), {}, [stranger]),
-        "token": (("--status-token-file", str(file)), stranger | {"Authorization": f"Bearer {token}"}, [{}, stranger]),
-        "all": (("--public-metrics", "all"), stranger, []),
-    }[setting]
-    async with named_relay(tmp_path / "a", *flags) as acme, named_relay(tmp_path / "b", network="globex") as globex:
-        await make_partners(acme, globex)
-        await share(acme, globex, porto := await acme.join("porto"))
-        await share(globex, acme, guest := await globex.join("purchasing"))
-
-        async def seen(headers):
-            async with aiohttp.request("GET", f"http://{acme.name}/metrics", headers=headers) as response:
-                text = await response.text()
-            return [word in text for word in ("relay_network_problems", "globex", globex.live.network.key[:8].hex())]
-
-        async with acme.client(porto) as client:
-            await client.send(request(porto.id, guest.id, "crosses").SerializeToString())
-            await until(lambda: seen(welcome), equals=[True] * 3)
-        for headers in others:
-            assert await seen(headers) == [True, False, False]
-        assert caplog.text.count("--public-metrics all") == bool(others)
 
 
 @pytest.mark.slow
