@@ -161,4 +161,7 @@ async def test_a_program_cannot_replace_the_script_that_others_run(store: tuple[
         with pytest.raises(NoPermissionError):
             program.set(keys.WORKER_SCRIPT, "other")
     await admin.acl_log_reset()
-    assert [key for key in vars(keys).values() if str(key).startswith("rmb:w")] == [keys.WORKER_SCRIPT]
+    assert [key for key in vars(keys).values() if str(key).startswith("rmb:w")] == [
+        keys.STATUS_TOKEN,
+        keys.WORKER_SCRIPT,
+    ]
