@@ -93,7 +93,8 @@ async def test_examples_work_secrets_stay_secret_and_ctrl_c_ends_everything(tmp_
         assert (shown["problem"], shown["answer"], shown["folder"]) == (None, '{"hello":"world"}', str(keep))
         assert all(step["ms"] is not None for step in shown["steps"])
         assert processes_of(folder) >= {part["pid"] for part in shown["parts"]}
-        async with ClientSession() as http:
+        token = await asyncio.to_thread(Path(shown["status_token_file"]).read_text)
+        async with ClientSession(headers={"Authorization": f"Bearer {token.strip()}"}) as http:
             for url in shown["pages"].values():
                 async with http.get(url) as answer:
                     assert (answer.status, answer.content_type) == (200, "text/html")

@@ -64,7 +64,7 @@ async def take(waiting: ClientConnection, count: int) -> list[str]:
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 async def test_it_starts_answers_and_stops(tmp_path: Path, number: signal.Signals, patient: dict[str, str]) -> None:
     """Port 0 is told in the log; health is good; a signal ends it with exit code 0, at once if no client is there."""
-    arguments = ("--domain", "relay.test", "--drain-s", str(NEVER_S))
+    arguments = ("--domain", "relay.test", "--admission", "open", "--drain-s", str(NEVER_S))
     relay = await RelayProcess.start(tmp_path / "data", *arguments, env=patient)
     async with aiohttp.ClientSession() as session:
         async with session.get(f"http://{relay.address}/healthz") as answer:
