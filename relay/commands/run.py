@@ -94,7 +94,7 @@ def _commands_as_values(words: Sequence[str]) -> Iterator[str]:
 
 
 def _warnings(config: RelayConfig) -> Iterator[str]:
-    from relay.settings.exposure import exposures, lacks_choice  # slow to import
+    from relay.registry.exposure import exposures, lacks_choice  # slow to import
 
     if config.redis_fsync == "always" and (config.redis_url or config.redis_cluster):
         yield FSYNC_NOT_APPLIED
