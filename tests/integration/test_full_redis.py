@@ -104,8 +104,15 @@ async def requests(a, b):
 
 async def durable(a, b):
     """The backlog is several times the default quota."""
+
+    async def work(total):
+        received = await b.pop_all(total, "msgbus.test.echo", PATIENCE_S)
+        for request in received:  # until then, their copies use the sender's memory
+            await b.respond(request)
+        return received
+
     message = request_json(b.twin, dat=DAT, keep=3600, one_way=True, ret=...)
-    yield keys.LOCAL_REQUESTS, lambda _: message, lambda n: b.pop_all(n, "msgbus.test.echo", PATIENCE_S)
+    yield keys.LOCAL_REQUESTS, lambda _: message, work
 
 
 async def responses(a, b):
