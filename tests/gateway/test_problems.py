@@ -25,6 +25,7 @@ from tests.support.ports import CLOSED, server_port
 from tests.support.processes import ROOT
 from tests.support.programs import RelayProgram, running
 from tests.support.services import valkey
+from tests.support.status_token import TOKEN_FILE
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import PATIENCE_S, until, until_slowly
 
@@ -53,7 +54,13 @@ async def shared(tmp_path_factory):
         relay = await stack.enter_async_context(running(RelayProgram(folder / "relay")))
         address = f"127.0.0.1:{server_port()}"
         config = GatewayConfig(
-            key_type="ed25519", redis=store.url, relay=(relay.url,), http=address, name="hq", standby=True
+            key_type="ed25519",
+            redis=store.url,
+            relay=(relay.url,),
+            http=address,
+            name="hq",
+            standby=True,
+            status_token_file=TOKEN_FILE,
         )
         gateway = start(stack, config, new_identity())
         await until(gateway._has_relay)

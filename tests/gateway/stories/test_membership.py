@@ -31,6 +31,7 @@ from tests.support.offers import offered
 from tests.support.partners import make_partners, share
 from tests.support.ports import server_port
 from tests.support.processes import run_here
+from tests.support.status_token import TOKEN_FILE
 from tests.support.stepped.stories import clock, eventually, story
 
 pytestmark = pytest.mark.slow
@@ -164,7 +165,9 @@ async def test_a_registry_without_a_network_is_lost_and_replaced(network):
 
     async def site(folder, relay, **settings):
         store, client = await network.store(folder)
-        config = GatewayConfig(key_type="ed25519", redis=store.url, relay=(relay.url,), http=address())
+        config = GatewayConfig(
+            key_type="ed25519", redis=store.url, relay=(relay.url,), http=address(), status_token_file=TOKEN_FILE
+        )
         made = Site(config, store, client)
         network.stack.push_async_callback(made.stop)
         await made.start(**settings)
