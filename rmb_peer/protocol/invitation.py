@@ -37,7 +37,6 @@ _RELAY, _RELAY_KEY, _REGISTRY, _TICKET, _NAME, _TLS_PIN, _REGISTRY_PIN, _NETWORK
 _PARTNER_TICKET = 10
 _OTHER_RELAY = 11
 _NAMES = 13
-_REPORT_PROBLEMS = 14
 _SAFE_DEFAULTS = 15
 _HEAD_BYTES = 3
 
@@ -72,7 +71,6 @@ class Invitation:
         partner_ticket: the secret with which another network becomes its partner; not for a site either.
         others: the relays of the network to try if `relay` fails.
         names: the pattern within which the site chooses its name.
-        report_problems: whether the site is asked to set `report-problems`.
         safe_defaults: makes a new site of 0.10.0 or earlier write safe values into its file; later ones ignore it.
     """
 
@@ -89,7 +87,6 @@ class Invitation:
     partner_ticket: str | None = field(default=None, repr=False, kw_only=True)
     others: tuple[OtherRelay, ...] = field(default=(), kw_only=True)
     names: str | None = field(default=None, kw_only=True)
-    report_problems: bool = field(default=False, kw_only=True)
     safe_defaults: bool = field(default=False, kw_only=True)
 
     @property
@@ -114,7 +111,6 @@ class Invitation:
             (_RELAY_TICKET, self.relay_ticket),
             (_PARTNER_TICKET, self.partner_ticket),
             (_NAMES, self.names),
-            (_REPORT_PROBLEMS, "" if self.report_problems else None),
             (_SAFE_DEFAULTS, "" if self.safe_defaults else None),
         )
         fields += [(_NETWORK_KEY, self.network_key)] if self.network_key else []
@@ -164,7 +160,6 @@ def read_invitation(text: str) -> Invitation:
             partner_ticket=_optional(found, _PARTNER_TICKET),
             others=tuple(map(_other_relay, found.get(_OTHER_RELAY, [])[:OTHERS_MAX])),
             names=_optional(found, _NAMES),
-            report_problems=_REPORT_PROBLEMS in found,
             safe_defaults=_SAFE_DEFAULTS in found,
         )
         relay_of_url(invitation.relay)

@@ -18,7 +18,7 @@ def file(tmp_path):
 
 
 def test_no_retired_setting_still_exists():
-    assert {name.replace("-", "_") for name in RETIRED}.isdisjoint(SETTINGS)
+    assert {name.replace("-", "_") for name, one in RETIRED.items() if one.in_files}.isdisjoint(SETTINGS)
 
 
 @pytest.mark.parametrize("value", ["true", '"Yes"', '""'])

@@ -14,11 +14,13 @@ class Retired(NamedTuple):
         value: the value that is now the only behaviour.
         behaviour: what happens now.
         step: what to do if you relied on the other value.
+        in_files: false for a flag that was no key of a settings file.
     """
 
     value: bool
     behaviour: str
     step: str
+    in_files: bool = True
 
 
 RETIRED = {
@@ -46,6 +48,13 @@ RETIRED = {
         True,
         "`dead retry --all` always skips outdated letters",
         "retry such a letter by its id",
+        in_files=False,
+    ),
+    "report-problems": Retired(  # of `rmb-relay invite`
+        True,
+        "the sites of a network report their problems by default",
+        "set `report-problems = false` at the site",
+        in_files=False,
     ),
 }
 
@@ -67,7 +76,7 @@ def migrated(document: Mapping[str, Any], file: object) -> tuple[dict[str, Any],
         return table
 
     for key, value in document.items():
-        if (name := setting_name(key)) in RETIRED:
+        if (name := setting_name(key)) in RETIRED and RETIRED[name].in_files:
             if not _is_harmless(value, RETIRED[name]):
                 from rmb_peer.protocol.errors import BadRequest  # imports protobuf, which `--help` does not need
 

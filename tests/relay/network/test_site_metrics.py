@@ -71,7 +71,7 @@ async def test_an_invited_site_reports_the_outage_of_one_relay_to_the_other(tmp_
         port = server_port()
         joining = await first.invite("--relay")
         second = await stack.enter_async_context(named_relay(tmp_path / "b", join=joining, port=port))
-        invitation = await first.invite("--for", "porto", "--report-problems")
+        invitation = await first.invite("--for", "porto")
         assert (await join(invitation, tmp_path / "p"))["report_problems"]
         async with gateway(tmp_path / "p"):
             await until(lambda: listed(second), equals=[[]])
