@@ -85,6 +85,8 @@ def test_each_key_and_registry_has_its_own_state_file_but_a_trial_has_none(tmp_p
     others = {"account": b"b"}, {"relay": ("wss://other.example.org",)}, {"substrate": ("wss://chain.example.org",)}
     assert len({state_file(), state_file(), *(state_file(**other) for other in others)}) == 4
     assert state_file().is_relative_to(tmp_path)
+    state_file().touch()
+    assert state_file(relay=("wss://added.example.org", "wss://relay.example.org")) == state_file()
 
 
 @pytest.mark.parametrize("state", ["/dev/null/state", "relative"])

@@ -2,6 +2,7 @@
 
 import hashlib
 import logging
+import os
 from pathlib import Path
 
 from rmb_peer.gateway.configuration.config import GatewayConfig
@@ -28,5 +29,7 @@ def state_pin_file(config: GatewayConfig, account: bytes) -> Path | None:
     except OSError as error:
         event(_LOG, logging.INFO, "pins are kept only in Redis", file=str(folder), reason=str(error))
         return None
-    registry = config.relay_names if config.registry_urls == ("relay:",) else config.registry_urls
-    return folder / f"{hashlib.sha256(account + ' '.join(sorted(registry)).encode()).hexdigest()[:32]}.json"
+    # Any of the relays or nodes identifies the registry, so the file is still found after one has been added.
+    hosts = sorted(config.relay_names if config.registry_urls == ("relay:",) else config.registry_urls)
+    files = [folder / f"{hashlib.sha256(account + host.encode()).hexdigest()[:32]}.json" for host in hosts]
+    return next(filter(os.path.exists, files), files[0])
