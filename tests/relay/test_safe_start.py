@@ -91,6 +91,7 @@ async def test_remote_clients_of_a_private_relay_need_the_token_for_metrics(tmp_
     async with named_relay(tmp_path) as relay:
         (config := tmp_path / "relay.toml").write_text(f'redis = "{relay.redis_url}"')
         token = (await run_here(main, "status", "--token", "--config", str(config))).out.decode()
+        assert (await run_here(main, "status", "--token", "--redis", relay.redis_url)).out.decode() == token
         bearer = {"Authorization": f"Bearer {token.strip()}"}
         assert [await metrics_status(relay.name, one) for one in ({}, STRANGER, STRANGER | bearer)] == [200, 401, 200]
 
