@@ -163,14 +163,14 @@ async def test_an_ordinary_response_with_a_uid_of_the_same_form_takes_the_ordina
     await until(lambda: b.redis.xlen(keys.OUTBOX), equals=0)
 
 
-async def test_an_ordinary_response_ends_a_one_way_message(net: Network) -> None:
-    """That is how a receiver of 0.10.0 sends a late one."""
+async def test_a_second_response_does_not_erase_a_failure(net: Network) -> None:
     a, b = net.sites
     await send(a, one_way=True)
     received = await b.pop("msgbus.order")
-    await until(lambda: a.redis.exists(durable_keys.AWAITED_DEADLINES))
-    await b.redis.delete(durable_keys.OWED_DEADLINES, f"{durable_keys.OWED_PREFIX}{a.twin} {received['ref']}")
-    await b.respond(received)
+    address = {"ref": received["ref"], "dst": received["src"]}
+    responses = {"err": {"code": 7, "message": "no"}}, {"json": None}
+    await b.redis.lpush(received["ret"], *(json.dumps(address | one) for one in responses))
+    assert (await a.pop("my-ret"))["err"]["code"] == 7
     await settled(net)
 
 
