@@ -37,3 +37,8 @@ def test_only_an_option_that_matters_is_rejected(monkeypatch, fields, named):
     with pytest.raises(MalformedMessage, match=f"`{named}` belongs inside `one_way`") as caught:
         request(**fields)
     assert (caught.value.code, caught.value.is_durable) == (400, True)
+
+
+def test_a_plain_request_does_not_run_before_its_time_either():
+    with pytest.raises(MalformedMessage, match="`not_before` belongs inside `one_way`"):
+        parse_request(b'{"cmd":"remind","dst":7,"json":1,"ret":"r","not_before":"2999-01-01T00:00:00Z"}')
