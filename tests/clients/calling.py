@@ -119,7 +119,7 @@ async def group_has_one_outcome_per_member(bench):
         if "outcomes" in outcome and by_site(outcome).get("porto") == 2:
             break
     sites = by_site(outcome)
-    assert sites.pop("faro") in TIMED_OUT
+    assert sites.pop("faro") in {*TIMED_OUT, (106, False)}  # nothing can be sealed for a site that has never run
     assert sites == {"porto": 2}
     assert failure(await bench.ask("many", sites="@nobody", json=1))[0] == 103
 
