@@ -99,7 +99,12 @@ async def test_an_unconfirmed_letter_is_corrected_twice(sites, is_retried):
 
 @pytest.mark.parametrize(
     ("overtakes", "error", "left"),
-    [(False, None, []), (True, None, ["interrupted"]), (False, (7, "no"), ["failed"]), (True, (7, "no"), ["interrupted"])],
+    [
+        (False, None, []),
+        (True, None, ["interrupted"]),
+        (False, (7, "no"), ["failed"]),
+        (True, (7, "no"), ["interrupted"]),
+    ],
 )
 async def test_the_ordinary_response_of_a_receiver_of_0_10_counts_too(sites, overtakes, error, left):
     shop, hub = sites
