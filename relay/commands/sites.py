@@ -33,7 +33,7 @@ examples:
 
 Version and contact are those that this relay has seen. For a site that it has not seen, `uses` names the
 relays to ask. `clones at` means that two gateways run with that site's key.
-Problems are those of connected gateways with `report-problems`; `-` means unknown.
+Problems are those that connected gateways report; `-` means unknown.
 {EXIT_CODES}
 {LOCATOR_HELP}"""
 
