@@ -65,7 +65,7 @@ class Pair:
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def shared_pair(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Pair]:
     folder = tmp_path_factory.mktemp("federation")
-    pair: Pair
+    pair = None  # the relay reads its clock while it starts
     async with AsyncExitStack() as stack:
         near = await stack.enter_async_context(relay(folder / "near", Directory(), domains=()))
         far = await stack.enter_async_context(
@@ -73,7 +73,7 @@ async def shared_pair(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator
                 folder / "far",
                 Directory(),
                 domains=(HERE,),
-                now_s=lambda: time.time() + pair.far_now_s,
+                now_s=lambda: time.time() + (pair.far_now_s if pair else 0),
                 through=proxy,
                 store_patience_s=0.2,
             )
