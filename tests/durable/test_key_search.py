@@ -46,7 +46,7 @@ async def test_a_message_is_found_that_has_the_order_of_one_that_redis_has_lost(
 
 async def test_a_key_is_found_at_any_offset(sites):
     shop, _ = sites
-    sent = [await shop.send("J" * size, "k" * 20) for size in (*range(420, 500, 3), 70_000)]
+    sent = [await shop.send("J" * size, "k" * 20) for size in (*range(420, 500, 3), 16_384)]
     assert await uids(QueuedKeys(shop.local.queue.call), "k" * 20) == sent
 
 

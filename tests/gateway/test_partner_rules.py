@@ -1,7 +1,5 @@
 """Partners' sites in the settings of a gateway and of a bridge, with a view that the tests fill."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from rmb_peer.bridges.configuration.fields import BadSetting
@@ -35,7 +33,8 @@ class Site:
         self.rules.enforce_at(self.gate, OWN)
         self.view.tell(*GUESTS, Membership(WAREHOUSE, "shops"), Membership(SHOP, "shops"))
         # Every holder of a name counts as accepted here. test_rule_holders.py tests the pins.
-        self.rules.groups.accept_by(SimpleNamespace(is_accepted=lambda name, twin: True))
+        names.changes.is_accepted = lambda name, twin: True
+        self.rules.groups.accept_by(names.changes)
 
     def allowed(self, command="stock.count"):
         allowed = [twin for twin in TWINS if self.rules.permits(twin, command)]
