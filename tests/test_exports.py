@@ -61,7 +61,10 @@ def test_the_names_of_the_sdk() -> None:
         ("from rmb_peer.commands import run; run.build_parser()", "redis asyncio orjson cryptography"),
         ("from rmb_peer.commands import serve; serve.build_parser()", "redis asyncio orjson google.protobuf"),
         ("from rmb_peer.commands import call; call.build_parser()", "redis asyncio orjson google.protobuf"),
-        ("import relay.cli; relay.cli.build_parser()", "redis aiohttp nacl prometheus_client websockets"),
+        (
+            "import relay.cli, relay.commands.run; relay.settings.flags.build_parser()",
+            "redis aiohttp nacl prometheus_client websockets",
+        ),
         ("import rmb_peer.sdk", "redis asyncio orjson"),
         ("from rmb_peer.sdk import Client, SyncClient, Service", "websockets aiohttp nacl sr25519 wasmtime"),
         ("from rmb_peer.sdk import DirectClient", "redis aiohttp wasmtime"),

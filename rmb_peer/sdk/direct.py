@@ -44,7 +44,6 @@ from rmb_peer.queues.codec.messages import incoming_request
 from rmb_peer.registry.base import Registry, RegistryRefused
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.credentials import Credentials
-from rmb_peer.registry.discovered import DiscoveredRegistry
 from rmb_peer.registry.guests import KnownGuests, no_response
 from rmb_peer.registry.name_queue import NameQueue
 from rmb_peer.registry.opening import open_registry
@@ -264,7 +263,7 @@ class DirectClient(BaseLoopClient):
             cache = CachedRegistry(registry)
             plan = plan_relays(cache, self._identity, self._policy)
             self.twin = twin = await self._own_twin(registry, plan)
-            is_advertised = isinstance(registry, DiscoveredRegistry) and registry.is_named_network
+            is_advertised = getattr(registry, "is_named_network", False)  # `DiscoveredRegistry` would load aiohttp
             least = self._least_format or (2 if is_advertised or cache.network() is not None else 1)
             who = LocalTwin(twin.id, self._identity, self.session, any_schema=self._any_schema, least_format=least)
             relays = Relays(self._relays, ticket_of=self._ticket_of)
