@@ -180,10 +180,10 @@ def test_two_sites_and_their_programs(machine):
     assert machine.unit("rmb-serve-a_greet") is None
 
 
-def test_serve_keeps_the_flags_that_restore_the_http_of_a_release(machine):
+def test_serve_keeps_its_http_flags(machine):
     os.chdir(machine.site("lisbon").parent.parent)
-    flags = ("--pass-header", "Remote-User", "--drop-header", "*", "--pass-redirects", "--trailing-slash")
-    words = ("web", "--http", "http://localhost:8000/api", *flags, "--no-stream-status", "413")
+    flags = ("--pass-header", "Remote-User", "--drop-header", "*", "--no-trailing-slash")
+    words = ("web", "--http", "http://localhost:8000/api", *flags)
     machine.install("serve", *words)
     assert machine.unit("rmb-serve-web").words[4:] == words
 

@@ -31,7 +31,7 @@ command = "ssh"
 command = "stock"
 http = "http://localhost:8000"
 pass-header = ["Remote-User", "X-HTTP-Method-Override"]
-pass-redirects = true
+no-trailing-slash = true
 trailing-slash = false
 timeout = "2m"
 allow = "*"
@@ -49,7 +49,7 @@ def file(tmp_path):
 def test_a_table_means_what_the_flags_mean(file):
     greet, ssh, stock = read_entries(file)
     assert (greet.table.allow, greet.program[0], ssh.name) == (("porto", "7"), "sh", "forward 2222")
-    flags = "--pass-header Remote-User --pass-header X-HTTP-Method-Override --pass-redirects --timeout 120"
+    flags = "--pass-header Remote-User --pass-header X-HTTP-Method-Override --no-trailing-slash --timeout 120"
     expected, _ = serve.parse_arguments(["stock", "--http", "http://localhost:8000", *flags.split()])
     assert {name for name, value in vars(stock.arguments).items() if value != vars(expected)[name]} == {"redis"}
 
@@ -73,7 +73,7 @@ def test_a_pasted_space_in_a_description_is_a_space(file):
         (SERVE + "tcp = 1\nworker = 1 #!", "did you mean workers"),
         (SERVE + 'tcp = 1\ndeny = ["7:*"] #!', "above the first table"),
         (SERVE + "tcp = 1\nmetrics = 9000 #!", "give --metrics"),
-        (SERVE + "tcp = 1\npass-redirects = true #!", "pass-redirects needs http"),
+        (SERVE + "tcp = 1\nno-trailing-slash = true #!", "no-trailing-slash needs http"),
         (SERVE + "tcp = 1\nTCP = 2 #!", "twice"),
         (SERVE + "tcp = [1, 2] #!", "one string or number"),
         (SERVE + "tcp = localhost #!", "not TOML"),

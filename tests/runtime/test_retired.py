@@ -6,7 +6,8 @@ from rmb_peer.cli import main
 from rmb_peer.commands.tunnelling.entries import read_entries
 from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.gateway.configuration.settings import SETTINGS
-from rmb_peer.runtime.configuration.retired import RETIRED, migrated
+from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.runtime.configuration.retired import RETIRED, migrated, retired_flag
 from tests.support.processes import run_here
 
 TABLE = '[[serve]]\ncommand = "greet"\nallow = ["*"]\nprogram = "true"\n'
@@ -49,6 +50,9 @@ async def test_another_value_stops_the_start_and_names_the_step(file, command, t
         ("keep-copies", ["--keep-copies"]),
         ("keep-copies", ["check-config", "--no-keep-copies"]),
         ("keep-children", ["serve", "x", "--keep-children", "--", "true"]),
+        ("pass-redirects", ["serve", "x", "--http", "http://localhost", "--pass-redirects"]),
+        ("trailing-slash", ["serve", "x", "--http", "http://localhost", "--trailing-slash"]),
+        ("no-stream-status", ["serve", "x", "--http", "http://localhost", "--no-stream-status", "413"]),
         ("skip-outdated", ["dead", "retry", "--all", "--skip-outdated"]),
     ],
 )
@@ -56,6 +60,23 @@ def test_a_retired_flag_is_an_error_with_the_step(capsys, name, words):
     with pytest.raises(SystemExit, match="2"):
         main(words)
     assert RETIRED[name].step in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("key", "harmless", "other"),
+    [("pass-redirects", "false", "true"), ("trailing-slash", '"no"', "true"), ("no-stream-status", "502", "413")],
+)
+def test_a_table_with_a_retired_http_key(file, key, harmless, other):
+    table = '[[serve]]\ncommand = "web"\nallow = []\nhttp = "http://localhost"\nno-trailing-slash = true\n'
+    file.write_text(f"{table}{key} = {harmless}")
+    assert read_entries(file)[0].arguments.no_trailing_slash
+    file.write_text(f"{table}{key} = {other}")
+    with pytest.raises(BadRequest, match=RETIRED[key].step):
+        read_entries(file)
+
+
+def test_a_misplaced_flag_that_still_exists_is_not_called_retired():
+    assert retired_flag(["--no-trailing-slash"]) is None
 
 
 def test_a_site_or_group_may_have_the_name_of_a_retired_setting():

@@ -8,7 +8,7 @@ from rmb_peer.runtime.configuration.setting_values import plain, setting_name, s
 
 
 class Retired(NamedTuple):
-    """A deleted switch.
+    """A deleted switch, or a deleted choice between numbers.
 
     Attributes:
         value: the value that is now the only behaviour.
@@ -17,7 +17,7 @@ class Retired(NamedTuple):
         in_files: false for a flag that was no key of a settings file.
     """
 
-    value: bool
+    value: bool | int
     behaviour: str
     step: str
     in_files: bool = True
@@ -34,6 +34,16 @@ RETIRED = {
         "the copy of a one-way message always stays until that message ends",
         "let workers respond to one-way messages",
     ),
+    "no-stream-status": Retired(
+        502,
+        "an HTTP response that needs a stream and cannot get one always gives error 502",
+        "let clients expect 502 instead of 413",
+    ),
+    "pass-redirects": Retired(
+        False,
+        "a redirect that leaves the base URL always gives error 502",
+        "give `serve --http` a base URL that includes the redirect's target",
+    ),
     "pin-partner-names": Retired(
         True,
         "a rule for a partner's site always allows a new holder only after `twin accept`",
@@ -43,6 +53,11 @@ RETIRED = {
         True,
         "`failed_durable.selection` has either letters that never ran, or only those of one command",
         "let a script retry until no selection is left",
+    ),
+    "trailing-slash": Retired(
+        False,
+        "a request for /SITE/COMMAND always reaches the base URL without a final slash",
+        "let clients write the slash: /SITE/COMMAND/",
     ),
     "skip-outdated": Retired(
         True,
@@ -92,15 +107,21 @@ def migrated(document: Mapping[str, Any], file: object) -> tuple[dict[str, Any],
 def retired_flag(arguments: Iterable[str]) -> str | None:
     """Return the error for the first retired flag among a command's unknown arguments."""
     for flag in (word.partition("=")[0] for word in arguments if word.startswith("--")):
-        if (name := flag.removeprefix("--").removeprefix("no-")) in RETIRED:
+        if (name := flag.removeprefix("--")) in RETIRED:
+            return _text(flag, name)
+        if (name := name.removeprefix("no-")) in RETIRED and RETIRED[name].value:  # --no-trailing-slash still exists
             return _text(flag, name)
     return None
 
 
 def _is_harmless(value: Any, retired: Retired) -> bool:
     """An empty string counts as no value, as for any setting."""
+    if isinstance(value, str) and not plain(value):
+        return True
+    if not isinstance(retired.value, bool):
+        return plain(str(value)) == str(retired.value)
     with suppress(ValueError):
-        return (isinstance(value, str) and not plain(value)) or switch(value) == retired.value
+        return switch(value) == retired.value
     return False
 
 
