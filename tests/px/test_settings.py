@@ -66,6 +66,13 @@ def written(directory, **changes):
     return path
 
 
+def test_a_retired_key_is_dropped_unless_it_asks_for_what_is_gone(tmp_path) -> None:
+    [note] = read_settings(written(tmp_path, log={"wait_for_reader": True})).warnings
+    assert "you can remove" in note
+    with pytest.raises(SettingsError, match="wait_for_reader no longer exists"):
+        read_settings(written(tmp_path, log={"wait_for_reader": False}))
+
+
 def test_a_tilde_is_the_home_directory(tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("HOME", str(home := tmp_path / "home"))
     me = ORIGINAL["me"] | {"tls_config_info": {"cert_path": "~/c", "key_path": "~/k", "ca_cert_path": "~/r"}}

@@ -59,7 +59,7 @@ def start(members, monkeypatch):
 @pytest.mark.parametrize("kind", ["pipe", "named pipe", "socket", "pipe of another user"])
 @pytest.mark.parametrize(("form", "lines"), [("lines", SHORT), ("json", LONG)])
 async def test_a_reader_gets_exactly_the_lines_up_to_the_saved_position(members, start, kind, form, lines) -> None:
-    reader = await start(kind, lines, format=form, wait_for_reader=True)
+    reader = await start(kind, lines, format=form)
     data = bytearray(await read(reader, 2500))
     interface = members["a"]._pipes
     stopping = asyncio.ensure_future(members.stop("a"))
@@ -75,9 +75,9 @@ async def test_a_reader_gets_exactly_the_lines_up_to_the_saved_position(members,
 
 
 @pytest.mark.parametrize("kind", ["pipe", "named pipe", "pipe of another user"])
-@pytest.mark.parametrize(("waits", "count"), [(True, 10), (None, 10), (None, len(SHORT))])
-async def test_lines_that_a_stopped_reader_left_in_the_pipe_do_not_count(members, start, kind, waits, count) -> None:
-    with await start(kind, SHORT[:count], wait_for_reader=waits) as reader:
+@pytest.mark.parametrize("count", [10, len(SHORT)])
+async def test_lines_that_a_stopped_reader_left_in_the_pipe_do_not_count(members, start, kind, count) -> None:
+    with await start(kind, SHORT[:count]) as reader:
         await read(reader, 2500)
     await members.stop("a")
     assert printed(members) == 2
@@ -92,7 +92,7 @@ async def test_the_position_is_right_behind_a_gap(members, start, monkeypatch, f
             yield [Missing(1, 5), *portion]
 
     monkeypatch.setattr(History, "follow", behind_gap)
-    await read(await start("pipe", SHORT[:10], format=form, wait_for_reader=True), 500)
+    await read(await start("pipe", SHORT[:10], format=form), 500)
     await members.stop("a")
     assert printed(members) == 6
 
@@ -106,19 +106,17 @@ async def test_a_stop_fails_if_the_reader_never_takes_the_rest_of_a_line(members
 
 
 @pytest.mark.parametrize("count", [10, len(SHORT)])
-async def test_unread_lines_stay_in_standard_output(members, start, count) -> None:
+async def test_unread_lines_in_standard_output_do_not_count(members, start, count) -> None:
     reader = await start("pipe", SHORT[:count])
     await until(lambda: bytes_in_pipe(reader.fileno()) >= 10_000)
+    assert printed(members) == 0  # so a kill loses none
     await members.stop("a")
-    assert printed(members) >= 10
-    assert reader.read().splitlines() == SHORT[: printed(members)]
+    assert (printed(members), reader.read()) == (0, None)
 
 
 async def test_a_reader_that_exits_during_the_stop_loses_no_line(members, start, monkeypatch) -> None:
     monkeypatch.setattr(pipes, "READER_EXIT_S", NEVER_S)
-    monkeypatch.setattr(pipes, "READ_BYTES", 1000)
     with await start("pipe", SHORT[:10]) as reader:
-        await until(lambda: printed(members) == 10)
         node = members["a"]
         stopping = asyncio.ensure_future(members.stop("a"))
         await until(lambda: node._pipes._draining)

@@ -1,6 +1,6 @@
 """The migration of settings files: the table of deleted settings and flags. A file is never rewritten. No I/O."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -59,6 +59,11 @@ RETIRED = {
         "a request for /SITE/COMMAND always reaches the base URL without a final slash",
         "let clients write the slash: /SITE/COMMAND/",
     ),
+    "wait-for-reader": Retired(
+        True,
+        "px always counts a line in a pipe as printed only once it has been read",
+        "read the output while the member runs; it prints unread lines at its next start",
+    ),
     "skip-outdated": Retired(
         True,
         "`dead retry --all` always skips outdated letters",
@@ -95,13 +100,18 @@ def migrated(document: Mapping[str, Any], file: object) -> tuple[dict[str, Any],
             if not _is_harmless(value, RETIRED[name]):
                 from rmb_peer.protocol.errors import BadRequest  # imports protobuf, which `--help` does not need
 
-                raise BadRequest(f"{file}: {_text(name, name)}")
+                raise BadRequest(f"{file}: {_text(key, name)}")
             dropped.append(name)
         elif name == "serve":  # its keys are the flags of that command
             kept[key] = [*map(migrate_table, value)] if isinstance(value, list) else migrate_table(value)
         else:
             kept[key] = value
     return kept, sorted(set(dropped))
+
+
+def removal_note(names: Sequence[str]) -> str:
+    """Return the line about the keys that `migrated` has dropped; empty if there are none."""
+    return f"you can remove these settings, which are now built in: {', '.join(names)}" if names else ""
 
 
 def retired_flag(arguments: Iterable[str]) -> str | None:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.configuration.retired import migrated
+from rmb_peer.runtime.configuration.retired import migrated, removal_note
 from rmb_peer.runtime.configuration.setting_values import file_path, plain, variable
 from rmb_peer.runtime.configuration.settings import CONFIG_BYTES_MAX, read_toml
 from rmb_peer.runtime.configuration.tunnel_tables import KINDS, Table, tables_of
@@ -155,7 +155,7 @@ def retired_note(path: Path | None) -> str:
     """Return a line about the retired keys in a settings file that has been found valid; empty if it has none."""
     with suppress(OSError, ValueError, BadRequest):  # it has changed since, and the next reload reports that
         if path and (names := migrated(read_toml(config_file(path)), path)[1]):
-            return f"{config_file(path)}: you can remove these settings, which are now built in: {', '.join(names)}"
+            return f"{config_file(path)}: {removal_note(names)}"
     return ""
 
 
