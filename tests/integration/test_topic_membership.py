@@ -106,10 +106,10 @@ async def test_a_speaker_that_ends_leaves_the_listener(sites):
 
 
 async def test_who_was_killed_comes_back_and_catches_up(sites):
-    """It is heard again, and a durable subscription gets more batches than a newcomer would."""
+    """It is heard again, and a subscription gets more batches than a newcomer would."""
     a, b, c = sites
     for place in sites:
-        await subscribe(place, "back", durable=True)
+        await subscribe(place, "back")
     await joined(*sites, topic="back")
     await b.gateway.kill()
     said = [str(number).ljust(8000) for number in range(300)]

@@ -52,6 +52,13 @@ def test_what_the_gateway_writes_follows_the_contract() -> None:
         assert [key for key in document if key != "run"] == SCHEMAS["topic_message"]["required"]
 
 
+@pytest.mark.parametrize(("given", "durable"), [({}, True), ({"durable": None}, True), ({"durable": False}, False)])
+def test_a_subscription_is_durable_unless_it_declines(given: dict[str, object], durable: bool) -> None:
+    wants = read_subscription(json.dumps({"ver": 1, "top": "news", "ret": "mine"} | given).encode())
+    assert wants.durable is durable
+    assert read_subscription(write_subscription(wants)) == wants
+
+
 def test_json_of_other_languages() -> None:
     """Numbers as text, one twin instead of a list, base64 with a line end, a byte order mark."""
     fields = {"ver": "1", "top": "news", "dat": "aGVs\nbG8=", "via": 7, "ref": 5}

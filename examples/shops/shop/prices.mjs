@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "rmb-peer";
 
-const SUBSCRIPTION = { ver: 1, top: "prices", ret: "shop.prices", from: ["office"], durable: true, last: 100 };
+const SUBSCRIPTION = { ver: 1, top: "prices", ret: "shop.prices", from: ["office"], last: 100 };
 
 export const prices = new Map();
 

@@ -115,7 +115,7 @@ async def join(arguments: argparse.Namespace) -> int:
         _report(f"neighbor {'up' if peer in iroh.neighbors else 'down'}: {peer:064x}")
 
     async with (
-        Client(arguments.redis).topic(name, durable=True) as topic,
+        Client(arguments.redis).topic(name) as topic,
         join_iroh_topic(
             identity,
             peers,

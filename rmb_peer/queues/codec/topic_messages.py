@@ -98,7 +98,7 @@ class Subscription(NamedTuple):
     list_name: str
     last: int = 0
     authors: frozenset[int] = frozenset()
-    durable: bool = False
+    durable: bool = True
     lives_s: int | None = None
     via: tuple[int, ...] = ()
     via_names: tuple[str, ...] = ()
@@ -274,7 +274,7 @@ def _subscription(fields: dict[str, Any]) -> Subscription:
     last = fields.get("last") or 0
     if type(last) is not int or not 0 <= last <= HISTORY_MAX:
         raise BadRequest(f"`last` must be an integer from 0 to {HISTORY_MAX}")
-    durable = fields.get("durable") or False
+    durable = True if fields.get("durable") is None else fields["durable"] or False
     if type(durable) is not bool:
         raise BadRequest("`durable` must be true or false")
     lives_s = None if fields.get("exp") is None else json_fields.integer(fields, "exp", json_fields.U32_MAX)
