@@ -470,6 +470,34 @@ async def test_a_client_may_wait_for_its_service(setup, caplog):
     await exchange(client, await asyncio.wait_for(setup.accepted.get(), PATIENCE_S), b"hello")
 
 
+@pytest.mark.parametrize("ending", ["runs on", "stop", "second signal"])
+async def test_a_client_that_has_written_and_closed_waits_for_its_service(setup, caplog, ending):
+    async def is_in_second_attempt():
+        return any(b"need-worker" not in entry for entry in await setup.far.redis.lrange(f"msgbus.{command}", 0, -1))
+
+    command = ending.replace(" ", "-")
+    await setup.forward(command)
+    with socket.create_connection(("127.0.0.1", setup.port)) as client:
+        client.sendall(b"line")
+    await until(is_in_second_attempt)
+    if ending != "runs on":
+        other = await setup.connect()
+        await until(lambda: len(setup.forwarder._joined) == 2 or other[0].exception())
+        setup.forwarder.stop()
+        await is_reset(other)
+    if ending == "second signal":
+        setup.forwarder.abort()
+        await until(lambda: not setup.forwarder._joined)
+        assert "the forward was stopped" in repr([getattr(record, "fields", "") for record in caplog.records])
+        return
+    await setup.serve(command=command)
+    reader, writer = await asyncio.wait_for(setup.accepted.get(), PATIENCE_S)
+    assert await asyncio.wait_for(reader.read(), PATIENCE_S) == b"line"
+    writer.close()
+    await until(lambda: not setup.forwarder._joined)
+    assert ending == "stop" or setup.accepted.empty()  # the other client's opening may still arrive, without bytes
+
+
 async def test_a_stopped_service_returns_the_opening_that_it_still_takes(setup, monkeypatch):
     async def stay_blocked(reader):
         """An application's login may not run CLIENT UNBLOCK."""
