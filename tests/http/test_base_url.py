@@ -39,6 +39,19 @@ def test_other_targets_are_unchanged(target: str) -> None:
     assert target_for(target) == "/api" + target
 
 
+@pytest.mark.parametrize("method", ["PROPFIND", "report", "SEARCH"])
+def test_a_webdav_listing_needs_the_same_paths_at_both_ends(method: str) -> None:
+    def target(path: str, prefix: str) -> str:
+        base = BaseUrl.parse(f"http://files.test{path}")
+        return base.upstream_request(HttpRequest(method, "/docs/", prefix=prefix), 7, None).target
+
+    assert target("/", "") == "/docs/"
+    assert target("/lisbon/files", "/lisbon/files") == "/lisbon/files/docs/"
+    for path, prefix in (("", "/lisbon/files"), ("/dav", ""), ("/dav", "/lisbon/files")):
+        with pytest.raises(BadHttpMessage, match="proxy --to"):
+            target(path, prefix)
+
+
 def test_no_accepted_path_resolves_outside() -> None:
     chance, accepted = random.Random(34), 0
     for _ in range(3000):
