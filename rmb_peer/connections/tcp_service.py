@@ -93,7 +93,7 @@ class TcpService(ConnectionService):
         self._connecting = asyncio.Semaphore(workers)
         self._turns: dict[int, dict[Turn, None]] = {}
         self._joined: TaskSet[asyncio.Task[None]] = TaskSet()
-        self.add(command, self._accept, concurrency=workers, description=description)
+        self.add(command, self._accept, concurrency=workers, description=description, accepts_http=True)
 
     def metrics(self) -> list[str]:
         """Return the service's metrics as Prometheus text lines."""

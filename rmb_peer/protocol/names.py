@@ -38,6 +38,9 @@ DURABLE_COMMAND = "rmb.durable"
 HTTP_SCHEMA = "application/vnd.rmb.http"
 """The content type of the HTTP requests and responses that travel between gateways."""
 
+CONNECTION_SCHEMA = "application/vnd.rmb.connection"
+"""The content type of the request that opens a connection, and of its response."""
+
 STREAM_UID_PREFIX = "rmb-stream:"
 """Precedes the request's uid in the envelopes that carry a streamed response. The journal omits them, too."""
 

@@ -226,7 +226,9 @@ class DirectClient(BaseLoopClient):
         if not running.cancelled() and running.exception() is not None and self._connected:
             running.result()
 
-    def command(self, name: str, *, concurrency: int = 1, timeout_s: float | None = None) -> Callable[[F], F]:
+    def command(
+        self, name: str, *, concurrency: int = 1, timeout_s: float | None = None, accepts_http: bool = False
+    ) -> Callable[[F], F]:
         """Return a decorator that registers a function to respond to requests for the command `name`.
 
         The function and the arguments are as in `Service.command`.
@@ -236,7 +238,7 @@ class DirectClient(BaseLoopClient):
         """
 
         def register(handler: F) -> F:
-            self._commands.add(Command(name, handler, concurrency, timeout_s))
+            self._commands.add(Command(name, handler, concurrency, timeout_s, accepts_http=accepts_http))
             self._semaphores[name] = asyncio.Semaphore(concurrency)
             return handler
 

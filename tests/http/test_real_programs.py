@@ -20,6 +20,7 @@ from websockets.asyncio.client import connect
 from websockets.asyncio.server import serve as serve_websocket
 
 from rmb_peer.embedded.seaweed import ACCESS_KEY
+from rmb_peer.protocol.names import HTTP_SCHEMA
 from rmb_peer.protocol.tls_pins import pin_of_certificate
 from tests.support.browser import browser, needs_chromium
 from tests.support.certificates import issue
@@ -219,8 +220,16 @@ async def test_an_early_response_to_an_upload_arrives(shared):
                 assert line.startswith(b"HTTP/1.1 401")
 
 
+async def test_a_proxy_runs_no_ordinary_program(shared, tmp_path):
+    async with tunnel(shared, "--", "touch", str(tmp_path / "ran")) as (port, _, _):
+        for method, body in (("GET", None), ("PUT", bytes(900_000))):  # an upload first tries a connection
+            async with aiohttp.request(method, f"http://127.0.0.1:{port}/", data=body) as got:
+                assert got.status == 400 and "not an HTTP service" in await got.text()
+    assert not (tmp_path / "ran").exists()
+
+
 async def test_errors_are_counted_and_a_port_alone_includes_ipv6(shared):
-    async with tunnel(shared, "--", "sh", "-c", "exit 3") as (port, serve, proxy):
+    async with tunnel(shared, "--schema", HTTP_SCHEMA, "--", "sh", "-c", "exit 3") as (port, serve, proxy):
         async with aiohttp.request("GET", f"http://{'[::1]' if has_ipv6() else '127.0.0.1'}:{port}/") as got:
             assert got.status == 502
         assert {'serve_errors_total{code="3"} 1', "serve_requests_running 0"} <= await metrics_of(serve)

@@ -14,6 +14,7 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.embedded.valkey import EmbeddedValkey
+from rmb_peer.protocol.names import CONNECTION_SCHEMA, HTTP_SCHEMA
 from rmb_peer.queues import keys
 from rmb_peer.sdk import Payload, Request, Service, ServiceError, request_reader
 from rmb_peer.sdk.handling import COMMANDS_MAX, CONCURRENCY_MAX
@@ -39,6 +40,18 @@ async def ask(redis: Redis, payload: bytes = b"", **fields: Any) -> dict[str, An
     answer = await answered(redis)
     assert faults("outgoing_response", answer) == []
     return answer
+
+
+@pytest.mark.parametrize(("schema", "code"), [(HTTP_SCHEMA, 400), (CONNECTION_SCHEMA, 501)])
+async def test_only_a_handler_that_asks_runs_for_a_tunnel(redis_url: str, redis: Redis, schema: str, code: int) -> None:
+    service = Service(redis_url)
+    seen: list[str] = []
+    service.add("plain", lambda request: seen.append(request.command))
+    service.command("web", accepts_http=True)(lambda request: seen.append(request.command))
+    async with serving(service):
+        assert (await ask(redis, cmd="plain", shm=schema))["err"]["code"] == code
+        assert (await ask(redis, cmd="web", shm=schema))["err"] is None
+    assert seen == ["web"]
 
 
 async def test_handlers_answer(redis_url: str, redis: Redis) -> None:

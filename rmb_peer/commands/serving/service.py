@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from rmb_peer.commands.serving.handler import ProgramHandler
+from rmb_peer.protocol.names import HTTP_SCHEMA
 from rmb_peer.sdk.errors import ServiceError
 from rmb_peer.sdk.handling import Command, HandlerResult, Request
 from rmb_peer.sdk.late_handlers import HandlerWatch
@@ -38,5 +39,12 @@ class ProgramService(Service):
     ) -> None:
         super().__init__(redis_url, lease_s=lease_s, retries=retries, stop_grace_s=None)  # --timeout ends each program
         self._commands.add(
-            _ProgramCommand(command, handler, workers, description=description, max_attempts=max_attempts)
+            _ProgramCommand(
+                command,
+                handler,
+                workers,
+                description=description,
+                max_attempts=max_attempts,
+                accepts_http=handler.schema == HTTP_SCHEMA,
+            )
         )

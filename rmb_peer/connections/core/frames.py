@@ -8,11 +8,11 @@ from typing import NamedTuple
 import orjson
 
 from rmb_peer.protocol.bounded_parser import BoundedParser
+from rmb_peer.protocol.names import CONNECTION_SCHEMA
 from rmb_peer.protocol.pb.stream_pb2 import ConnectionFrame, StreamError
 from rmb_peer.streaming.core.limits import TEXT_CHARS_MAX, UID_CHARS_MAX
 
-SCHEMA = "application/vnd.rmb.connection"
-"""The content type of the request that opens a connection, and of its response."""
+SCHEMA = CONNECTION_SCHEMA
 
 ID_BYTES = 16
 HEAD_BYTES = 1 + ID_BYTES

@@ -92,7 +92,7 @@ class Setup:
 
     async def offer_raw(self, handler):
         service = Service(self.network.sites[1].store.url)
-        service.add("raw", handler)
+        service.add("raw", handler, accepts_http=True)
         await self.stack.enter_async_context(background(service.serve(), service.stop))
         return f"{self.root}/{self.twin}/raw"
 

@@ -154,7 +154,7 @@ async def test_a_page_in_the_shared_origin_is_passive(setup, tmp_path):
         return Payload(encode_response(HttpResponse(200, headers, page)), SCHEMA)
 
     service = Service(setup.network.sites[0].store.url)
-    service.add("NoHostName", handler)
+    service.add("NoHostName", handler, accepts_http=True)
     async with background(service.serve(), service.stop), browser(tmp_path) as tab:
         url = f"http://me:{TOKEN}@127.0.0.1:{setup.port}/{setup.network.sites[0].twin}/NoHostName/"
         await tab.do("Page.navigate", url=url)
