@@ -11,8 +11,6 @@ from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from redis.exceptions import ResponseError
-
 from rmb_peer.embedded.folder import EmbeddedServerFailed, lock_folder
 from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedValkey, checked_url_in
 from rmb_peer.protocol.errors import LocalError
@@ -130,8 +128,6 @@ def restore_command(
     """
 
     def copy(redis: "Redis", alone: bool) -> tuple[CopyResult, list[str]]:
-        if url is None:
-            _validate_in_depth(redis)
         with whole_store(redis) if kept.cluster else nullcontext(redis) as store:
             result = work(store) if work else (restore(store, kept, file), [])
             if url is not None and (replicas := split_replicas(url)[1]) and (why := restore_problem(store, replicas)):
@@ -161,7 +157,6 @@ def check_command(
     """Run `restore --check` and return its exit code. `verify` examines the restored data, and returns lines."""
 
     def check(redis: "Redis", alone: bool) -> list[str]:
-        _validate_in_depth(redis)
         done = restore_on_trial(redis, kept, file)
         summary = f"{file} can be restored: {done.keys} keys of a {kept.of} as of {done.header.made_at}"
         return [printable(line) for line in (summary, *_unknown_note(done), *verify(redis))]
@@ -181,11 +176,6 @@ def _unknown_note(done: CopyResult) -> list[str]:
         f"warning: further keys whose type the embedded Redis lacks: {done.unknown}. Only the file's checksum covers "
         f"them. Restore this backup into {done.header.server or 'the version that it came from'} or later"
     ]
-
-
-def _validate_in_depth(redis: "Redis") -> None:
-    with suppress(ResponseError):  # recent versions of Valkey always do, and have no such setting
-        redis.config_set("sanitize-dump-payload", "yes")
 
 
 def _run(

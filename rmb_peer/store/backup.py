@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 
@@ -21,7 +20,7 @@ from rmb_peer.protocol.errors import LocalError
 from rmb_peer.store.archive import BackupBad, Entry, Header, check_archive, entries_of, new_archive
 from rmb_peer.store.backup_effort import Effort
 from rmb_peer.store.data_format import FORMAT, RELEASE, RESTORING, VERSION, check_fields, format_fields
-from rmb_peer.store.dump_payload import VERSION_OLDEST, UnknownType, empty_string, for_target, form_of, is_list
+from rmb_peer.store.dump_commands import Command, commands_for, is_list
 from rmb_peer.store.errors import StoreCause, store_cause
 from rmb_peer.store.replicas import MARKER
 from rmb_peer.store.whole_cluster import steady_primaries
@@ -306,13 +305,12 @@ def restore(
         raise NotEmpty("the Redis database is not empty: restore into another data directory or database")
     _server_version(redis)
     names = _cluster_keys(redis, kept)
-    target = _Target(redis, kept.staging if replace and not names else b"", kept.staging, header)
-    target.check(_restorable(path, kept, names))
+    target = _Target(redis, kept.staging if replace and not names else b"", header)
     version = format_fields(header.format)
     partial = {**version, RESTORING: 1}
     _unlink(redis, [key for key in redis.scan_iter(count=1000) if key.startswith(kept.staging)])
     if replace and names:
-        trial = _Target(redis, kept.staging, kept.staging, header)
+        trial = _Target(redis, kept.staging, header)
         try:
             trial.write(_restorable(path, kept, names))
         finally:
@@ -347,20 +345,10 @@ def restore_on_trial(redis: "Redis", kept: BackupScope, path: Path) -> CopyResul
         as for `restore`.
     """
     header = _check_backup(kept, path)
-    target = _Target(redis, b"", kept.staging, header)
-    unknown = 0
-
-    def known() -> Iterator[Entry]:
-        nonlocal unknown
-        for entry in _restorable(path, kept, None):
-            if target.knows_type(entry):
-                yield entry
-            else:
-                unknown += 1
-
+    target = _Target(redis, b"", header, skips_unknown=True)
     redis.hset(kept.format_key, mapping=format_fields(header.format))
-    expired = target.write(known())
-    return CopyResult(header, len(target.written), expired=expired, unknown=unknown)
+    expired = target.write(_restorable(path, kept, None))
+    return CopyResult(header, len(target.written) - target.unknown, expired=expired, unknown=target.unknown)
 
 
 def _finish(redis: "Redis", kept: BackupScope, finish: Callable[[], None] | None) -> None:
@@ -429,79 +417,70 @@ class _Target:
 
     Attributes:
         written: the keys sent to the server so far.
+        unknown: how many of them the server has rejected for their type; only with `skips_unknown`.
     """
 
-    def __init__(self, redis: "Redis", prefix: bytes, unused_key: bytes, header: Header) -> None:
+    def __init__(self, redis: "Redis", prefix: bytes, header: Header, *, skips_unknown: bool = False) -> None:
         self.written: list[bytes] = []
+        self.unknown = 0
         self._redis = redis
         self._prefix = prefix
-        self._unused_key = unused_key
         self._source = header.server or "the server of the backup"
-        self._reads = cache(lambda version: self._try(empty_string(version)) is None)
-
-    def check(self, entries: Iterable[Entry]) -> None:
-        """Check that the target Redis can read the backup's values, without storing any.
-
-        It tests one value for each combination of data type and version of Redis's dump format (RDB).
-        """
-        if error := self._try(empty_string(VERSION_OLDEST)):
-            advice = "; give this user `+restore`" if isinstance(error, exceptions.NoPermissionError) else ""
-            raise BackupFailed(f"Redis rejects RESTORE ({error}): nothing was changed{advice}")
-        tried = set()
-        for entry in entries:
-            if (form := form_of(entry.value)) not in tried:
-                tried.add(form)
-                if error := self._try(self._payload(entry)):
-                    raise self._unreadable(entry, error)
-
-    def knows_type(self, entry: Entry) -> bool:
-        """Return whether the server has the value's type, or an equivalent. A malformed value counts as known."""
-        try:
-            for_target(entry.value, self._reads)
-        except ValueError as error:
-            return not isinstance(error, UnknownType)
-        return True
+        self._skips_unknown = skips_unknown
 
     def write(self, entries: Iterable[Entry]) -> int:
         """Write keys and values from a backup to Redis, and return how many were skipped as already expired."""
         now_ms = time.time() * 1000
         expired = 0
-        for batch in _batches(entries):
-            alive = [entry for entry in batch if not entry.expires_ms or entry.expires_ms > now_ms]
-            expired += len(batch) - len(alive)
+
+        def commands() -> Iterator[Command]:
+            nonlocal expired
+            for entry in entries:
+                if 0 < entry.expires_ms <= now_ms:
+                    expired += 1
+                else:
+                    yield from self._commands(entry)
+
+        for batch in _batches(commands()):
             with self._redis.pipeline(transaction=False) as pipe:
-                for entry in alive:
-                    key = self._prefix + entry.key
-                    payload = self._payload(entry)
-                    pipe.restore(key, entry.expires_ms, payload, replace=True, absttl=bool(entry.expires_ms))
-                    self.written.append(key)
-                results = pipe.execute(raise_on_error=False)  # a raised error would quote the value, perhaps a secret
-            for entry, result in zip(alive, results, strict=True):
-                if isinstance(result, Exception):
-                    raise BackupFailed(f"Redis rejected the key {entry.key[:80]!r}: {result}")
+                for command in batch:
+                    options = {"parse_justid": True} if command.name == "XCLAIM" else {}
+                    pipe.execute_command(command.name, *command.arguments, **options)  # type: ignore[no-untyped-call]
+                replies = pipe.execute(raise_on_error=False)  # a raised error would quote the value, perhaps a secret
+            for command, reply in zip(batch, replies, strict=True):
+                if isinstance(reply, Exception) or command.reply not in (None, reply):
+                    self._on_failure(command, reply)
         return expired
 
-    def _try(self, payload: bytes) -> Exception | None:
-        """Test whether Redis can read a value in DUMP format, and return its error, or `None` if it can.
-
-        The test is a RESTORE with an expiry time in the past, which stores nothing.
-        """
+    def _commands(self, entry: Entry) -> Iterator[Command]:
+        key = self._prefix + entry.key
+        self.written.append(key)
         try:
-            self._redis.restore(self._unused_key, 1, payload, absttl=True)
-        except exceptions.ResponseError as error:
-            return error
-        return None
-
-    def _payload(self, entry: Entry) -> bytes:
-        try:
-            return for_target(entry.value, self._reads)
+            yield from commands_for(key, entry.value)
         except ValueError as error:
-            raise self._unreadable(entry, error) from None
+            raise BackupBad(f"cannot read the key {entry.key[:80]!r} ({error}): use another backup") from None
+        if entry.expires_ms:
+            yield Command("PEXPIREAT", (key, entry.expires_ms))
 
-    def _unreadable(self, entry: Entry, error: Exception) -> BackupFailed:
-        return BackupFailed(
-            f"this Redis server cannot read the key {entry.key[:80]!r} ({error}): restore into {self._source} or later"
-        )
+    def _on_failure(self, command: Command, reply: object) -> None:
+        key = command.arguments[0]
+        assert isinstance(key, bytes)
+        name = repr(key.removeprefix(self._prefix)[:80])
+        if not isinstance(reply, Exception):
+            raise BackupFailed(f"the list {name} changed during the restore: stop its readers and writers, and repeat")
+        if isinstance(reply, exceptions.NoPermissionError):
+            permission = command.name.split()[0].lower()
+            raise BackupFailed(f"Redis rejected the key {name} ({reply}): this user needs the key, and `+{permission}`")
+        is_not_understood = type(reply) is exceptions.ResponseError
+        if is_not_understood and command.name == "RESTORE":
+            if not self._skips_unknown:
+                raise BackupFailed(
+                    f"this Redis server cannot read the type of the key {name} ({reply}): "
+                    f"restore into {self._source} or later"
+                )
+            self.unknown += 1
+        elif not (is_not_understood and command.is_optional):
+            raise BackupFailed(f"Redis rejected the key {name}: {reply}")
 
 
 def _pause(redis: "Redis", pause_s: float) -> None:
@@ -574,12 +553,12 @@ def _dump_singly(redis: "Redis", keys: list[bytes]) -> list[Any]:
     return [seconds * 1000 + microseconds // 1000, *replies]
 
 
-def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
-    batch: list[Entry] = []
+def _batches(commands: Iterable[Command]) -> Iterator[list[Command]]:
+    batch: list[Command] = []
     length = 0
-    for entry in entries:
-        batch.append(entry)
-        length += len(entry.key) + len(entry.value)
+    for command in commands:
+        batch.append(command)
+        length += command.size
         if len(batch) >= BATCH_KEYS_MAX or length >= BATCH_BYTES:
             yield batch
             batch = []

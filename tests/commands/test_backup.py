@@ -37,23 +37,28 @@ def test_a_check_leaves_the_target_empty(store_of_worker: str, tmp_path: Path) -
     assert main(["--check", str(file)]) == 1
 
 
-def test_a_restore_as_the_gateways_user_names_the_permission(store_of_worker: str, tmp_path: Path) -> None:
+def test_a_restore_as_the_gateways_user_needs_restore_only_for_a_foreign_type(
+    store_of_worker: str, tmp_path: Path
+) -> None:
     """RESTORE is in `@dangerous`, which the manual's user lacks. The permission in the advice is enough."""
     with Redis.from_url(store_of_worker) as redis:
         redis.flushall()
         redis.rpush("answers", "x")
         back_up(redis, GATEWAY, tmp_path / "x", pause_s=30)
+        redis.hsetex("cart", "a", 1, ex=3600)
+        back_up(redis, GATEWAY, tmp_path / "foreign", pause_s=30)
         redis.flushall()
         redis.execute_command("ACL SETUSER restorer on >secret ~* +@all -@dangerous +info +sort +client")
         try:
             with Redis.from_url(store_of_worker, username="restorer", password="secret") as limited:
-                with pytest.raises(BackupFailed, match=r"`\+restore`"):
-                    restore(limited, GATEWAY, tmp_path / "x")
-                redis.execute_command("ACL SETUSER restorer +restore")
                 restore(limited, GATEWAY, tmp_path / "x")
+                with pytest.raises(BackupFailed, match=r"`\+restore`"):
+                    restore(limited, GATEWAY, tmp_path / "foreign", replace=True)
+                redis.execute_command("ACL SETUSER restorer +restore")
+                restore(limited, GATEWAY, tmp_path / "foreign", replace=True)
         finally:
             redis.acl_deluser("restorer")
-        assert redis.lrange("answers", 0, -1) == [b"x"]
+        assert redis.lrange("answers", 0, -1) == [b"x"] and redis.httl("cart", "a")[0] > 0
 
 
 def test_only_the_same_site_replaces_its_backup(store_of_worker: str, tmp_path: Path) -> None:

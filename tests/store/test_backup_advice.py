@@ -11,7 +11,6 @@ from rmb_peer.commands import backup as gateway_backup
 from rmb_peer.commands import restore as gateway_restore
 from rmb_peer.store import backup
 from rmb_peer.store.archive import Entry, Header, new_archive
-from rmb_peer.store.dump_payload import _with_footer, empty_string
 
 both_programs = pytest.mark.parametrize("main", [relay_backup.main, gateway_backup.main], ids=["relay", "gateway"])
 OTHERS = {f"session:{number}": 1 for number in range(8000)}
@@ -97,8 +96,8 @@ def test_the_advised_permissions_are_enough(run, redis, store_of_worker, denied)
 @pytest.mark.slow
 def test_a_check_skips_a_type_that_only_the_source_has(tmp_path, capsys):
     with new_archive(tmp_path / "x", Header("gateway", 1, "0.9.0", "2026-01-01T00:00:00+00:00", "Redis 8.8.0")) as file:
-        file.add(Entry(b"rmb:a", empty_string(14), 0))
-        file.add(Entry(b"cart", _with_footer(b"\x19\0", 14), 0))
+        file.add(Entry(b"rmb:a", b"\0\0\x0e" + bytes(9), 0))
+        file.add(Entry(b"cart", b"\x19\0\x0e" + bytes(9), 0))
     assert gateway_restore.main(["--check", str(tmp_path / "x")]) == 0
     text = capsys.readouterr().out
     assert "1 keys" in text and "lacks: 1" in text and "into Redis 8.8.0" in text

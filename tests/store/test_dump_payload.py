@@ -1,4 +1,4 @@
-"""Backups of the embedded Valkey, restored into real servers: itself with older RDB versions, and Redis.
+"""Backups that move between the embedded Valkey and an older Redis, and the files of an older server.
 
 `RMB_REDIS_SERVERS` names programs to test besides the `redis-server` on the PATH, separated by `:`.
 """
@@ -14,11 +14,17 @@ from contextlib import suppress
 import pytest
 from redis import Redis, exceptions
 
+from rmb_peer.embedded.repair import MANIFEST
+from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedValkey
+from rmb_peer.store.archive import Entry, Header, new_archive
 from rmb_peer.store.backup import BackupFailed, BackupScope, back_up, restore
-from rmb_peer.store.dump_payload import UnknownType, _with_footer, for_target
+from rmb_peer.store.dump_commands import commands_for
 
 ALL = BackupScope("gateway", "rmb:format")
 SERVERS = [shutil.which("redis-server"), *filter(None, os.environ.get("RMB_REDIS_SERVERS", "").split(":"))]
+BOUNDARIES = 16_378, 2_097_146
+"""The sizes of a stream's value that servers before Redis 8.8 and Valkey 9.1 encode with one more byte."""
+
 NUMBERS = [sign * 2**bits + step for bits in (0, 7, 12, 15, 23, 31, 62) for sign in (1, -1) for step in (-1, 0)]
 
 
@@ -44,6 +50,12 @@ def source(store_of_worker):
             redis.xreadgroup("workers", consumer, {"stream": ">"}, count=3)
         redis.xdel("stream", f"{2**40 + 2}-1", f"{2**40 + 249}-1")  # one is pending, one is the last
         redis.xgroup_create("empty stream", "workers", id="5-5", mkstream=True)
+        for number, size in enumerate(BOUNDARIES, 1):
+            fields = {"before": b"a" * (size - 1), "value": b"b" * size, "again": b"c" * size, "after": -1}
+            redis.xadd("boundaries", fields, id=f"{number}-9")
+            redis.xadd("boundaries", {"value": rng.randbytes(size)}, id=f"{number}-10")
+        redis.xadd("drained", {"a": 1}, id=f"{2**64 - 1}-7", maxlen=0)
+        redis.xgroup_create("unused", "workers", mkstream=True)
         for key in ("string", "stream", "small set"):
             redis.expire(key, 3600)
         yield redis
@@ -52,7 +64,7 @@ def source(store_of_worker):
 @pytest.fixture(params=SERVERS)
 def other(request):
     if request.param is None:
-        pytest.skip("redis-server is not on the PATH")
+        (pytest.fail if os.environ.get("REQUIRE_TOOLCHAINS") else pytest.skip)("no redis-server: see .ci/toolchains")
     with tempfile.TemporaryDirectory() as folder:
         words = [request.param, "--port", "0", "--unixsocket", f"{folder}/s", "--save", ""]
         with subprocess.Popen(words, cwd=folder, stdout=subprocess.DEVNULL) as server:
@@ -92,22 +104,26 @@ def content(redis):
     return {key: (read[redis.type(key)](key), 0 < redis.ttl(key) <= 3600) for key in ALL.keys(redis)}
 
 
-@pytest.mark.parametrize("newest", [9, 10, 11])
-def test_older_versions_hold_the_same_values(source, newest):
-    before = content(source)
-    for key in before:
-        payload = for_target(source.dump(key), lambda version: version <= newest)
-        assert int.from_bytes(payload[-10:-8], "little") <= newest
-        source.restore(key, max(0, source.pttl(key)), payload, replace=True)
-    assert content(source) == before
+def test_a_stream_keeps_its_counters_and_delivery_times(source, tmp_path):
+    def state():
+        info = source.xinfo_stream("stream", full=True)
+        groups = [(group["entries-read"], group["lag"], group["pending"]) for group in info["groups"]]
+        return info["entries-added"], info["max-deleted-entry-id"], groups
+
+    before = content(source), state()
+    back_up(source, ALL, tmp_path / "x", pause_s=30)
+    restore(source, ALL, tmp_path / "x", replace=True)
+    assert (content(source), state()) == before
 
 
 def test_a_backup_of_valkey_restores_into_redis(source, other, tmp_path):
     back_up(source, ALL, tmp_path / "x", pause_s=30)
     restore(other, ALL, tmp_path / "x")
     assert content(other) == content(source)
+    assert "cmdstat_restore" not in other.info("commandstats")
 
 
+@pytest.mark.slow
 def test_a_backup_of_redis_restores_into_valkey(source, other, tmp_path):
     before = content(source)
     back_up(source, ALL, tmp_path / "x", pause_s=30)
@@ -116,6 +132,29 @@ def test_a_backup_of_redis_restores_into_valkey(source, other, tmp_path):
     source.flushall()
     restore(source, ALL, tmp_path / "y")
     assert content(source) == before
+
+
+@pytest.mark.slow
+async def test_the_embedded_server_starts_on_the_snapshot_of_an_older_one(source, other, tmp_path):
+    """Redis 7.0 stands in for Valkey 9.0, which encodes the boundary sizes in the same way."""
+    version = tuple(map(int, other.info()["redis_version"].split(".")[:2]))
+    if not (7, 0) <= version <= (7, 2):
+        pytest.skip("this test needs Redis 7.0 or 7.2, or a Valkey")
+    back_up(source, ALL, tmp_path / "x", pause_s=30)
+    restore(other, ALL, tmp_path / "x")
+    if "valkey_version" in other.info():
+        for redis in (source, other):
+            redis.hexpire("large hash", 3600, "field 1")
+    other.save()
+    (files := tmp_path / "store" / STORE_FOLDER).mkdir(parents=True)
+    shutil.copy(f"{other.config_get('dir')['dir']}/dump.rdb", files / "appendonly.aof.1.base.rdb")
+    (files / MANIFEST).write_text("file appendonly.aof.1.base.rdb seq 1 type b\n")
+    server = await EmbeddedValkey.start(files.parent)
+    try:
+        with Redis.from_url(server.url) as redis:
+            assert content(redis) == content(source)
+    finally:
+        await server.stop()
 
 
 def stream_of_redis_8(kind, released=b"\0", producers=b"\0"):
@@ -127,31 +166,64 @@ def stream_of_redis_8(kind, released=b"\0", producers=b"\0"):
     body = (
         b"\1\x10" + entry + node + bytes([1, 1, 1, 1, 1, 0, 0, 1]) + b"\1" + group + (released if kind == 27 else b"")
     )
-    return _with_footer(bytes([kind]) + body + b"\x40\x64\x40\x64" + producers + b"\0\0", kind - 13)
+    return bytes([kind]) + body + b"\x40\x64\x40\x64" + producers + b"\0\0" + bytes([kind - 13]) + bytes(9)
 
 
-@pytest.mark.parametrize("newest", [9, 10, 11])
+def restore_payload(redis, payload, path):
+    with new_archive(path, Header("gateway", 1, "0.9.0", "2026", "Redis")) as archive:
+        archive.add(Entry(b"new", payload))
+    restore(redis, ALL, path, replace=True)
+
+
 @pytest.mark.parametrize("kind", [26, 27])
-def test_a_stream_of_redis_8_converts(source, kind, newest):
-    source.restore("new", 0, for_target(stream_of_redis_8(kind), lambda version: version <= newest))
+def test_a_stream_of_redis_8_restores(source, kind, tmp_path):
+    restore_payload(source, stream_of_redis_8(kind), tmp_path / "x")
     group = [b"g", 1, b"1-1"], [(b"1-1", b"c", 1)]
     assert stream_content(source, "new") == ([(b"1-1", {b"a": b"b"})], b"1-1", [group])
 
 
 @pytest.mark.parametrize("state", [{"released": b"\1" + bytes(16)}, {"producers": b"\1\1p\0"}])
-def test_state_that_only_redis_8_has_is_not_dropped(state):
-    with pytest.raises(UnknownType):
-        for_target(stream_of_redis_8(27, **state), lambda version: version <= 11)
+def test_state_that_only_redis_8_has_is_not_dropped(source, state, tmp_path):
+    with pytest.raises(BackupFailed, match="restore into Redis or later"):
+        restore_payload(source, stream_of_redis_8(27, **state), tmp_path / "x")
 
 
-def test_a_type_that_redis_lacks_is_rejected_before_any_write(source, other, tmp_path):
+def test_a_list_of_redis_6_restores(source, tmp_path):
+    """Its nodes are ziplists, as are its small hashes and sorted sets."""
+    payload = (
+        "0e01c33c4161046101000056200308090000016103412c78e0ff00e01a0001fe2f213811f106fd02fe8003c000"
+        "8004f000008005d00020050106e0200540000180ff090089737f64b340a22b"
+    )
+    restore_payload(source, bytes.fromhex(payload), tmp_path / "x")
+    assert source.lrange("new", 0, -1) == [
+        b"a",
+        b"x" * 300,
+        b"0",
+        b"12",
+        *(b"%d" % -(2**n) for n in (7, 15, 23, 31, 63)),
+    ]
+
+
+def test_a_list_that_changes_meanwhile_fails_the_restore(source, tmp_path, monkeypatch):
+    """As when the client library repeats a command."""
+
+    def repeating(key, payload):
+        for command in commands_for(key, payload):
+            yield from (command, command)
+
+    monkeypatch.setattr("rmb_peer.store.backup.commands_for", repeating)
+    with pytest.raises(BackupFailed, match="changed during the restore"):
+        restore_payload(source, source.dump("list"), tmp_path / "x")
+
+
+def test_a_type_that_redis_lacks_changes_nothing(source, other, tmp_path):
     if "valkey_version" in other.info():
         pytest.skip("this redis-server is a Valkey")
     source.hexpire("small hash", 3600, "field 1")
     back_up(source, ALL, tmp_path / "x", pause_s=30)
-    with pytest.raises(BackupFailed, match=r"small hash.*expiring fields.*Valkey"):
+    with pytest.raises(BackupFailed, match=r"type of the key.*small hash.*Valkey"):
         restore(other, ALL, tmp_path / "x")
-    assert other.keys() == [] and "cmdstat_hset" not in other.info("commandstats")
+    assert other.keys() == []
 
 
 def test_a_store_that_fills_up_is_left_empty(source, other, tmp_path):
@@ -163,6 +235,7 @@ def test_a_store_that_fills_up_is_left_empty(source, other, tmp_path):
     assert other.keys() == [] and "cmdstat_hset" in other.info("commandstats")
 
 
+@pytest.mark.slow
 def test_damaged_payloads_raise_only_value_error(source):
     rng = random.Random(2)
     for key in ("small set", "small hash", "small zset", "empty stream", "stream"):
@@ -170,4 +243,4 @@ def test_damaged_payloads_raise_only_value_error(source):
         for _ in range(40):
             at = rng.randrange(len(payload))
             with suppress(ValueError):
-                for_target(payload[:at] + rng.randbytes(rng.randrange(3)) + payload[at + 1 :], lambda v: v == 9)
+                list(commands_for(b"key", payload[:at] + rng.randbytes(rng.randrange(3)) + payload[at + 1 :]))

@@ -124,7 +124,7 @@ async def test_a_failed_replace_changes_nothing(withdrawn, store_of_worker, tmp_
     good = withdrawn.dump("relay.later")
     with new_archive(tmp_path / "bad", Header("relay", 1, "0.1.0", "2020", "")) as archive:
         archive.add(Entry(b"relay.later", good))
-        archive.add(Entry(b"relay.bad", good[:-8] + bytes(8)))
+        archive.add(Entry(b"relay.bad", good[:-1]))
     for name, alive_until_ms, reason in (("bad", 1, "relay.bad"), ("x", 2**50, "stop it")):
         withdrawn.zadd(keys.PROCESSES, {"process": alive_until_ms})
         before = everything(withdrawn)

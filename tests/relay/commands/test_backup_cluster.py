@@ -93,7 +93,7 @@ async def test_replace_changes_all_or_nothing(shards, tmp_path):
     value = await store.dump("relay.new")
     with new_archive(tmp_path / "bad", Header("relay", 1, "0.1.0", "2020", "")) as archive:
         archive.add(Entry(b"relay.later", value))
-        archive.add(Entry(b"relay.bad", value[:-8] + b"12345678"))
+        archive.add(Entry(b"relay.bad", value[:-1]))
     before = await everything(store)
     for words, reason in ((["good"], "not empty"), (["bad", "--replace"], "relay.bad")):
         ended = await run_here(main, "restore", str(tmp_path / words[0]), *words[1:], "--redis", nodes[0].url)
