@@ -9,19 +9,24 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from rmb_peer.embedded.damage import Damage, find_damage, gap_patches
+from rmb_peer.embedded.old_snapshot import snapshot_patches
 from rmb_peer.runtime.files.disk_sync import sync_file
 from rmb_peer.runtime.files.output_files import replacing
 
 MANIFEST = "appendonly.aof.manifest"
 
-_INCREMENTAL = re.compile(rb"(?m)^file ([\w.]+) seq \d+ type i\b")
+_LISTED = rb"(?m)^file ([\w.]+) seq \d+ type %s\b"
 _BLOCK_BYTES = 64 * 1024
 
 
 def incremental_files(directory: Path) -> list[Path]:
     """Return the files with the writes since the last compaction, oldest first."""
+    return _listed_files(directory, b"i")
+
+
+def _listed_files(directory: Path, kind: bytes) -> list[Path]:
     try:
-        names = _INCREMENTAL.findall((directory / MANIFEST).read_bytes())
+        names = re.findall(_LISTED % kind, (directory / MANIFEST).read_bytes())
     except OSError:
         return []  # a first start, or a problem that the server reports
     paths = (directory / name.decode() for name in names)
@@ -52,6 +57,25 @@ def trim_zeros(directory: Path) -> int:
         if end < size:
             os.ftruncate(descriptor, end)
         return size - end
+
+
+def convert_old_snapshot(directory: Path) -> bool:
+    """Replace the last compaction's snapshot if it has the encoding of Valkey 9.0, and return whether it had."""
+    for path in (path for path in _listed_files(directory, b"b") if path.stat().st_size):
+        with _opened(path) as descriptor, mmap.mmap(descriptor, 0, access=mmap.ACCESS_READ) as data:
+            try:
+                patches = snapshot_patches(data)
+            except ValueError:
+                return False  # the server's own error describes the damage
+            if patches:
+                with replacing(path) as new, new.open("wb") as file, memoryview(data) as old:
+                    at = 0
+                    for patch in patches:
+                        file.write(old[at : patch.start])
+                        file.write(patch.data)
+                        at = patch.end
+                return True
+    return False
 
 
 def damaged_files(directory: Path) -> dict[Path, list[Damage]]:
