@@ -10,6 +10,9 @@ CONNECT_S_MIN = 1.0
 The Go implementation's timeout excludes connecting, so existing scripts may send with a timeout as short as 1 ms.
 """
 
+CLAIM_S_MIN = 1.0
+"""Minimum time that a receiver with `--name` has after connecting, to claim a stored message."""
+
 UNREACHABLE_S = 10.0
 """Seconds allowed for connecting to NATS and publishing a message if no timeout `-t` is given (spec remaphore 13)."""
 
@@ -37,7 +40,7 @@ class RunDeadlines:
         """
         if self.end_s is None:
             return None
-        return max(CONNECT_S_MIN if is_named else 0.0, self.end_s - asyncio.get_running_loop().time())
+        return max(CLAIM_S_MIN if is_named else 0.0, self.end_s - asyncio.get_running_loop().time())
 
     @property
     def connect_s(self) -> float | None:

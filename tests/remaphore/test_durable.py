@@ -3,7 +3,6 @@
 import asyncio
 import hashlib
 import os
-import shutil
 import signal
 import time
 from dataclasses import replace
@@ -31,6 +30,7 @@ from tests.support.waiting import PATIENCE_S, until
 pytestmark = pytest.mark.slow
 
 BUCKET = "remaphore-remaphore-kept"
+DURABLE = "--durable", "--name", "job"
 PATIENCE_NS = int(PATIENCE_S * 1e9)
 
 
@@ -63,8 +63,16 @@ class Site:
             )
             await sending.send(outgoing, Dialer([self.url], ""), PATIENCE_NS, self.notes)
 
+    async def claim_unnamed(self, *marks, words=b"deploy\0\0./deploy"):
+        """Claims the first messages, as a receiver without `--name` did up to version 0.10."""
+        scope = hashlib.sha256(b"b\0\0remaphore.all\0" + words).digest()
+        async with await nats_library.connect(self.url) as client:
+            bucket = await client.jetstream().key_value(BUCKET)
+            for entry, mark in zip(await bucket.history("m.>"), marks, strict=False):
+                await bucket.create(subjects.claim_key(scope, entry.value), mark)
+
     async def receive_one(
-        self, command=("./deploy",), verbs=(b"deploy",), *, once=False, timeout_ns=PATIENCE_NS, exit_code=0, name=""
+        self, command=("./deploy",), verbs=(b"deploy",), *, once=False, timeout_ns=PATIENCE_NS, exit_code=0, name="job"
     ):
         passing = Filter(b"b", verbs=verbs)
         what = receiving.ReceiveOptions(
@@ -83,46 +91,22 @@ async def site(tmp_path, monkeypatch):
         yield Site(tmp_path, server.url)
 
 
-async def test_other_verbs_or_another_spelling_repeat_nothing(site):
-    await site.send("1", "2", "3")
-    await site.receive_one()
-    await site.receive_one(verbs=(b"deploy", b"undo"))
-    await site.receive_one([str(site.script)])
-    await site.receive_one(["sh", "deploy"])  # another command is another receiver
-    assert site.ran() == ["1", "2", "3", "1"]
-
-
-@pytest.mark.parametrize("command", [["./deploy"], ["sh", "deploy"]])
-async def test_a_new_release_directory_repeats_nothing_and_is_reported(site, monkeypatch, tmp_path, command):
+async def test_unnamed_claims_count_with_other_verbs_or_another_spelling(site):
     await site.send("1", "2")
-    await site.receive_one(command)
-    (release := tmp_path / "release").mkdir()
-    shutil.copy(site.script, release)
-    monkeypatch.chdir(release)
-    await site.receive_one(command)
-    assert site.ran() == ["1", "2"]
-    assert f"has handled in {str(tmp_path)!r}" in str(site.log)
+    await site.claim_unnamed(b"word /elsewhere", words=b"deploy\0\0" + bytes(site.script))
+    await site.receive_one(verbs=(b"deploy", b"undo"))
+    await site.receive_one([str(site.script)], name="absolute")
+    await site.receive_one(["sh", "deploy"], name="another command")
+    assert site.ran() == ["2", "2", "1"]
+    assert "has handled in '/elsewhere'" in str(site.log)
 
 
 @pytest.mark.parametrize("is_absolute", [False, True])
-async def test_only_an_absolute_path_gets_the_messages_that_another_directory_took(site, monkeypatch, is_absolute):
-    await site.send("1", "2", "3")
-    await site.receive_one()
-    (other := site.script.with_name("other")).mkdir()
-    script = shutil.copy(site.script, other)
-    monkeypatch.chdir(other)
-    await site.receive_one()
-    for _ in range(1 + is_absolute):
-        await site.receive_one([script if is_absolute else "./deploy"], (b"deploy", b"undo"))
-    assert site.ran() == (["1", "2", "1", "3"] if is_absolute else ["1", "2", "3"])
-
-
-async def test_scripts_with_absolute_paths_each_get_every_message(site, tmp_path):
-    await site.send("1")
-    (other := tmp_path / "other").mkdir()
-    for script in (site.script, shutil.copy(site.script, other)):
-        await site.receive_one([str(script)])
-    assert site.ran() == ["1", "1"]
+async def test_only_an_absolute_path_gets_the_messages_that_another_directory_took(site, is_absolute):
+    await site.send("1", "2")
+    await site.claim_unnamed(b"skipped", words=b"deploy\0\0" + bytes(site.script))
+    await site.receive_one([str(site.script) if is_absolute else "./deploy"])
+    assert site.ran() == (["1"] if is_absolute else ["2"])
 
 
 @pytest.mark.parametrize("limit", ["WAITING_MAX", "WAITING_BYTES_MAX", "SeenSet"])
@@ -175,25 +159,6 @@ def test_the_stored_copy_of_a_dropped_live_message_is_accepted_once(tmp_path):
     assert (len(accepted), log) == (1, ["Message error: full"])
 
 
-async def test_the_timeout_kills_the_command_and_says_that_its_message_is_used_up(site, monkeypatch):
-    await site.send("1", "2")
-    site.script.write_text(
-        site.script.read_text().replace("echo", "touch begun; until [ -e go ]; do sleep 0.01; done; echo")
-    )
-    until_ready = receiving.until_ready
-
-    async def until_begun(listener, running, _):
-        await until(site.script.with_name("begun").exists)
-        return await until_ready(listener, running, None)
-
-    monkeypatch.setattr(receiving, "until_ready", until_begun)
-    await asyncio.wait_for(site.receive_one(timeout_ns=1, exit_code=1), PATIENCE_S)
-    assert "send it again" in str(site.log)
-    site.script.with_name("go").touch()
-    await site.receive_one()
-    assert site.ran() == ["2"]
-
-
 async def test_a_background_process_does_not_hold_up_the_receiver(site):
     await site.send("1")
     site.script.write_text(site.script.read_text().replace('echo "$2"', "sleep 600 & echo $!"))
@@ -224,14 +189,6 @@ async def test_a_waiter_for_a_lock_outlasts_a_pause_of_the_server(site, monkeypa
     assert lock.revision
 
 
-async def test_waiting_for_one_message_uses_nothing_up(site):
-    await site.send("1", "2")
-    for command in ((), (), ["./deploy"], ["./deploy"]):
-        await site.receive_one(command, once=True)
-    assert site.ran() == ["1", "1"]
-    assert str(site.log).count("add --name") == 4
-
-
 @pytest.mark.parametrize("once", [False, True])
 async def test_a_name_alone_identifies_a_receiver(site, once):
     await site.send("1", "2")
@@ -239,24 +196,21 @@ async def test_a_name_alone_identifies_a_receiver(site, once):
     await site.receive_one(["sh", "deploy"], name="shop", once=once)
     await site.receive_one(name="blog", once=once)
     assert site.ran() == ["1", "2", "1"]
-    assert "add --name" not in str(site.log)
 
 
-@pytest.mark.parametrize("name", ["shop", ""])
-async def test_used_messages_cost_no_attempt_to_claim_them(site, monkeypatch, name):
+async def test_used_messages_cost_no_attempt_to_claim_them(site, monkeypatch):
     monkeypatch.setattr(receiving, "CLAIMS_PER_READ", 2, raising=False)
     await site.send("1", "2", "3", "4")
     for _ in range(3):
-        await site.receive_one(name=name)
+        await site.receive_one()
     create = AsyncMock(side_effect=KeyValue.create)
     monkeypatch.setattr(KeyValue, "create", lambda *arguments: create(*arguments))
-    await site.receive_one(name=name)
+    await site.receive_one()
     assert site.ran() == ["1", "2", "3", "4"]
     assert len({call.args[1].rpartition(".")[2] for call in create.await_args_list}) == 1
 
 
-@pytest.mark.parametrize("name", ["shop", ""])
-async def test_a_live_message_does_not_overtake_stored_ones_at_the_start(site, monkeypatch, name):
+async def test_a_live_message_does_not_overtake_stored_ones_at_the_start(site, monkeypatch):
     await site.send("1")
     watch = KeyValue.watch
 
@@ -265,14 +219,14 @@ async def test_a_live_message_does_not_overtake_stored_ones_at_the_start(site, m
         return await watch(*arguments, **options)
 
     monkeypatch.setattr(KeyValue, "watch", late)
-    await site.receive_one(name=name)
+    await site.receive_one()
     assert site.ran() == ["1"]
 
 
 @pytest.mark.parametrize("retention_ns", [0, None])
 async def test_a_live_message_does_not_overtake_those_that_a_stalled_watcher_missed(site, monkeypatch, retention_ns):
     """As behind a leaf node whose uplink was cut: the connection stays, but the server has dropped the consumer."""
-    receiver = await (await site.nodes.start("b", "--durable", "-v", "deploy", str(site.script))).ready()
+    receiver = await (await site.nodes.start("b", *DURABLE, "-v", "deploy", str(site.script))).ready()
     try:
         async with await nats_library.connect(site.url) as client:
             (consumer,) = await client.jetstream().consumers_info(f"KV_{BUCKET}")
@@ -293,7 +247,7 @@ async def test_a_receiver_that_may_only_read_keys_directly_still_gets_live_messa
         site = Site(tmp_path, server.url)
         async with await nats_library.connect(site.url) as client:
             await client.jetstream().create_key_value(bucket=BUCKET, direct=True)
-        receiver = await (await site.nodes.start("b", "--durable", "-v", "deploy", str(site.script))).ready()
+        receiver = await (await site.nodes.start("b", *DURABLE, "-v", "deploy", str(site.script))).ready()
         try:
             await site.send("1", "2", retention_ns=None)
             await until(lambda: site.ran() == ["1", "2"])
@@ -310,22 +264,21 @@ async def test_a_backlog_that_is_too_large_for_the_link_is_named(site, monkeypat
 
 async def test_a_new_name_takes_over_the_used_messages_at_the_start(site, monkeypatch):
     await site.send("1", "2", "3")
-    for _ in range(2):
-        await site.receive_one()
+    await site.claim_unnamed(b"", b"")
     handle = AsyncMock(side_effect=StoppedAfterOne._handle_once)
     monkeypatch.setattr(StoppedAfterOne, "_handle_once", lambda *arguments: handle(*arguments))
     await site.receive_one(name="shop")
-    assert (site.ran(), handle.await_count) == (["1", "2", "3"], 1)
+    assert (site.ran(), handle.await_count) == (["3"], 1)
 
 
 async def test_getting_a_name_repeats_nothing_and_another_host_is_reported(site, monkeypatch):
     await site.send("1", "2", "3")
-    await site.receive_one()
+    await site.claim_unnamed(b"word " + bytes(site.script.parent))
     await site.receive_one(name="shop")
     assert "Skipping" not in str(site.log)
     monkeypatch.setattr("socket.gethostname", lambda: "another")
     await site.receive_one(["sh", "deploy"], name="shop")
-    assert site.ran() == ["1", "2", "3"]
+    assert site.ran() == ["2", "3"]
     assert "Skipping" in str(site.log)
 
 
@@ -370,32 +323,18 @@ async def test_a_named_barrier_opens_once_for_each_signal(site, monkeypatch, cap
     monkeypatch.setattr(timeouts.RunDeadlines, "left_s", lambda *_, **__: 0)
     settings = site.nodes.settings("b")
     await site.send("1", "2")
-    for name, code in (("start", 0), ("start", 0), ("start", 1), ("other", 0), ("", 0), ("", 0)):
+    for name, code in (("start", 0), ("start", 0), ("start", 1), ("other", 0)):
         quorum = Quorum(group(settings, b"**", ()), "all", None)
         what = waiting.WaitOptions(settings, Filter(b"b", b"id"), "remaphore.all", quorum, 0, 0, name=name)
         assert await waiting.wait(what, Dialer([site.url], ""), site.notes) == code
-    assert capfd.readouterr().out.split() == ["a,1", "a,2", "a,1", "a,1", "a,1"]
-    assert str(site.log).count("add --name") == 2
-
-
-async def test_claims_are_shared_with_version_0_5(site):
-    scope = hashlib.sha256(b"b\0\0remaphore.all\0deploy\0\0./deploy").digest()
-    await site.send("1", "2", "3")
-    async with await nats_library.connect(site.url) as client:
-        bucket = await client.jetstream().key_value(BUCKET)
-        keys = [subjects.claim_key(scope, entry.value) for entry in await bucket.history("m.>")]
-        await bucket.create(keys[0], b"")
-        await site.receive_one()
-        assert await bucket.get(keys[1])
-    await site.receive_one(verbs=())
-    assert site.ran() == ["2", "3"]
+    assert capfd.readouterr().out.split() == ["a,1", "a,2", "a,1"]
 
 
 async def test_messages_wait_for_a_command_that_cannot_start(site):
     await site.send("1", "no\0argument", "2")
     site.script.chmod(0o644)
     for is_repaired in (False, True):
-        receiver = await site.nodes.start("b", "--durable", "-v", "deploy", str(site.script))
+        receiver = await site.nodes.start("b", *DURABLE, "-v", "deploy", str(site.script))
         try:
             await receiver.says("chmod +x")
             if is_repaired:
@@ -407,7 +346,7 @@ async def test_messages_wait_for_a_command_that_cannot_start(site):
 
 async def test_a_second_stop_does_not_wait_for_the_command(site):
     await site.send("1")
-    ended = await site.nodes.run("b", "--durable", "-v", "deploy", "sh", "-c", "while kill $PPID; do sleep 0.1; done")
+    ended = await site.nodes.run("b", *DURABLE, "-v", "deploy", "sh", "-c", "while kill $PPID; do sleep 0.1; done")
     assert (ended.code, "Exec" in ended.err) == (-signal.SIGTERM, False)
 
 
@@ -415,7 +354,7 @@ async def test_sigterm_lets_the_command_finish(site):
     await site.send("1", "2")
     site.script.write_text(site.script.read_text().replace("echo", "kill $PPID; seq 100000 && echo"))
     for expected in (["1"], ["1", "2"]):
-        ended = await site.nodes.run("b", "--durable", "-v", "deploy", str(site.script))
+        ended = await site.nodes.run("b", *DURABLE, "-v", "deploy", str(site.script))
         assert (ended.code, site.ran()) == (-signal.SIGTERM, expected)
 
 

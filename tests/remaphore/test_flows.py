@@ -165,18 +165,18 @@ async def test_an_answer_that_is_too_large_is_cut_and_marked(tmp_path: Path) -> 
 
 @pytest.mark.slow
 async def test_a_late_joiner_with_and_without_durable(tmp_path: Path) -> None:
-    """A kept message is found as often as it is asked for; without --durable on both sides it is not."""
+    """A kept message is found by each receiver; without --durable on both sides it is not."""
     async with nats(tmp_path) as server:
         nodes = Nodes(tmp_path, server.url, [A, B, C])
         assert (await nodes.run(A, "-s", "-u", "plain")).code == 0
         assert (await nodes.run(A, "-s", "--durable", "-u", "kept", "-D", "com.example.us.*")).code == 0
         await server.restart()  # and it outlives the server
         late = await asyncio.gather(
-            nodes.run(B, "--durable", "-u", "kept", "-t", "10s"),
-            nodes.run(B, "--durable", "-u", "kept", "-t", "10s"),
-            nodes.run(C, "--durable", "-u", "kept", "-t", "1s"),  # not addressed
+            nodes.run(B, "--durable", "--name", "other", "-u", "kept", "-t", "10s"),
+            nodes.run(B, "--durable", "--name", "job", "-u", "kept", "-t", "10s"),
+            nodes.run(C, "--durable", "--name", "job", "-u", "kept", "-t", "1s"),  # not addressed
             nodes.run(B, "-u", "kept", "-t", "1s"),
-            nodes.run(B, "--durable", "-u", "plain", "-t", "1s"),
+            nodes.run(B, "--durable", "--name", "job", "-u", "plain", "-t", "1s"),
         )
     assert [end.code for end in late] == [0, 0, 1, 1, 1]
 
@@ -193,7 +193,7 @@ async def a_retention_has_an_end(tmp_path: Path) -> None:
             await asyncio.sleep(0.05)
         patient = patient_start(tmp_path)
         found = [
-            (await nodes.run(B, "--durable", "-u", u, "-t", "500ms", **patient)).code
+            (await nodes.run(B, "--durable", "--name", "job", "-u", u, "-t", "500ms", **patient)).code
             for u in ("short", "short again", "long")
         ]
         assert found == [1, 1, 0]
@@ -215,7 +215,7 @@ async def test_a_kept_message_can_be_answered(tmp_path: Path) -> None:
                 except nats_library.js.errors.NotFoundError:
                     await asyncio.sleep(0.02)
         await watcher.close()
-        assert (await nodes.run(B, "--durable", "-u", "q", "-t", "10s", "echo", "late")).code == 0
+        assert (await nodes.run(B, "--durable", "--name", "job", "-u", "q", "-t", "10s", "echo", "late")).code == 0
         ended = await requester.end()
     assert (ended.code, ended.out) == (0, f"{B},0,late ping\n".encode())
 
@@ -225,7 +225,7 @@ async def test_a_durable_receiver_handles_each_message_once_over_restarts(tmp_pa
     """A receiver that goes on for ever gets what it missed, and after a restart not what it has handled."""
     async with nats(tmp_path) as server:
         nodes = Nodes(tmp_path, server.url, [A, B])
-        command = ("--durable", "-v", "deploy", "sh", "-c", f'echo "$1" >> {tmp_path}/log')
+        command = ("--durable", "--name", "job", "-v", "deploy", "sh", "-c", f'echo "$1" >> {tmp_path}/log')
         for number in range(2):
             await nodes.run(A, "-s", "--durable", "-v", "deploy", f"missed{number}")
             receiver = await nodes.start(B, *command)
@@ -248,7 +248,7 @@ async def test_a_store_cannot_make_old_messages_new(tmp_path: Path) -> None:
         bucket = await client.jetstream().key_value("remaphore-remaphore-kept")
         await bucket.put(subjects.kept_key("remaphore.all", opened, old), old)
         await client.close()
-        ended = await nodes.run(B, "--durable", "-u", "late", "-t", "1s", **patient_start(tmp_path))
+        ended = await nodes.run(B, "--durable", "--name", "job", "-u", "late", "-t", "1s", **patient_start(tmp_path))
         assert ended.code == 1
         assert "Message error (kept): message outside of time window" in ended.err
 
@@ -260,7 +260,7 @@ async def test_what_needs_jetstream_says_so(tmp_path: Path) -> None:
         nodes = Nodes(tmp_path, server.url.replace("//", "//u:p@"), [A, B])
         ended = await asyncio.gather(
             nodes.run(A, "-s", "--durable", "x"),
-            nodes.run(B, "--durable", "-u", "x"),
+            nodes.run(B, "--durable", "--name", "job", "-u", "x"),
             nodes.run(A, "-s", "x"),
         )
     assert [end.code for end in ended] == [3, 3, 0]

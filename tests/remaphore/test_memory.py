@@ -49,7 +49,9 @@ async def test_five_of_eight(tmp_path: Path) -> None:
         nodes = Nodes(tmp_path, server.url, ["boss", *names])
         await asyncio.gather(*(nodes.run(name, "-s", "--durable", "-u", "done", "ok") for name in names[:3]))
         await nodes.run("n0", "-s", "--durable", "-u", "done", "again")
-        waiting = await start(nodes, "boss", "wait", "-u", "done", "--count", "5", "--of", "8", "-t", f"{NEVER_S}s")
+        waiting = await start(
+            nodes, "boss", "wait", "--name", "five", "-u", "done", "--count", "5", "--of", "8", "-t", f"{NEVER_S}s"
+        )
         await waiting.says("Ready")
         for name in names[:3]:
             await waiting.prints(f"{name},".encode())
@@ -62,11 +64,12 @@ async def test_five_of_eight(tmp_path: Path) -> None:
         assert ended.out.count(b",") == 5
 
         late = await asyncio.gather(
-            run(nodes, "boss", "wait", "-u", "done", "--count", "any", "-t", f"{NEVER_S}s"),
-            run(nodes, "boss", "wait", "-u", "done", "--of", "9"),
+            run(nodes, "boss", "wait", "--name", "any", "-u", "done", "--count", "any", "-t", f"{NEVER_S}s"),
+            run(nodes, "boss", "wait", "--name", "all", "-u", "done", "--of", "9"),
         )
         for timeout_s in GROWING_S:
-            if "4 of the 8" in (short := await run(nodes, "boss", "wait", "-u", "done", "-t", f"{timeout_s}s")).err:
+            short = await run(nodes, "boss", "wait", "--name", "all", "-u", "done", "-t", f"{timeout_s}s")
+            if "4 of the 8" in short.err:
                 break
     assert [end.code for end in (*late, short)] == [0, 2, 1]
     assert short.err.endswith("4 of the 8 reports came in time; nothing from: n3, n5, n6, n7")
@@ -342,7 +345,7 @@ async def test_a_silent_server_leaves_no_empty_reason(tmp_path: Path) -> None:
         nodes = Nodes(tmp_path, f"127.0.0.1:{silent.getsockname()[1]}", ["a", "b"])
         received, waited, checked = await asyncio.gather(
             nodes.run("a", "-t", "100ms"),
-            run(nodes, "a", "wait", "-u", "x", "-t", "100ms"),
+            run(nodes, "a", "wait", "--name", "all", "-u", "x", "-t", "100ms"),
             run(nodes, "a", "check", "-t", "100ms"),
         )
     for text in (received.err, waited.err, checked.out.decode()):

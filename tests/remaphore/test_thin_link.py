@@ -35,10 +35,10 @@ class ThinLink(TcpProxy):
         return b""
 
 
-async def wait_for_a(site, url, name=""):
+async def wait_for_a(site, url):
     settings = site.nodes.settings("b")
     quorum = Quorum(group(settings, b"**", ()), "all", None)
-    what = WaitOptions(settings, Filter(b"b", b"id"), "remaphore.all", quorum, 0, 0, name=name)
+    what = WaitOptions(settings, Filter(b"b", b"id"), "remaphore.all", quorum, 0, 0, name="job")
     return await wait(what, links.Dialer([url], ""), site.notes)
 
 
@@ -114,11 +114,8 @@ async def test_a_wait_without_time_counts_a_stored_signal_that_is_still_in_trans
         assert await wait_for_a(site, f"nats://127.0.0.1:{link.port}") == 0
 
 
-@pytest.mark.parametrize(("name", "payloads", "exit_code"), [("", ["1"], 0), ("", [], 1), ("job", ["1"], 1)])
-async def test_a_wait_that_times_out_in_the_backlog_counts_what_has_arrived(
-    site, monkeypatch, name, payloads, exit_code
-):
-    """A named wait needs the whole backlog, which tells it the round of each signal."""
+async def test_a_wait_that_times_out_in_the_backlog_fails(site, monkeypatch):
+    """It needs the whole backlog, which tells it the round of each signal."""
     follow = durable.DurableMessages.follow
     has_arrived = asyncio.Event()
 
@@ -128,9 +125,9 @@ async def test_a_wait_that_times_out_in_the_backlog_counts_what_has_arrived(
 
     monkeypatch.setattr(durable.DurableMessages, "follow", lambda *arguments: follow(*arguments[:-1], has_arrived))
     monkeypatch.setattr("rmb_peer.remaphore.waiting.until_ready", times_out)
-    await site.send(*payloads)
-    assert await wait_for_a(site, site.url, name) == exit_code
-    assert ("stored messages did not arrive in time" in str(site.log)) == bool(exit_code)
+    await site.send("1")
+    assert await wait_for_a(site, site.url) == 1
+    assert "stored messages did not arrive in time" in str(site.log)
 
 
 async def test_a_receiver_starts_although_its_whole_backlog_was_lost(site, monkeypatch):
@@ -268,6 +265,8 @@ async def test_without_the_permission_to_pull_the_messages_are_pushed_again(site
     user = '{user: u, password: p, permissions: {publish: {deny: "$JS.API.STREAM.MSG.GET.>"}}}'
     async with nats_server(folder, f"authorization {{users: [{user}]}}") as server:
         denied = Site(folder, server.url.replace("//", "//u:p@"))
+        async with await nats.connect(denied.url) as client:  # so that claims can be read without that permission
+            await client.jetstream().create_key_value(bucket="remaphore-remaphore-kept", direct=True)
         await denied.send(*map(str, range(30)))
         async with DropsSlowConsumers(int(server.url.rpartition(":")[2]), cuts_max=1) as link:
             assert await wait_for_a(denied, f"nats://u:p@127.0.0.1:{link.port}") == 0
