@@ -53,13 +53,14 @@ _INTENTS = (
 )
 
 _SET_MISSING = (
-    "UPDATE objects SET held_root = NULL, held_etag = NULL, held_size = 0, state = iif(state = :held, :wanted, state)"
+    "UPDATE objects SET held_root = NULL, held_etag = NULL, held_size = 0,"
+    " state = CASE state WHEN :held THEN :wanted ELSE state END"
     " WHERE subscription = :id AND key = :key"
 )
 _SET_COPY = (
     "UPDATE objects SET held_root = :root, held_etag = :etag, held_size = :size, needs_sidecar = :needs_sidecar,"  # noqa: S608
-    " state = iif(root = :root AND headers = :headers, :held, iif(state = :held, :wanted, state)),"
-    f" reason = iif({IS_KEPT}, reason, '')"
+    " state = CASE WHEN root = :root AND headers = :headers THEN :held WHEN state = :held THEN :wanted ELSE state END,"
+    f" reason = CASE WHEN {IS_KEPT} THEN reason ELSE '' END"
     " WHERE subscription = :id AND key = :key"
 )
 _ADD = (

@@ -222,8 +222,8 @@ class SubscribedBucket:
                 rows.execute("INSERT OR IGNORE INTO totals VALUES (?, ?, 0, 0)", (self.id, state))
             if reconsider:
                 rows.execute(
-                    "UPDATE objects SET state = iif(root = ?, ?, ?) WHERE subscription = ? AND state = ?"  # noqa: S608
-                    f" AND NOT (? AND {IS_KEPT})",
+                    "UPDATE objects SET state = CASE root WHEN ? THEN ? ELSE ? END"  # noqa: S608
+                    f" WHERE subscription = ? AND state = ? AND NOT (? AND {IS_KEPT})",
                     (GONE, self._deleted_state, WANTED, self.id, LEFT, wanted.deletes),
                 )
         self.tombstones = Tombstones(database, self.id)
@@ -334,7 +334,8 @@ class SubscribedBucket:
             " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
             " ON CONFLICT (subscription, key) DO UPDATE SET number = excluded.number, round = excluded.round,"
             " size = excluded.size, signature = excluded.signature, reason = '',"
-            " state = iif(state = 1 AND root = excluded.root AND headers = excluded.headers, 1, excluded.state),"
+            " state = CASE WHEN state = 1 AND root = excluded.root AND headers = excluded.headers THEN 1"
+            " ELSE excluded.state END,"
             f" root = excluded.root, headers = excluded.headers WHERE NOT ({IS_KEPT} AND root = excluded.root)",
             (self.id, change.key, change.number, round_, change.size, change.root,
              json.dumps(change.headers), signature, self._deleted_state if change.is_gone else WANTED),
@@ -475,8 +476,9 @@ class SubscribedBucket:
         with self._database.change() as rows:
             rows.executemany(
                 "UPDATE objects SET held_root = ?, held_etag = ?, held_size = ?, upload = NULL, reason = '',"  # noqa: S608
-                f" needs_sidecar = iif(?, 1, iif(held_etag ISNULL OR needs_sidecar = {_NEVER}, {_NEVER}, 0)),"
-                " state = iif(root = ? AND headers = ?, ?, state) WHERE id = ?",
+                f" needs_sidecar = CASE WHEN ? THEN 1 WHEN held_etag ISNULL OR needs_sidecar = {_NEVER} THEN {_NEVER}"
+                " ELSE 0 END,"
+                " state = CASE WHEN root = ? AND headers = ? THEN ? ELSE state END WHERE id = ?",
                 [
                     (one.root, etag, one.size, needs_sidecar, one.root, json.dumps(one.headers), HELD, one.id)
                     for one, etag in objects
