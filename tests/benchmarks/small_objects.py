@@ -179,7 +179,7 @@ async def bridges(stack, folder, http, minio, python, *, follows_guide):
     stack.push_async_callback(relay.end)
     await minio.fill(f"{folder.name}-warm", 1)
     offer = '[[bridge.publish.buckets]]\nbucket = "{0}"\nreaders = [2]\n'
-    wish = '[[bridge.subscribe.buckets]]\nbucket = "{0}"\nlocal-bucket = "{0}-copy"\ntwin = 1\n'
+    wish = '[[bridge.subscribe.buckets]]\nbucket = "{0}"\nlocal-bucket = "{0}-copy"\ntwin = 1\ntrash-days = 0\n'
     publisher = Bridge(folder / "publisher", http)
     subscriber = Bridge(folder / "subscriber", http)
     await publisher.open(stack, python, 1, relay, minio.login, offer + "read-only = true\n" * follows_guide)

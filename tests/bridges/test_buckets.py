@@ -46,7 +46,8 @@ async def test_an_object_crosses_a_relay(tmp_path, relay, monkeypatch):
             await until(lambda: author.twin is not None)
             wants = settings(
                 relay, server, tmp_path / "2",
-                f'[[bridge.subscribe.buckets]]\ntwin = {author.twin.id}\nbucket = "out"\nlocal-bucket = "into"',
+                f'[[bridge.subscribe.buckets]]\ntwin = {author.twin.id}\nbucket = "out"\nlocal-bucket = "into"'
+                "\ntrash-days = 0",
             )  # fmt: skip
             async with running(replace(wants, register=True), 2) as reader:
                 entry = lambda: reader.status()["buckets"]["subscribed"][0]  # noqa: E731 - read anew each time

@@ -94,7 +94,8 @@ async def test_buckets_converge_when_processes_with_old_databases_take_turns(ser
         urls = [(await stack.enter_async_context(valkey(tmp_path / name)))[0].url for name in "12"]
         entries = (
             '[[bridge.publish.buckets]]\nbucket = "out"\nreaders = "*"',
-            '[[bridge.subscribe.buckets]]\ntwin = 1\nbucket = "out"\nlocal-bucket = "into"\noverwrite = false',
+            '[[bridge.subscribe.buckets]]\ntwin = 1\nbucket = "out"\nlocal-bucket = "into"\noverwrite = false'
+            "\ntrash-days = 0",
         )
 
         def bridge(side, process):

@@ -137,8 +137,8 @@ async def test_a_stream_and_a_bucket_replicate_until_the_partnership_ends(net):
     ]
     wishes = [
         *(("subscribe.subjects", f"{lines}twin = 'warehouse@acme'") for lines in (plant, private)),
-        ("subscribe.buckets", "bucket = 'reports'\nlocal-bucket = 'copy'\ntwin = 'warehouse@acme'"),
-        ("subscribe.buckets", "bucket = 'private'\nlocal-bucket = 'leak'\ntwin = 'warehouse@acme'"),
+        ("subscribe.buckets", "bucket = 'reports'\nlocal-bucket = 'copy'\ntrash-days = 0\ntwin = 'warehouse@acme'"),
+        ("subscribe.buckets", "bucket = 'private'\nlocal-bucket = 'leak'\ntrash-days = 0\ntwin = 'warehouse@acme'"),
     ]
 
     def errors():

@@ -52,7 +52,7 @@ allow = ['hub']
 """
 HUB = """\
 subscribe.subjects = [{subject = 'jobs', stream = 'JOBS', twin = 'shop'}]
-subscribe.buckets = [{bucket = 'photos', local-bucket = 'copies', twin = 'shop'}]
+subscribe.buckets = [{bucket = 'photos', local-bucket = 'copies', twin = 'shop', trash-days = 0}]
 """
 
 

@@ -5,7 +5,8 @@ import asyncio
 from rmb_peer.bridges.core.changes import GONE
 from rmb_peer.bridges.objects.subscriber import BucketFollower
 from rmb_peer.bridges.objects.subscriber_db import PendingObject
-from rmb_peer.bridges.s3.store import ObjectArchived
+from rmb_peer.bridges.restarts import short
+from rmb_peer.bridges.s3.store import ObjectArchived, StoreError
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
 
 READY_EVERY_S = 0.1
@@ -43,6 +44,11 @@ class DryRun(BucketFollower):
                 await asyncio.sleep(READY_EVERY_S)
             for task in workers:
                 task.cancel()
+        if self.subscription.trash_days is None:  # the check of a trash would write to it
+            try:
+                await self.protection.permits()
+            except StoreError as error:
+                self.protection.error = short(str(error))
         after = ""
         while batch := await asyncio.to_thread(self.notes.outstanding, after):
             after = batch[-1].key
@@ -65,7 +71,10 @@ class DryRun(BucketFollower):
 
     async def _action(self, one: PendingObject) -> tuple[str, str]:
         with self._reported(one):
-            return await self._decide(one)
+            action, reason = await self._decide(one)
+            if action in ("delete", "replace") and self.protection.refusal:
+                return "leave out", "it needs `trash-days` or versioning"
+            return action, reason
         return "", ""
 
     async def _decide(self, one: PendingObject) -> tuple[str, str]:

@@ -10,6 +10,7 @@ from rmb_peer.bridges.core.parts import SMALL_BYTES, part_bytes
 from rmb_peer.bridges.core.rejections import Rejections
 from rmb_peer.bridges.core.standstills import Standstills
 from rmb_peer.bridges.objects.ownership import KeyInUse
+from rmb_peer.bridges.objects.protection import Unprotected
 from rmb_peer.bridges.objects.subscriber_db import PendingObject
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.s3.store import StoreError
@@ -63,6 +64,7 @@ class Failures:
         standstills: the failing downloads by database row id, and the failing lanes by their sizes.
         unfetched: the downloads whose latest failure was not the target's, by database row id.
         restarts: how many downloads in a row a newer version has cut short, by database row id.
+        refused: the database row ids of the changes that wait for a trash or versioning.
         feed: why the bucket's changes cannot be read from its publisher.
         sidecar: why the last failed write of a sidecar (the file with an object's hash or hash tree) failed.
     """
@@ -74,6 +76,7 @@ class Failures:
         self.standstills = Standstills()
         self.unfetched: dict[int, PendingObject] = {}
         self.restarts: Counter[int] = Counter()
+        self.refused: set[int] = set()
         self.feed = STARTING
         self.sidecar = ""
         self._retries: dict[int, _Retry] = {}
@@ -103,7 +106,10 @@ class Failures:
             return
         delay_s = RETRY_S_FIRST + RETRY_S_PER_MIB * min(one.size, part_bytes(one.size)) / 2**20
         last = self._last_retry(one)
-        if one.size:
+        if isinstance(error, Unprotected):  # the target works, so its lane needs no pause
+            self.refused.add(one.id)
+            delay_s = RETRY_S_MAX
+        elif one.size:
             spares_others = isinstance(error, StoreError) and not error.concerns_all_keys
             # Counted as a repeat, it delays no other object's first attempt.
             is_repeat = last is not None or spares_others
@@ -112,6 +118,12 @@ class Failures:
             delay_s = 2 * last.delay_s
         delay_s = min(delay_s, RETRY_S_MAX)
         self._retries[one.id] = _Retry(one.number, delay_s, time.monotonic() + delay_s)
+
+    def retry_refused(self) -> None:
+        """Make the changes due that have waited for a trash or versioning."""
+        for row in self.refused:
+            self._retries.pop(row, None)
+        self.refused.clear()
 
     def stored(self, objects: Iterable[PendingObject]) -> None:
         """End the pause of the lanes whose `objects` the local bucket has accepted."""
@@ -186,6 +198,7 @@ class Failures:
             self.standstills.end(row)
             self.unfetched.pop(row, None)
             self.restarts.pop(row, None)
+            self.refused.discard(row)
             self._retries.pop(row, None)
 
     def stalled_s(self, progress: Hashable) -> float:

@@ -1,5 +1,6 @@
 """Which version of each key `bridge restore` brings back."""
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
@@ -14,6 +15,7 @@ class Stored:
         place: where the version is stored now.
         written: when it was written to `key`.
         left: when it left `key`; `None` for the current version.
+        bucket: the bucket of `place`.
     """
 
     key: str
@@ -22,11 +24,18 @@ class Stored:
     size: int
     written: datetime
     left: datetime | None = None
+    bucket: str = ""
 
 
 def deleted(trash: Iterable[Stored], current: Mapping[str, Stored]) -> list[Stored]:
     """Return the last version of each key that has no object now. `trash` begins with the oldest entry."""
     return list({one.key: one for one in trash if one.key not in current}.values())
+
+
+def with_earlier(trash: Iterable[Stored], versions: Iterable[Stored]) -> int:
+    """Return how many of `versions` are not the only entry of their key."""
+    entries = Counter(one.key for one in trash)
+    return sum(entries[one.key] > 1 for one in versions)
 
 
 def state_at(time: datetime, trash: Iterable[Stored], current: Mapping[str, Stored]) -> list[Stored]:

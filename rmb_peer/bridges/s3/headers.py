@@ -31,6 +31,7 @@ _KEPT = {
     "cache-control": "CacheControl",
 }
 _META = "x-amz-meta-"
+_FILE_NAME = re.compile(r';\s*filename\s*=\s*(?:"((?:[^"\\]|\\.)*)"|([^;]*))', re.IGNORECASE)
 
 
 @dataclass(frozen=True)
@@ -84,12 +85,34 @@ def headers_of(response: Mapping[str, Any]) -> Headers:
     return tuple((name, _as_utf8(value)) for name, value in (*sorted(kept.items()), *metadata))
 
 
+def portable(headers: Headers) -> Headers:
+    """Return `headers` as strict servers such as Garage accept them: single spaces, and file names as in RFC 6266."""
+    return tuple(
+        (name, re.sub(" {2,}", " ", _ascii_disposition(value) if name == "content-disposition" else value))
+        for name, value in headers
+    )
+
+
+def _ascii_disposition(value: str) -> str:
+    def encoded(match: re.Match[str]) -> str:
+        name = re.sub(r"\\(.)", r"\1", match[1]) if match[1] is not None else match[2].strip()
+        return "" if "filename*" in value.lower() else f"; filename*=UTF-8''{quote(name, safe='')}"
+
+    if value.isascii():
+        return value
+    return re.sub(r"[^\x00-\x7f]+", lambda match: quote(match[0]), _FILE_NAME.sub(encoded, value))
+
+
 def has_headers(stored: Headers, announced: Headers, *, tags: bool) -> bool:
     """Return whether an object with the metadata `stored` has the metadata `announced`; its tags only with `tags`.
 
     A default type equals none: servers add or drop it, and publishers up to 0.5.0 do not announce it.
-    A copy's own mark is no difference.
+    A copy's own mark is no difference, and neither is the `portable` spelling.
     """
+    return any(_are_equal(stored, spelling, tags=tags) for spelling in {announced, portable(announced)})
+
+
+def _are_equal(stored: Headers, announced: Headers, *, tags: bool) -> bool:
     differences = _compared(stored) ^ {header for header in _compared(announced) if header[0] != TAGS or tags}
     differences -= {header for header in stored if header[0].lower() == copy_marks.NAME}
     return not differences or any(differences == {("content-type", default)} for default in DEFAULT_TYPES)
@@ -111,7 +134,9 @@ def lacks_headers(stored: Headers, announced: Headers, *, tags: bool) -> bool:
     return any(
         tags if name == TAGS else name.startswith((_META, *_KEPT))
         for name, value in items(announced) - items(stored)
-        if value.isascii() and value not in ("", *DEFAULT_TYPES)
+        if value.isascii()
+        and not items(portable(((name, value),))) <= items(stored)
+        and value not in ("", *DEFAULT_TYPES)
     )
 
 

@@ -32,6 +32,22 @@ def confirm_absence(bucket: str, key: str, s3: Any) -> None:
     Raises:
         NoEvidence: the object is listed, or the response is no listing.
     """
+    if _entry(bucket, key, s3) is not None:
+        raise NoEvidence("the object is listed, but was not found: check the server and any proxy")
+
+
+def listed_size(bucket: str, key: str, s3: Any) -> int:
+    """Return the size that a listing gives for an object.
+
+    Raises:
+        NoEvidence: the object is not listed, or the response is no listing.
+    """
+    if (entry := _entry(bucket, key, s3)) is None:
+        raise NoEvidence("the object has no Content-Length, and is not listed: check the server and any proxy")
+    return int(entry["Size"])
+
+
+def _entry(bucket: str, key: str, s3: Any) -> Mapping[str, Any] | None:
     arguments: dict[str, str | int] = {"Bucket": bucket, "Prefix": key, "MaxKeys": 1}  # a prefix itself sorts first
     page = list_page(s3, arguments)
     while page.get("IsTruncated") and not page.get("Contents"):
@@ -39,5 +55,4 @@ def confirm_absence(bucket: str, key: str, s3: Any) -> None:
             raise NoEvidence(f"the listing of {bucket} is cut off")
         arguments["ContinuationToken"] = page["NextContinuationToken"]
         page = list_page(s3, arguments)
-    if any(one["Key"] == key for one in page.get("Contents", ())):
-        raise NoEvidence("the object is listed, but was not found: check the server and any proxy")
+    return next((one for one in page.get("Contents", ()) if one["Key"] == key), None)

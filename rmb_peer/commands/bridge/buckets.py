@@ -92,7 +92,7 @@ def _subscribed(one: dict[str, Any], names: Mapping[int, str]) -> tuple[str, ...
     here = [_amount(one["objects"], one["bytes"]), progress]
     here += [f"{one[name]} {text}" for name, text in _COUNTS.items() if one.get(name)]
     here += [f"{bytes_text(one[name])} {text}" for name, text in _SAVINGS.items() if one.get(name)]
-    if one.get("trash_objects") is not None:
+    if one.get("trash_objects") or (one.get("trash_days") and one["trash_objects"] == 0):
         here.append(f"{_amount(one['trash_objects'], one['trash_bytes'])} in the trash")
     if one.get("repair") is False:
         here.append("no repair (setting)" if one["repair_origin"] == "setting" else "no repair (created by 0.2.0)")

@@ -30,6 +30,7 @@ _SOURCE_DIFFERS = (
     "If the source has another version, the bridge reports the restored one. The source's next change of that key, "
     "or `rmb-peer bridge check --repair`, can overwrite it."
 )
+_LAST_MAY_BE_BAD = "If the last version is damaged, as after ransomware, restore with --at and a time before that."
 _WHAT_LASTS = "For a lasting result, copy the objects back to the source, or restore them with --into BUCKET."
 
 
@@ -49,23 +50,31 @@ async def _run(settings: BridgeSettings, arguments: argparse.Namespace) -> int:
     chosen = select(() if settings.buckets is None else settings.buckets.subscribe, arguments.bucket)
     assert settings.buckets is not None
     selection = Selection(arguments.object or arguments.prefix or "", is_one_key=bool(arguments.object))
+    others = [one for one in settings.buckets.subscribe if one not in chosen]
     store = S3Store(settings.buckets.login)
     targets = [
-        TargetBucket(store, [one for one in chosen if one.local == bucket])
+        TargetBucket(
+            store, [one for one in chosen if one.local == bucket], [one for one in others if one.local == bucket]
+        )
         for bucket in dict.fromkeys(one.local for one in chosen)
     ]
     try:
-        if arguments.what == "trash":
+        if arguments.what == "trash" and not arguments.erase:
             return await _list(targets, selection, as_json=arguments.json)
         if len(targets) > 1:
             raise BadRequest(f"choose a local bucket with --bucket: {', '.join(one.name for one in targets)}")
+        if arguments.what == "trash":
+            if arguments.object is None and arguments.prefix is None:
+                raise BadRequest("--erase needs --object or --prefix; --prefix '' selects the whole trash")
+            return await _erase(targets[0], selection, as_json=arguments.json)
         return await _restore(targets[0], selection, arguments)
     finally:
         await store.close()
 
 
 async def _list(targets: Sequence[TargetBucket], selection: Selection, *, as_json: bool) -> int:
-    found = [(target.name, one) for target in targets for one in await target.trash(selection)]
+    entries = [(target, one) for target in targets for one in await target.trash(selection)]
+    found = [(target.name, one) for target, one in entries]
     if as_json:
         print(json.dumps([{"bucket": bucket} | _fields(one) for bucket, one in found]))
         return EXIT_OK
@@ -77,11 +86,28 @@ async def _list(targets: Sequence[TargetBucket], selection: Selection, *, as_jso
     for target in targets:
         if not target.trash_days:
             print(f"{target.name} has a subscription without `trash-days`, which puts nothing into the trash")
+    if lasting := sum(not target.expires(one) for target, one in entries):
+        print(f"No subscription in this file lets {lasting} of these entries expire. To delete some, add --erase")
     return EXIT_OK
 
 
+async def _erase(target: TargetBucket, selection: Selection, *, as_json: bool) -> int:
+    entries = await target.trash(selection)
+    if not entries:
+        raise OtherError(f"the trash of {target.name} has no such object: see `rmb-peer bridge trash`")
+    with _phase("erasing", len(entries), shows_bar=not as_json) as advance:
+        steps = await target.erase(entries, advance)
+    failed = [one for one in steps if one.action == FAILED]
+    if as_json:
+        print(json.dumps([{"bucket": target.name} | _fields(one.version) | {"error": one.error} for one in steps]))
+    else:
+        print_rows(("object", "error"), [(one.version.key, one.error) for one in failed])
+        print(f"erased from the trash: {len(steps) - len(failed)}; failed: {len(failed)}")
+    return EXIT_TROUBLE if failed else EXIT_OK
+
+
 async def _restore(target: TargetBucket, selection: Selection, arguments: argparse.Namespace) -> int:
-    versions = await target.versions(selection, arguments.at)
+    versions, with_earlier = await target.versions(selection, arguments.at, in_place=arguments.into is None)
     if not versions:
         raise OtherError(_why_nothing(target, arguments.at))
     with _phase("comparing", len(versions), shows_bar=not arguments.json) as advance:
@@ -90,6 +116,8 @@ async def _restore(target: TargetBucket, selection: Selection, arguments: argpar
         with _phase("restoring", len(steps), shows_bar=not arguments.json) as advance:
             steps = await target.carry_out(steps, advance)
     notes = _notes(target, steps, arguments)
+    if with_earlier and arguments.at is None:
+        notes.insert(0, f"{with_earlier} of these objects have earlier versions in the trash. {_LAST_MAY_BE_BAD}")
     if arguments.json:
         actions = [
             _fields(one.version) | {"action": one.action, "bucket": one.bucket, "to": one.key, "error": one.error}
@@ -125,7 +153,8 @@ def _why_nothing(target: TargetBucket, at: datetime | None) -> str:
     if at is None:
         return (
             f"the trash of {target.name} has no such deleted object: see `rmb-peer bridge trash`. "
-            "To get an earlier version of an object that exists, add --at TIME"
+            "To get an earlier version of an object that exists, add --at TIME. "
+            "A key outside the subscription's `prefix` needs --into"
         )
     return f"{target.name} and its trash have no such object from that time: see `rmb-peer bridge trash`"
 

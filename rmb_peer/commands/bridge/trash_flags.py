@@ -49,6 +49,7 @@ def add_flags(parser: argparse.ArgumentParser) -> None:
         help="only the keys with this prefix in the local bucket; '' selects all",
     )
     add = group.add_argument
+    add("--erase", action="store_true", help="trash: delete the entries of --object or --prefix for good")
     add(
         "--at",
         type=flag_type(_time),

@@ -30,7 +30,8 @@ def objects(sites: Sites, *, direct: bool = False) -> dict[str, float | None]:
     sites.slow_down()
     bridges = sites.start_bridges(
         f'[[bridge.publish.buckets]]\nbucket = "{BUCKET}"\nreaders = [{sites.b.twin}]\n',
-        f'[[bridge.subscribe.buckets]]\nbucket = "{BUCKET}"\ntwin = {sites.a.twin}\nrelay-bytes = "1GiB"\n',
+        f'[[bridge.subscribe.buckets]]\nbucket = "{BUCKET}"\ntwin = {sites.a.twin}\nrelay-bytes = "1GiB"\n'
+        "trash-days = 0\n",
         direct=direct,
     )
     _copy(sites, "first", b"first", "1")

@@ -196,6 +196,38 @@ async def test_the_listed_time_of_a_removal_selects_that_version(pair, command):
     assert await contents(store, "into") == {"a": b"second"}
 
 
+async def test_a_restore_of_last_versions_names_the_earlier_ones(pair, command):
+    store = pair[1].store
+    for key in "ab":
+        await put_in_trash(store, key, b"old")
+    await store.put("into", trash_keys.name("a", datetime.now(UTC), MARCH[1]), b"encrypted")
+    _, text = await command("restore", "--prefix", "")
+    assert "1 of these objects have earlier versions" in text
+
+
+async def test_entries_from_before_a_new_prefix_and_trash_bucket_are_listed_and_erased(pair, command, tmp_path):
+    store = pair[1].store
+    for key in ("a", "ab", "dir/"):
+        await put_in_trash(store, key, b"old")
+    folder = trash_keys.places("into", "out")[0].folder
+    await store.put("out", trash_keys.name("new/c", MARCH[1], MARCH[0], folder), b"moved")
+    config = tmp_path / "gateway.toml"
+    config.write_text(config.read_text() + 'prefix = "new/"\ntrash-bucket = "out"\n')
+
+    assert "lets 3 of these entries expire" in (await command("trash"))[1]
+    assert (await command("restore", "--prefix", ""))[0] == 0
+    assert await contents(store, "into") == {"new/c": b"moved"}
+    assert (await command("restore", "--object", "a", "--into", "out/old"))[0] == 0
+    assert (await command("trash", "--erase"))[0] == 2
+    assert (await command("trash", "--erase", "--object", "a"))[0] == 0
+    assert {one["key"] for one in (await command("trash", "--json"))[1]} == {"ab", "dir/", "new/c"}
+    assert (await command("trash", "--erase", "--prefix", ""))[0] == 0
+    assert not [
+        key for bucket in ("into", "out") async for page in store.pages(bucket, trash_keys.FOLDER) for key in page
+    ]
+    assert await contents(store, "into") == {"new/c": b"moved"}
+
+
 async def test_trash_days_outside_a_subscription_is_rejected(command, tmp_path):
     config = tmp_path / "gateway.toml"
     config.write_text("trash-days = 30\n" + config.read_text())
@@ -254,7 +286,7 @@ async def test_ctrl_c_says_how_far_it_got_and_leaves_no_upload(
 @pytest.mark.parametrize(
     ("words", "error"),
     [
-        ([], "needs --object, --prefix or --at"),
+        ([], "--object, --prefix or --at"),
         (["--at", "2026-03-01"], "a time and zone"),
         (["--at", BETWEEN, "--object", ""], "the key is empty"),
         (["--object", "a", "--object", "b"], "--object: give it only once"),

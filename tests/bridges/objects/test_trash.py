@@ -16,7 +16,7 @@ from rmb_peer.commands.bridge.buckets import print_buckets
 from tests.bridges.objects import test_verifying, test_what_is_deleted
 from tests.bridges.objects.test_verifying import OBJECTS
 from tests.bridges.objects.test_what_is_deleted import empty
-from tests.support.s3 import contents, intercept, rejection
+from tests.support.s3 import contents, intercept, rejection, response
 from tests.support.waiting import until
 
 pytestmark = test_verifying.pytestmark
@@ -25,8 +25,14 @@ pair = test_verifying.pair
 sync = partial(test_what_is_deleted.sync, trash_days=7)
 
 
+def is_entry(request):
+    return trash_keys.FOLDER in request.url and trash_keys.PROBE not in request.url
+
+
 async def names(store):
-    return sorted([name async for page in store.pages("into", trash_keys.FOLDER) for name in page])
+    return sorted(
+        [name async for page in store.pages("into", trash_keys.FOLDER) for name in page if trash_keys.PROBE not in name]
+    )
 
 
 async def read(store, name):
@@ -107,7 +113,7 @@ async def test_a_full_target_keeps_its_objects_and_its_trash(pair):
     is_full = True
 
     def reject_entries(request):
-        if is_full and request.method == "PUT" and trash_keys.FOLDER in request.url:
+        if is_full and request.method == "PUT" and is_entry(request):
             return rejection(400, "XMinioAdminBucketQuotaExceeded", "Bucket quota exceeded")
         return None
 
@@ -183,7 +189,8 @@ async def test_only_old_entries_below_the_prefix_expire(pair):
         staying += await add_entry(b.store, key, 6.99)
         staying += await add_entry(b.store, f"other/{key}", 100)
     before = await names(b.store)
-    await sync(a, b, prefix="own/", trash_days=0)
+    async with a.publishing("out"), b.following(a, "out", "into", prefix="own/", trash_days=0) as follower:
+        await until(lambda: follower.is_complete and follower.trash.size == (4, 20))
     assert await names(b.store) == before
     async with a.publishing("out"), b.following(a, "out", "into", prefix="own/", trash_days=7) as follower:
         await until(lambda: follower.is_complete)
@@ -199,6 +206,47 @@ async def test_an_entry_that_cannot_expire_is_reported_and_keeps_no_other(pair):
     async with a.publishing("out"), b.following(a, "out", "into", trash_days=7) as follower:
         await until(lambda: "cannot clean up the trash: S3 denied" in follower.last_error)
     assert await names(b.store) == locked
+
+
+@pytest.mark.parametrize("size", [1, parts.PART_BYTES + 1])
+@pytest.mark.parametrize("header", ["x-amz-tagging-directive", "x-amz-copy-source"])
+async def test_a_server_without_tags_or_copies_gets_its_trash(pair, header, size):
+    a, b = pair
+    old = random.Random(1).randbytes(size)
+    await a.store.put("out", "big", old, (("content-type", "text/csv"),))
+    await sync(a, b)
+    intercept(b.store, lambda request: rejection(501, "NotImplemented") if header in request.headers else None)
+    await a.store.delete("out", "big")
+    assert await sync(a, b) == OBJECTS
+    assert await trashed(b.store) == [("big", old)]
+    assert (await b.store.head("into", *await names(b.store)))[1] == (("content-type", "text/csv"),)
+
+
+async def test_an_object_without_a_length_is_kept_whole(pair):
+    a, b = pair
+    await sync(a, b)
+
+    def omit_length(parsed, **_):
+        parsed.pop("ContentLength", None)
+
+    b.store._connection.client().meta.events.register("after-call.s3.HeadObject", omit_length)
+    await a.store.delete("out", "b")
+    await sync(a, b)
+    assert await trashed(b.store) == [("b", b"22")]
+
+
+async def test_an_object_stays_if_its_entry_has_another_size(pair):
+    a, b = pair
+    await sync(a, b)
+    empty_object = {"Content-Length": "0", "Last-Modified": "Sun, 01 Mar 2026 08:00:00 GMT"}
+    intercept(
+        b.store,
+        lambda request: response(200, b"", empty_object) if request.method == "HEAD" and is_entry(request) else None,
+    )
+    await a.store.delete("out", "b")
+    async with a.publishing("out"), b.following(a, "out", "into", trash_days=7) as follower:
+        await until(lambda: "has stored 0 of 2 bytes" in follower.last_error)
+    assert await contents(b.store, "into") == OBJECTS
 
 
 async def test_the_trash_is_not_published(pair):

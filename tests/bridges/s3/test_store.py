@@ -11,7 +11,7 @@ import pytest_asyncio
 from aiohttp import web
 
 from rmb_peer.bridges.s3 import connection, read_ahead
-from rmb_peer.bridges.s3.headers import TAGS, WriteOptions
+from rmb_peer.bridges.s3.headers import TAGS, WriteOptions, has_headers, lacks_headers
 from rmb_peer.bridges.s3.login import BadS3Login, S3Login
 from rmb_peer.bridges.s3.store import (
     BucketMissing,
@@ -169,6 +169,26 @@ async def test_headers_beyond_ascii_are_unchanged(server):
         etag = await store.put("unicode", "k", b"1", headers)
         await store.copy("unicode", "copy", ("unicode", "k"), etag, headers)
         assert [(await store.head("unicode", key))[1] for key in ("k", "copy")] == [headers] * 2
+
+
+async def test_headers_that_a_server_rejects_are_respelled(server):
+    """Garage rejects a Content-Disposition beyond ASCII, and two spaces in a row."""
+    headers = (("content-disposition", 'attachment; filename="Größe 1.pdf"'), HEADERS[1], ("x-amz-meta-note", "a  b"))
+
+    def like_garage(request):
+        if b"  " in request.headers.get("x-amz-meta-note", b""):
+            return rejection(403, "AccessDenied", "Invalid signature")
+        return None if request.headers.get("Content-Disposition", b"").isascii() else rejection(400, "InvalidHeader")
+
+    async with s3_store(server, "garage") as store:
+        intercept(store, like_garage)
+        etag = await store.put("garage", "k", BytesIO(b"1"), headers)
+        await store.copy("garage", "copy", ("garage", "k"), etag, headers)
+        await store.begin_upload("garage", "large", headers)
+        _, stored, content = await store.read_whole("garage", "copy", 1)
+    assert (stored[0][1], content) == ("attachment; filename*=UTF-8''Gr%C3%B6%C3%9Fe%201.pdf", b"1")
+    assert has_headers(stored, headers, tags=False)
+    assert not lacks_headers(stored, headers, tags=False)
 
 
 async def test_tags_are_written_only_on_request(server):

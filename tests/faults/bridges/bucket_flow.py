@@ -31,7 +31,7 @@ class BucketFlow(Flow):
         self.contents = {origin: {}, target: {}}
         self.places = {origin: (name, ""), target: (into, f"{name}/") if into else (name, "")}
         self.publication = ("publish.buckets", {"bucket": name, "readers": [target.twin]})
-        settings = {"twin": origin.twin, "bucket": name, "overwrite": overwrite}
+        settings = {"twin": origin.twin, "bucket": name, "overwrite": overwrite, "trash-days": 0}
         if into:
             settings |= {"local-bucket": into, "prefix": f"{name}/"}
         self.subscription = ("subscribe.buckets", settings)

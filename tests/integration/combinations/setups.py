@@ -119,7 +119,7 @@ class Network:
             site.add_table("[[bridge.publish.buckets]]", {"bucket": site.name, "readers": self._readers(site)})
             for source in self._sources(site):
                 await self.s3.make_bucket(copy := f"{source.name}-at-{site.name}")
-                wanted = {"twin": source.known_as, "bucket": source.name, "local-bucket": copy}
+                wanted = {"twin": source.known_as, "bucket": source.name, "local-bucket": copy, "trash-days": 30}
                 site.add_table("[[bridge.subscribe.buckets]]", wanted)
 
     def _readers(self, site):
