@@ -4,10 +4,13 @@ import time
 
 import pytest
 
-from rmb_peer.bridges.configuration.subscription import Publication
+from rmb_peer.bridges.configuration.subscription import Publication, Subscription
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.start import NEW, Start
+from rmb_peer.bridges.nats.target import Target
+from tests.bridges.test_changed_filters import running
 from tests.bridges.test_changed_filters import sites as sites
+from tests.support.bridges import new_follower
 from tests.support.nats import make_stream
 from tests.support.waiting import until
 
@@ -110,10 +113,13 @@ async def test_a_start_time_in_the_future_leaves_no_position(sites):
         assert not follower.copies["S"].progress.is_used
 
 
-async def test_the_bound_on_repeats_includes_the_copies_by_rhio_that_may_be_pushed_out(sites):
-    await sites.say("a0", "a1", "a2")
+async def test_a_target_that_has_dropped_copies_by_rhio_needs_a_start(sites):
+    await sites.say("a0", "a1", "a2", "a3")
     await copy_as_rhio(sites, "a0", "a1", "a2")
     await sites.here.connection.api("STREAM.PURGE.T", {"keep": 2})
-    async with sites.following("s.a") as follower:
-        await copied_through(sites, follower, 3)
-    assert follower.counts["may be repeated"] == follower.counts["stored"] == 3
+    subscription = Subscription(sites.there.author, (1,), "s.a")
+    async with running(new_follower(subscription, sites.ask, Target(sites.here.connection), sites.saved)) as follower:
+        await until(lambda: follower.counts["failed"] > 1)
+        assert "set `start`" in follower.last_error
+    async with sites.following("s.a", start=Start(sequence=4)) as follower:
+        assert await copied_through(sites, follower, 4) == ["a1", "a2", "a3"]

@@ -5,7 +5,6 @@ import json
 import sys
 import tomllib
 from dataclasses import replace
-from operator import methodcaller
 
 import pytest
 
@@ -96,19 +95,9 @@ async def test_an_operator_checks_repairs_and_confirms(tmp_path, relay, capsys):
             assert (code, result["repaired"]) == (0, 1)
             assert await contents(store, "into") == await contents(store, "out")
 
-            for state, inside in (("Enabled", 1), ("Suspended", 0)):
-                change = {"Bucket": "into", "VersioningConfiguration": {"Status": state}}
-                await store._call(methodcaller("put_bucket_versioning", **change), "into")
-                assert await asyncio.to_thread(bridge.main, ["check", "--config", str(config)]) == 0
-                assert capsys.readouterr().err == ""
-                assert await asyncio.to_thread(bridge.main, ["check", "--setup", "--config", str(config)]) == 0
-                notes = capsys.readouterr().err
-                assert f"in the trusted setup: {inside} of 1" in notes
-                assert ("versioning is off in into" in notes) == (not inside)
-
             config.write_text(config.read_text().replace("max-delete = 1", "max-delete = 1\ntrash-days = 7"))
             assert await asyncio.to_thread(bridge.main, ["check", "--setup", "--config", str(config)]) == 0
-            assert "in the trusted setup: 1 of 1" in capsys.readouterr().err
+            assert capsys.readouterr().err == ""
             await store.put("into", "a", b"x")
             assert (await command("check", "--repair"))[0] == 0
             await store.delete("out", "b")

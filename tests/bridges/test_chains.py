@@ -160,7 +160,7 @@ async def test_a_chain_reports_what_its_mirror_has_dropped(chain):
 async def test_a_queue_gets_no_job_twice_however_many_gaps_there_are(chain, monkeypatch, is_chain):
     monkeypatch.setattr(progress, "RANGES_MAX", 3)
     source, mirror, end = chain
-    await recreate(end, retention="interest")  # without a consumer, it forgets each job at once
+    await recreate_forgetful(end)
     for number in range(8):
         await write(source, [number])
         await write(source, [number], "s.b")
@@ -270,6 +270,13 @@ async def test_a_mirror_counts_what_it_drops_between_two_responses(chain, config
     assert [(reply.count, reply.removed) for reply in replies] == [(1, 2), (0, 0)]
 
 
+async def recreate_forgetful(side):
+    """Make the target a queue that forgets each job at once, because its consumer wants another subject."""
+    await recreate(side, retention="interest")
+    config = {"durable_name": "other", "ack_policy": "explicit", "filter_subject": "s.other"}
+    await side.connection.api("CONSUMER.CREATE.S.other", {"stream_name": "S", "config": config})
+
+
 async def holds_last(side, sequence):
     async def last():
         return (await stream_facts(side.connection, "S")).last
@@ -347,7 +354,7 @@ async def test_a_queue_keeps_the_gaps_that_an_absent_mirror_can_fill(tmp_path, m
     async with clusters(tmp_path, 4) as (source, first, second, end):
         source.publish(replace(FOR_THE_MIRROR, readers=frozenset({2, 3})))
         await write(source, [0], "s.b")
-        await recreate(end, retention="interest")
+        await recreate_forgetful(end)
         async with mirroring(first, source, "s.a"), mirroring(second, source, "s.b"):
             async with end.following(source, "s.>", also=(2, 3)) as reader:
                 await until(lambda: reader.counts["stored"] and reader.copies["S"].progress.bookmarks.get("3"))

@@ -35,7 +35,8 @@ from tests.support.waiting import until
 class Sites:
     """A publisher of the stream S, and a subscriber whose target forgets what `take` has returned."""
 
-    def __init__(self, there, here):
+    def __init__(self, there, here, is_queue=False):
+        self.is_queue = is_queue
         self.there = there
         self.here = here
         self.saved = SavedPositions()
@@ -43,7 +44,7 @@ class Sites:
         there.publish()
 
     def share(self, *subjects):
-        self.there.server.publications = [Publication(one, "S", frozenset({2})) for one in subjects]
+        self.there.server.publications = [Publication(one, "S", frozenset({2}), self.is_queue) for one in subjects]
 
     async def say(self, *words):
         for word in words:
@@ -87,7 +88,7 @@ class Sites:
     def durable(self, subject):
         server = self.there.server
         durable = Durable(self.there.connection, server.author, "S", subject, [2], server.deliveries("S"))
-        server.durables = server.durables | {Publication(subject, "S", frozenset({2})): durable}
+        server.durables = server.durables | {Publication(subject, "S", frozenset({2}), durable=True): durable}
         return durable
 
 
@@ -107,9 +108,10 @@ async def sites(request, tmp_path, monkeypatch):
     monkeypatch.setattr("rmb_peer.bridges.nats.peeker.LOOK_EVERY_S", 0.02)
     monkeypatch.setattr("rmb_peer.bridges.nats.durable.ACK_EVERY_S", 0.02)
     async with sides(tmp_path) as (there, here):
-        await make_stream(there.connection, "S", "s.>", retention=getattr(request, "param", "limits"))
+        retention = getattr(request, "param", "limits")
+        await make_stream(there.connection, "S", "s.>", retention=retention)
         await make_stream(here.connection, "T", "s.>")
-        made = Sites(there, here)
+        made = Sites(there, here, is_queue=retention != "limits")
         made.share("s.>")
         yield made
 

@@ -12,6 +12,7 @@ from rmb_peer.bridges.errors import OriginAway
 from rmb_peer.bridges.kv import key_checks, key_server
 from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.messages.stream_commands import rewind, skip
+from rmb_peer.bridges.nats import target as target_module
 from rmb_peer.bridges.state.backup_files import snapshots
 from tests.bridges.test_replication import (
     back_up,
@@ -133,6 +134,7 @@ async def test_what_a_recreated_queue_has_discarded_is_counted_although_it_is_em
     await copy_through(source, target, 1)
     await source.connection.api("STREAM.DELETE.S")
     await make_stream(source.connection, "S", "s.>", retention="interest")
+    source.publish(Publication("s.>", "S", None, durable=True))  # whose consumer is still missing
     await write(source, range(3))
     for _ in range(2):
         assert (await copy_through(source, target, 3)).skipped()["total"] == 3
@@ -145,6 +147,7 @@ async def test_what_a_queue_has_discarded_is_counted_although_nothing_was_copied
     async def make_queue():
         await source.connection.api("STREAM.DELETE.S")
         await make_stream(source.connection, "S", "s.>", retention="interest")
+        source.publish(Publication("s.>", "S", None, durable=True))  # whose consumer is still missing
 
     await make_queue()
     async with target.following(source, "s.>") as follower:
@@ -159,6 +162,7 @@ async def test_what_a_queue_has_discarded_before_the_subscription_is_not_counted
     source, target = pair
     await source.connection.api("STREAM.DELETE.S")
     await make_stream(source.connection, "S", "s.>", retention="interest")
+    source.publish(Publication("s.>", "S", None, durable=True))  # whose consumer is still missing
     await write(source, range(3))
     assert not (await copy_through(source, target, 3)).skipped()["total"]
 
@@ -195,6 +199,30 @@ async def test_a_retried_value_does_not_replace_a_newer_one(pair, monkeypatch, i
     follower = await copy_through(source, target, 3, "$KV.b.>", "KV_b")
     await holds(target, [0, 2], "KV_b")
     assert follower.counts["outdated values"] == 1
+
+
+@pytest.mark.parametrize("is_stored", [True, False])
+async def test_only_messages_that_have_overtaken_another_count_as_out_of_order(pair, monkeypatch, is_stored):
+    """At a change of leader, a message can lose its confirmation although the target has stored it."""
+    source, target = pair
+    await write(source, [0])
+    await write(source, [1], padding=3000)
+    await write(source, [2, 3])
+    result = target_module._result
+    monkeypatch.setattr(target_module.Target, "_certain_rejection", lambda *_: None)
+
+    def unconfirmed(reply, message):
+        return target_module.NotStored("no leader") if message.record.sequence == 2 else result(reply, message)
+
+    await update(target, max_msg_size=-1 if is_stored else 2000)
+    monkeypatch.setattr(target_module, "_result", unconfirmed)
+    async with target.following(source, "s.>") as follower:
+        await until(lambda: follower.counts["failed"])
+        monkeypatch.setattr(target_module, "_result", result)
+        await update(target)
+        await until(lambda: follower.copies["S"].confirmed, equals=4)
+    await holds(target, [0, 1, 2, 3] if is_stored else [0, 2, 3, 1])
+    assert follower.counts["stored out of order"] == (0 if is_stored else 2)
 
 
 async def test_a_restored_queue_is_reported_although_others_have_passed_its_end(pair):

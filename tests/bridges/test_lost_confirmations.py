@@ -116,7 +116,7 @@ async def test_a_running_bridge_reports_a_lost_confirmation(site, fault, then, m
     assert "up to 1 finished" in await (site.start() if then == "a stop" else site.retry())
 
 
-@pytest.mark.parametrize("site", [{"max_msgs": 1}, {"max_msgs": 1, "discard": "new"}], indirect=True)
+@pytest.mark.parametrize("site", [{"max_msgs": 1, "discard": "new"}], indirect=True)
 async def test_a_full_queue_and_a_stop_after_nats_are_no_alarm(site):
     await site.store(1)
     with pytest.raises(NotStored):

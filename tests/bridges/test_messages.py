@@ -7,6 +7,7 @@ import pytest
 
 from rmb_peer.bridges.core.positions import Step
 from rmb_peer.bridges.messages.message_server import Publication
+from rmb_peer.bridges.messages.publications import PublicationChecks
 from tests.support.bridges import sides
 from tests.support.nats import make_stream
 from tests.support.waiting import NEVER_S, PATIENCE_S, until
@@ -216,14 +217,21 @@ async def test_others_hand_on_what_they_have_stored(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("retention", ["workqueue", "interest"])
 async def test_streams_whose_messages_are_used_up(tmp_path, retention):
-    """They are read without taking anything from the programs that work on them."""
+    """They need `durable`, and are read without taking anything from the programs that work on them."""
     async with sides(tmp_path) as (a, b):
         await make_stream(a.connection, "PLANT", "plant.>", retention=retention)
         await make_stream(b.connection, "PLANT", "plant.>")
         worker = {"stream_name": "PLANT", "config": {"durable_name": "worker", "ack_policy": "explicit"}}
         await a.connection.api("CONSUMER.DURABLE.CREATE.PLANT.worker", worker)
         a.publish(Publication("plant.a", "PLANT", EVERYBODY))
-        async with b.following(a, "plant.>"):
+        async with b.following(a, "plant.>") as follower:
+            await until(lambda: "durable = true" in follower.last_error)
+            assert (
+                "durable = true" in (await PublicationChecks(a.connection)._check(a.server.publications)).popitem()[1]
+            )
+            # Another site's publication without `durable` does not affect this reader.
+            others = Publication("plant.*", "PLANT", frozenset({9}))
+            a.publish(Publication("plant.a", "PLANT", frozenset({2}), durable=True), others)
             for number in range(5):
                 await a.say("plant.a", bytes([number]))
                 await a.say("plant.b")

@@ -9,7 +9,7 @@ import pytest
 
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
-from rmb_peer.bridges.core.start import ALL
+from rmb_peer.bridges.core.start import ALL, Start
 from rmb_peer.bridges.errors import OriginAway
 from rmb_peer.bridges.kv import key_checks, key_server
 from rmb_peer.bridges.messages.message_server import Publication
@@ -90,8 +90,8 @@ async def catch_up(source, target):
     return await copy_through(source, target, (await stream_facts(source.connection, "OBJ_b")).last, SUBJECTS, "OBJ_b")
 
 
-async def ends_equal(source, target):
-    async with target.following(source, SUBJECTS) as follower:
+async def ends_equal(source, target, **options):
+    async with target.following(source, SUBJECTS, **options) as follower:
         await until(lambda: not follower.last_error)
         await until(lambda: contents(target), equals=await contents(source))
         assert not follower.key_checks["OBJ_b"].warning
@@ -264,7 +264,7 @@ async def test_objects_that_rhio_has_copied_belong_to_their_publisher(stores):
         headers = {"X-Rhio-PublicKey": source.author.hex()}
         await client.request(message.subject, message.payload, timeout=30, headers=headers)
     await delete(source, "a", "A")
-    await ends_equal(source, target)
+    await ends_equal(source, target, start=Start(sequence=1))
 
 
 async def test_a_former_name_goes_although_the_object_was_replaced_before_the_comparison(stores, monkeypatch):

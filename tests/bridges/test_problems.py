@@ -72,14 +72,6 @@ def jobs_waiting(bridge, patch):
     subscribed_with(bridge, patch, waiting=["the queue A has reached its max_msgs"])
 
 
-def queue_stuck(bridge, patch):
-    subscribed_with(bridge, patch, stuck_queues=["A"])
-
-
-def queue_overflowing(bridge, patch):
-    subscribed_with(bridge, patch, overflowing_queues=["A"])
-
-
 def target_too_small(bridge, patch):
     subscribed_with(bridge, patch, size_warnings=["stream A cannot hold the 9 messages at its source"])
 
@@ -205,8 +197,6 @@ SEVERITIES = {
     keys_unequal: "warning",
     messages_missed: "warning",
     jobs_waiting: "warning",
-    queue_stuck: "error",
-    queue_overflowing: "warning",
     target_too_small: "warning",
     share_partial: "warning",
     mirror_gaps: "warning",

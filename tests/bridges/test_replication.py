@@ -154,6 +154,7 @@ async def test_a_stream_that_is_recreated_between_two_requests_is_read_from_its_
 ):
     a, b = pair
     await recreate(a, retention=retention)
+    a.publish(Publication("s.>", "S", None, durable=retention != "limits"))
     await write(a, range(3))
     async with b.following(a, "s.>"):
         await holds(b, range(3))

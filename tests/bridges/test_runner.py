@@ -100,15 +100,14 @@ async def test_rhios_own_configuration(clusters):
     relay, a, b = clusters
     (a.folder / "private.key").write_text(SEEDS[0] + "\n")
     author = SigningKey(bytes.fromhex(SEEDS[0])).verify_key.encode().hex()
-    offered = 'publish: {nats_subjects: [{subject: "plant.>", stream: PLANT}]}'
+    offered = 'publish: {nats_subjects: [{subject: "plant.>", stream: PLANT, readers: "*"}]}'
     wanted = f'subscribe: {{nats_subjects: [{{subject: "plant.*", stream: PLANT, public_key: "{author}"}}]}}'
     for side, entry in ((a, offered), (b, wanted)):
         endpoint = side.nats.url.removeprefix("nats://")
         (side.folder / "config.yaml").write_text(f"relay: {relay.url}\nnats: {{endpoint: '{endpoint}'}}\n{entry}\n")
     words = ("rmb_peer.commands.rhio", "-b", "0")
     async with program(*words, cwd=a.folder) as first:
-        lines = await says(first, "bridge runs")
-        assert "everybody who reaches this bridge may read" in lines[0] + lines[1]
+        await says(first, "bridge runs")
         async with program(*words, "-c", "config.yaml", cwd=b.folder, PRIVATE_KEY=SEEDS[1]) as second:
             await says(second, "bridge runs")
             await a.say("plant.a", b"hello")

@@ -45,6 +45,7 @@ subscribe:
     - {{subject: "plant.>", stream: "PLANT", public_key: "{KEY}"}}
   s3_buckets:
     - {{public_key: "{KEY}", remote_bucket: "bucket-out", local_bucket: "bucket-in"}}
+readers: "*"
 """
 
 
@@ -75,7 +76,7 @@ def test_every_key_of_rhio(tmp_path, encoding, line_end):
             ),
         ),
     )
-    assert [note.split()[0] for note in notes] == ["`nodes`", "everybody"]
+    assert [note.split()[0] for note in notes] == ["`nodes`"]
 
 
 @pytest.mark.parametrize(
@@ -95,6 +96,8 @@ def test_every_key_of_rhio(tmp_path, encoding, line_end):
         (f'public_key: "{KEY}"}}', f'public_key: "{"ff" * 32}"}}', "is a digit wrong"),
         ('password: "secret"', 'password: "secret", token: "t"', "one way to log in"),
         ("http_bind_port: 3001", "http_bind_port: many", r"http_bind_port \(line 2\): expected an integer"),
+        ('readers: "*"', "", r"readers: nobody may read plant.\*.energy: list the twins"),
+        ('stream: "PLANT"}]', 'stream: "PLANT", durable: true}]', "durable.*needs a list of `readers`"),
         ("bind_port: 9102\n", "bind_port: [\n", "not valid YAML"),
     ],
 )
@@ -111,7 +114,24 @@ def test_without_a_relay_nodes_are_linked(tmp_path):
     assert settings.relays == ()
     nodes = ((bytes.fromhex(KEY), ("bridge-b.example.org:9102",)),)
     assert settings.direct == DirectLinks(":9102", or_anywhere=True, nodes=nodes)
-    assert [note.split()[0] for note in notes] == ["everybody"]
+    assert notes == []
+
+
+@pytest.mark.parametrize(
+    ("removed", "readers", "expected"),
+    [("relay: wss://relay.example.org", "", {peer_of_key(bytes.fromhex(KEY))}), ("", "readers: [7, 8]", {7, 8})],
+)
+def test_only_the_nodes_or_readers_of_rhio_may_read_its_publications_and_copies(tmp_path, removed, readers, expected):
+    settings, _ = read_rhio(tmp_path, RHIO.replace(removed, "").replace('readers: "*"', readers))
+    entries = (*settings.publish, *settings.subscribe, *settings.buckets.publish, *settings.buckets.subscribe)
+    assert [one.readers for one in entries] == [expected] * 4
+
+
+def test_the_file_of_rhio_has_the_keys_that_refusals_name(tmp_path):
+    text = RHIO.replace('stream: "PLANT"}]', 'stream: "PLANT", readers: [7], durable: true}]')
+    settings, _ = read_rhio(tmp_path, text.replace('"plant.>",', '"plant.>", full-subject: drop-oldest,'))
+    assert settings.publish[0].durable
+    assert settings.subscribe[0].options.may_replace
 
 
 def test_small_files_of_rhio(tmp_path):
@@ -142,7 +162,7 @@ def test_compression_can_be_turned_off():
 
 def test_unknown_keys_are_noted(tmp_path):
     _, notes = read_rhio(tmp_path, RHIO + "netwrok_id: x\n")
-    assert notes[-1] == "netwrok_id (line 25): no such setting; did you mean network_id?"
+    assert notes[-1] == "netwrok_id (line 26): no such setting; did you mean network_id?"
 
 
 def test_values_of_rhio_as_people_write_them(tmp_path):
@@ -154,7 +174,7 @@ def test_values_of_rhio_as_people_write_them(tmp_path):
         assert settings.nats.password == password
     assert (settings.network, settings.http) == ("factory-net", "0.0.0.0:3001")
     assert settings.relays == ("wss://relay.example.org", "wss://b.example.org")
-    assert [note.split()[0] for note in notes] == ["`nodes`", "everybody"]
+    assert [note.split()[0] for note in notes] == ["`nodes`"]
 
 
 def test_variables_of_rhio():

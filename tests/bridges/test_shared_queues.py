@@ -51,7 +51,7 @@ async def test_a_subscription_that_is_far_behind_still_gets_the_jobs_before_the_
 
 async def test_a_subscription_passes_the_jobs_that_the_other_has_stored_in_a_full_queue(sites):
     await sites.offer(["s.hot"] * 5)
-    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", max_msgs=3)
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", discard="new", max_msgs=3)
     async with sites.following({}, HOT):
         await until(lambda: [one.get("S") for one in sites.each("positions")], equals=[3, 3])
     async with sites.following(HOT):

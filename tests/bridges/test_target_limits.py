@@ -1,4 +1,4 @@
-"""A bridge waits at a full queue or reports what it displaces, gives it each job once, and reports a small target."""
+"""A bridge writes only to a queue that drops no job, gives it each job once, and reports a small target."""
 
 import asyncio
 import re
@@ -10,17 +10,13 @@ import pytest
 
 from rmb_peer.bridges.configuration import toml_settings
 from rmb_peer.bridges.configuration.fields import BadSetting
-from rmb_peer.bridges.core import subject_waits
 from rmb_peer.bridges.core.headers import serialize
-from rmb_peer.bridges.messages import subscriber, target_sizes
+from rmb_peer.bridges.messages import stream_copy, subscriber, target_sizes
 from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.messages.sources import LOOPS
-from rmb_peer.bridges.messages.stream_copy import StreamCopy
 from rmb_peer.bridges.messages.streams import Streams
-from rmb_peer.bridges.nats import queue_room
-from rmb_peer.bridges.nats import target as target_module
 from rmb_peer.bridges.nats.stamps import message_at
-from rmb_peer.bridges.nats.target import MustWait, NotStored, Target
+from rmb_peer.bridges.nats.target import NotStored, Target
 from rmb_peer.bridges.problems import state_problems
 from rmb_peer.commands.bridge.status import blocked_text
 from rmb_peer.monitoring.offers import Selection
@@ -31,18 +27,10 @@ from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream
 from tests.support.offers import offered
 from tests.support.scripted_streams import SavedPositions
-from tests.support.waiting import NEVER_S, until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
-LIMITS = (
-    {"max_msgs": 5},
-    {"max_bytes": 3000},
-    {"max_bytes": 3000, "storage": "memory"},
-    {"max_bytes": 3000, "subject_transform": {"src": "plant.*", "dest": "x" * 300 + ".{{wildcard(1)}}"}},
-    {"max_msgs": 5, "max_msgs_per_subject": 5},
-    {"max_msgs": 5, "max_msgs_per_subject": 5, "subject_transform": {"src": "plant.*", "dest": "a.{{wildcard(1)}}"}},
-)
 HOT = {"subject": "s.hot", "target-subject": "s.urgent"}
 
 
@@ -118,52 +106,48 @@ async def sites(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("retention", ["workqueue", "interest"])
-async def test_concurrent_writers_push_no_job_out_at_a_total_limit(nats, retention):
-    jobs = [signed(number, f"plant.{number % 2}") for number in range(1, 31)]
-    for limit in LIMITS:
+async def test_nothing_is_written_to_a_queue_that_would_drop_a_job(nats, retention):
+    for limit, remedy in (
+        ({"max_msgs": 5}, "--discard new`"),
+        ({"max_bytes": 3000}, "--discard new`"),
+        ({"max_msgs_per_subject": 1}, "full-subject"),
+        ({"max_msgs_per_subject": 5, "discard": "new"}, "--discard-per-subject"),
+    ):
         await make_stream(nats, "T", "plant.*", retention=retention, **limit)
         await add_consumer(nats, "w")
-        errors = await asyncio.gather(*(store(Target(nats), jobs[at::3]) for at in range(3)), return_exceptions=True)
-        assert all(isinstance(error, MustWait) and str(error).endswith(next(iter(limit))) for error in errors), limit
-        state = await state_of(nats)
-        assert state["messages"] == state["last_seq"] >= 2, limit
+        with pytest.raises(NotStored, match=remedy) as caught:
+            await store(Target(nats), [signed(1)])
+        assert caught.value.record is None
+        assert (await state_of(nats))["last_seq"] == 0
         await nats.api("STREAM.DELETE.T")
 
 
-@pytest.mark.parametrize("retention", ["workqueue", "interest"])
-@pytest.mark.parametrize("config", [{}, {"discard": "new"}, {"max_msgs": 2}])
-async def test_a_limit_per_subject_replaces_and_holds_no_other_subject_back(nats, retention, config):
-    await make_stream(nats, "T", "plant.*", retention=retention, max_msgs_per_subject=1, **config)
-    await add_consumer(nats, "w")
-    target = Target(nats)
-    await store(target, [signed(number, f"plant.{key}") for number, key in enumerate("aaabb", 1)])
-    assert [(await message_at(nats, "T", f"plant.{key}")).sequence for key in "ab"] == [3, 5]
-    assert (target.counts, target.overflowing) == ({"may have replaced a job": 3}, [])
-
-
-@pytest.mark.parametrize("config", [{}, {"subject_transform": {"src": "plant.*", "dest": "a.{{wildcard(1)}}"}}])
-async def test_a_job_that_pushes_out_one_of_several_on_its_subject_is_reported(nats, config):
-    await make_stream(nats, "T", "plant.*", retention="workqueue", max_msgs_per_subject=3, **config)
-    target = Target(nats)
-    await store(target, [signed(number, f"plant.{key}") for number, key in enumerate("aaab", 1)])
-    assert target.overflowing == []
-    await store(target, [signed(5, "plant.a")])
-    assert (target.counts, target.overflowing) == ({"may have pushed out older messages": 1}, ["T"])
-
-
-async def test_a_backlog_waits_for_the_only_consumer_of_its_subject(sites, monkeypatch):
-    monkeypatch.setattr(subject_waits, "TRIAL_S", NEVER_S)
-    await sites.offer(["s.a"] * 10)
-    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", max_msgs_per_subject=3)
-    await add_consumer(sites.here.connection, "w")
-    async with sites.following({}):
-        await until(lambda: list(sites.problems()), equals=["jobs_waiting"])
-        await until(sites.work, equals=list(range(10)))
+async def test_a_lossy_queue_fails_before_its_first_job_and_gets_all_once_it_is_edited(sites):
+    connection = sites.here.connection
+    await sites.offer([])
+    await make_stream(connection, "T", "s.>", retention="workqueue", max_msgs=3)
+    async with sites.following({"full-subject": "drop-oldest"}):
+        await until(lambda: "nats stream edit T" in sites.problems().get("subscription_failing", ""))
+        for number in range(8):
+            await sites.there.connection.request("s.a", b"%d" % number)
+        await until(lambda: sites.each("counts")[0].get("failed"))
+        await connection.api("STREAM.UPDATE.T", (await connection.api("STREAM.INFO.T"))["config"] | {"discard": "new"})
+        await until(sites.work, equals=list(range(8)))
         await until(sites.problems, equals={})
 
 
-async def test_a_subscription_can_keep_only_the_latest_jobs_of_a_subject(sites, monkeypatch):
-    monkeypatch.setattr(subject_waits, "TRIAL_S", NEVER_S)
+async def test_jobs_wait_for_the_first_consumer_of_an_interest_stream(sites):
+    await sites.offer(["s.a"] * 3)
+    await make_stream(sites.here.connection, "T", "s.>", retention="interest")
+    async with sites.following({}):
+        await until(lambda: sites.each("counts")[0].get("failed"))
+        assert "no consumer" in sites.problems()["subscription_failing"]
+        await add_consumer(sites.here.connection, "w")
+        await until(sites.work, equals=[0, 1, 2])
+        await until(sites.problems, equals={})
+
+
+async def test_a_subscription_can_keep_only_the_latest_jobs_of_a_subject(sites):
     await sites.offer(["s.a"] * 9 + ["s.alarm"])
     await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", max_msgs_per_subject=3)
     await add_consumer(sites.here.connection, "w")
@@ -176,89 +160,33 @@ async def test_a_subscription_can_keep_only_the_latest_jobs_of_a_subject(sites, 
         await until(sites.work, equals=[6, 7, 8, 9])
 
 
-@pytest.mark.parametrize("reason", ["no progress", "second consumer"])
-async def test_the_wait_for_a_subject_ends(nats, monkeypatch, reason):
-    await make_stream(nats, "T", "plant.*", retention="interest", max_msgs_per_subject=2)
-    await add_consumer(nats, "w")
-    target = Target(nats)
-    jobs = [signed(number, f"plant.{key}") for number, key in enumerate("aaab", 1)]
-    with pytest.raises(MustWait):
-        await store(target, jobs)
-    if reason == "no progress":
-        monkeypatch.setattr(subject_waits, "TRIAL_S", 0)
-    else:
-        await add_consumer(nats, "other")
-    await store(target, jobs[2:])
-    assert (target.counts, target.overflowing) == ({"may have pushed out older messages": 1}, ["T"])
-
-
-async def test_an_interest_stream_is_awaited_only_while_it_has_one_consumer(sites, monkeypatch):
-    connection = sites.here.connection
-    await sites.offer(["s.a"] * 8)
-    await make_stream(connection, "T", "s.>", retention="interest", max_msgs=5)
-    await add_consumer(connection, "printer")
-    async with sites.following({}):
-        await until(lambda: list(sites.problems()), equals=["jobs_waiting"])
-        await add_consumer(connection, "till")
-        await until(lambda: list(sites.problems()), equals=["queue_overflowing"])
-        await until(lambda: sites.each("counts"), equals=[{"stored": 8, "may have pushed out older messages": 3}])
-        monkeypatch.setattr(target_module, "PUSHED_OUT_S", 0)
-        assert not sites.problems()
-        await connection.api("CONSUMER.DELETE.T.till")
-        await sites.there.connection.request("s.a", b"8")
-        await until(lambda: list(sites.problems()), equals=["jobs_waiting"])
-        assert (await state_of(connection))["last_seq"] == 8
-
-
 async def test_a_queue_that_no_worker_empties_fails_the_status_until_it_moves(sites, monkeypatch):
     await sites.offer(["s.a"] * 4)
-    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", max_msgs=2)
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", discard="new", max_msgs=2)
     async with sites.following({}):
         await until(lambda: list(sites.problems()), equals=["jobs_waiting"])
-        monkeypatch.setattr(queue_room, "STUCK_S", 0)
-        await until(lambda: list(sites.problems()), equals=["jobs_waiting", "queue_stuck"])
+        monkeypatch.setattr(stream_copy, "DRAINING_S", 0)
+        await until(lambda: list(sites.problems()), equals=["subscription_failing"])
         await until(sites.work, equals=[0, 1, 2, 3])
         await until(sites.problems, equals={})
 
 
-async def test_a_queue_that_shrinks_or_takes_the_jobs_of_others_is_not_stuck(nats, monkeypatch):
-    clock = SimpleNamespace(now_s=0, monotonic=lambda: clock.now_s)
-    monkeypatch.setattr(queue_room, "time", clock)
-    await make_stream(nats, "T", "plant.*", retention="workqueue", max_bytes=6000)
-    await store(Target(nats), [signed(number) for number in (1, 2, 3)])
-    target = Target(nats)
-
-    async def stuck_later():
-        clock.now_s += 0.6 * queue_room.STUCK_S
-        with pytest.raises(MustWait):
-            await store(target, [signed(9, payload=bytes(5000))])
-        return target.stuck
-
-    assert [await stuck_later() for _ in range(3)] == [[], [], ["T"]]
-    await nats.api("STREAM.MSG.DELETE.T", {"seq": 1})
-    assert [await stuck_later() for _ in range(2)] == [[], []]
-    await store(Target(nats), [signed(4)])
-    assert [await stuck_later() for _ in range(2)] == [[], []]
-    await nats.request("plant.a", b"a local producer's job is no progress")
-    assert await stuck_later() == ["T"]
-
-
 async def test_a_job_that_can_never_fit_is_an_error(nats):
-    await make_stream(nats, "T", "plant.*", retention="workqueue", max_bytes=2000)
+    await make_stream(nats, "T", "plant.*", retention="workqueue", discard="new", max_bytes=2000)
     with pytest.raises(NotStored, match=r"it needs 2\d{3} bytes: raise the max_bytes"):
         await store(Target(nats), [signed(1), signed(2, payload=bytes(1900))])
     assert (await state_of(nats))["messages"] == 1
 
 
-async def test_jobs_wait_for_the_worker_across_a_restart_and_cross_the_link_once(sites):
+@pytest.mark.parametrize("limit", [{"max_msgs": 5}, {"max_msgs_per_subject": 5, "discard_new_per_subject": True}])
+async def test_jobs_wait_for_the_worker_across_a_restart_and_cross_the_link_once(sites, limit):
     await sites.offer(["s.a"] * 30)
-    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", max_msgs=5)
-    waiting = {"jobs_waiting": "jobs wait at their source: the queue T has reached its max_msgs"}
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", discard="new", **limit)
     async with sites.following({}):
-        await until(sites.problems, equals=waiting)
+        await until(lambda: list(sites.problems()), equals=["jobs_waiting"])
     sites.there.server.counts.clear()
     async with sites.following({}):
-        await until(sites.problems, equals=waiting)
+        await until(lambda: list(sites.problems()), equals=["jobs_waiting"])
         await until(sites.work, equals=list(range(30)))
         await until(sites.problems, equals={})
         assert sites.each("behind_messages") == [0]
@@ -268,11 +196,11 @@ async def test_jobs_wait_for_the_worker_across_a_restart_and_cross_the_link_once
 
 async def test_a_work_queue_gets_a_job_once_also_after_a_subscription_is_removed(sites):
     await sites.offer(["s.hot", "s.cold", "s.hot"])
-    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", max_msgs=3)
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", discard="new", max_msgs=3)
     async with sites.following({}, HOT):
         await until(lambda: sites.each("positions"), equals=[{"S": 3}] * 2)
         await sites.there.connection.request("s.hot", b"3")
-        await until(lambda: all(sites.each("waiting")))
+        await until(lambda: sites.each("blocked")[0] and sites.each("waiting")[1])
     async with sites.following(HOT):
         await until(sites.work, equals=[0, 1, 2, 3])
         await until(sites.problems, equals={})
@@ -347,22 +275,6 @@ async def test_a_missed_deletion_of_a_short_copy_is_repaired(sites):
 def test_short_headers_have_no_signature_for_a_mirror(other):
     with pytest.raises(BadSetting, match="stores no signatures"):
         settings_with({"headers": "short", **other})
-
-
-async def test_a_job_that_waits_for_room_never_counts_as_blocked(sites, monkeypatch):
-    blocked = []
-    save = StreamCopy.save
-
-    async def note(copy):
-        blocked.append(copy.blocked)
-        await save(copy)
-
-    monkeypatch.setattr(StreamCopy, "save", note)
-    await sites.offer(["s.a"] * 4)
-    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", max_msgs=2)
-    async with sites.following({}):
-        await until(lambda: list(sites.problems()), equals=["jobs_waiting"])
-    assert set(blocked) == {None}
 
 
 @pytest.mark.parametrize(

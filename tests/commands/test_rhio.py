@@ -42,6 +42,6 @@ async def test_the_check_names_the_setting(run, text, cause):
 
 async def test_an_unknown_aws_profile_is_named(run, monkeypatch):
     monkeypatch.setenv("AWS_PROFILE", "typo")
-    text = f"{RELAY}s3:\n  endpoint: http://s3.invalid\npublish:\n  s3_buckets: [reports]\n"
+    text = f"{RELAY}s3:\n  endpoint: http://s3.invalid\nreaders: [7]\npublish:\n  s3_buckets: [reports]\n"
     ended = await run(text, "--check-config")
     assert (ended.code, "typo" in ended.err) == (2, True), ended.err

@@ -652,7 +652,7 @@ async def five_machines_are_ready(reader, code):
 @before(r"^rhio ", once=True)
 async def rhio_has_a_configuration(reader, code):
     await jetstream(4222, "add_stream", name="JOBS", subjects=["jobs.>"])
-    reader.write("config.yaml", "publish:\n  nats_subjects:\n    - {subject: jobs.>, stream: JOBS}\n")
+    reader.write("config.yaml", "readers: '*'\npublish:\n  nats_subjects:\n    - {subject: jobs.>, stream: JOBS}\n")
     for name in ("private-key.txt", "private.key"):
         reader.write(name, "5e" * 32)
 

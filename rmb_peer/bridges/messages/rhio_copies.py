@@ -11,6 +11,10 @@ from rmb_peer.bridges.nats.stream import StreamFacts
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.nats.target_reader import StreamPosition
 
+NEEDS_START = (
+    "the target may have dropped some of rhio's copies: set `start` to the first message that rhio has not copied"
+)
+
 
 class RhioCopies:
     """Matches each copy with at most one source message that has its content and is older than the last copy.
@@ -39,9 +43,9 @@ class RhioCopies:
         return bool(self._unmatched)
 
     @property
-    def at_risk(self) -> int:
-        """How many of the copies are repeated if the source has older messages, which the target has dropped."""
-        return self._unmatched.total() if self._lacks_oldest else 0
+    def are_incomplete(self) -> bool:
+        """Whether the target may have dropped some of rhio's copies, which would then be copied again."""
+        return self._lacks_oldest and bool(self._unmatched)
 
     def match(self, record: Record) -> bool:
         """Return whether a copy stands for this message. Call it in source order; a retry gets the same result."""

@@ -43,6 +43,7 @@ from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import StreamGone
 from rmb_peer.bridges.nats.stream import streams_with
 from rmb_peer.bridges.nats.target import MustWait, NotStored, Target
+from rmb_peer.bridges.nats.target_fitness import why_unfit
 from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.state.positions import Positions
 from rmb_peer.direct.core.peers import peer_name
@@ -155,7 +156,7 @@ class _Reading:
     Attributes:
         task: copies the stream; `None` once the subscription has ended.
         pending: the number of messages not stored yet; `None` before the first response.
-        waiting: why a queue cannot take the next job.
+        waiting: why the next job waits for another subscription.
         key_checks: compares the keys of a KV bucket or object store.
         checked_client, checked_s: the NATS client and the time of the latest check of the target.
         response_bytes: the size of the latest response.
@@ -240,7 +241,7 @@ class Follower:
 
     @property
     def waiting(self) -> Mapping[str, str]:
-        """Why a queue cannot take the next job, by source stream."""
+        """Why the next job waits for another subscription, by source stream."""
         return {name: one.waiting for name, one in self._readings.items() if one.waiting is not None}
 
     @property
@@ -388,16 +389,18 @@ class Follower:
             self._failed(_LISTING, error)
 
     async def _watch_target(self) -> None:
-        """Check periodically that a local stream captures the subscription's subjects, and set the status error if none
-        does.
+        """Check periodically that local streams capture the subscription's subjects, and would lose no job.
 
         This reveals the problem even while no messages arrive.
         """
         subject = self.subscription.target_filter
+        may_replace = self.subscription.options.may_replace
         while True:
             try:
                 self.targets = await streams_with(self._target.connection, (subject,))
-                self._target_error = "" if self.targets else f"no stream takes the subjects {subject}: create one"
+                self._target_error = await why_unfit(
+                    self._target.connection, self.targets, subject, may_replace=may_replace
+                )
             except Exception as error:  # noqa: BLE001 - must not end the subscription
                 self._target_error = _reason(error)
             await asyncio.sleep(RETRY_S_FIRST * 4 if self._target_error else CHECK_TARGET_EVERY_S)
@@ -554,12 +557,18 @@ class Follower:
             await _store(copy, replace(part, records=records), signatures, from_author=from_author)
             if behind:
                 raise behind
-        except MustWait as wait:
-            copy.blocked = None
-            self._readings[stream].waiting = str(wait)
-            # A full queue is no error. While mirrors only stand in, the publisher's outage must stay in the status.
-            if from_author or copy.progress.is_chained:
-                self._report(stream, "")
+        except NotStored as wait:
+            if isinstance(wait, MustWait):
+                copy.blocked = None
+                self._readings[stream].waiting = str(wait)
+                # That is no error. While mirrors only stand in, the publisher's outage must stay in the status.
+                if from_author or copy.progress.is_chained:
+                    self._report(stream, "")
+            elif copy.awaits_room(wait):
+                self._readings[stream].waiting = None
+                self._report(stream, _reason(wait), is_routine=copy.is_draining)
+            else:
+                raise
             done = made.records.index(wait.record) if wait.record else 0
             if done:  # no later response reports what the position has passed
                 self._list_removed(copy, made)
@@ -592,7 +601,10 @@ class Follower:
             await asyncio.sleep(backoff.next_s())
             try:
                 if not await self._is_target_changed(stream):
+                    was_blocked = self.copies[stream].blocked is not None
                     await held.retry()
+                    if was_blocked:
+                        self._report(stream, "")
                     reading.pending = later
                 return
             except _Held as again:
@@ -915,12 +927,12 @@ class Follower:
             self._readings[stream].waiting = None
         self._report(stream, _reason(error))
 
-    def _report(self, stream: str, why: str) -> None:
+    def _report(self, stream: str, why: str, *, is_routine: bool = False) -> None:
         """Set the status error of `stream` to `why`, or clear it if `why` is empty.
 
-        Log `why` unless it is already reported.
+        Log `why` unless it `is_routine` or already reported.
         """
-        if why and why not in self._errors.values():
+        if why and not is_routine and why not in self._errors.values():
             event(
                 _LOG,
                 logging.WARNING,

@@ -1,7 +1,7 @@
 """Non-destructive reading of work queue and interest streams, from which a consumer would remove messages.
 
-Messages are fetched one by one with `STREAM.MSG.GET`, which is slower than a `Cursor`. Messages that the stream's own
-consumers acknowledge before they are read here are lost, and are counted; `durable.py` prevents that loss.
+Messages are fetched one by one with `STREAM.MSG.GET`, which is slower than a `Cursor`. In a published queue,
+`durable.py` keeps them until they are copied. Those that a limit or a purge removes first are counted.
 """
 
 import asyncio

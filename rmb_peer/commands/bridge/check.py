@@ -56,20 +56,20 @@ def check(
 ) -> int:  # fmt: skip
     """Compare the local buckets with the changes received from their publishers, and return the exit code.
 
-    With `repair`, missing and overwritten objects are fetched again. Entries outside the trusted setup are named first,
-    if there is nothing to compare, on a terminal, or with `setup`. Otherwise cron would send mail after each run.
+    With `repair`, missing and overwritten objects are fetched again. NATS entries that the bridge refuses are named
+    first. Warnings about the others need a terminal, `setup` or nothing to compare, or cron would mail each run.
 
     Raises:
         LocalError: the bucket is unknown, or the state cannot be read.
     """
-    from rmb_peer.commands.bridge.trusted_setup import print_setup
+    from rmb_peer.commands.bridge.setup_check import print_setup
 
     is_for_buckets = bucket or repair or (settings.buckets and settings.buckets.subscribe)
-    if setup or not is_for_buckets or sys.stderr.isatty():
-        asyncio.run(print_setup(settings, bucket))
+    with_cautions = setup or not is_for_buckets or sys.stderr.isatty()
+    is_refused = bucket is None and asyncio.run(print_setup(settings, with_cautions=with_cautions))
     if not is_for_buckets and (settings.publish or settings.subscribe):
         print("[]" if as_json else "no copy was compared: this bridge has no bucket subscription")
-        return EXIT_OK
+        return EXIT_TROUBLE if is_refused else EXIT_OK
     own = identity() if repair and running_status(settings) is None else None  # fail before anything is changed
     results = asyncio.run(_compare(settings, bucket, repair=repair))
     lost = [_differing(one) for one in results]
@@ -85,7 +85,7 @@ def check(
         print(json.dumps(results))
     else:
         _print(results)
-    return EXIT_TROUBLE if any(one.get(name) for one in results for name in _FAULTS) else EXIT_OK
+    return EXIT_TROUBLE if is_refused or any(one.get(name) for one in results for name in _FAULTS) else EXIT_OK
 
 
 @asynccontextmanager

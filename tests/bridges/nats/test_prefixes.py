@@ -85,7 +85,7 @@ async def test_a_large_job_behind_a_leaf_node_passes_the_check_and_its_timeout_n
     hub, connection = leaf
     await hub.add_stream(name="S", subjects=["s"], retention="workqueue")
     await hub.publish("s", bytes(850_000))
-    assert await PublicationChecks(connection)._check([Publication("s", "S", None)]) == {}
+    assert await PublicationChecks(connection)._check([Publication("s", "S", None, durable=True)]) == {}
     monkeypatch.setattr("rmb_peer.bridges.nats.connection.ANSWER_S_MAX", 0.5)
     with pytest.raises(NatsUnavailable, match="max_payload"):
         await message_at(connection, "S", 1)

@@ -30,7 +30,8 @@ async def test_a_configuration_of_rhio_needs_no_relay(clusters):
     """Two files as rhio takes them; the author is killed, and dialled again."""
     _, a, b = clusters
     author = SigningKey(bytes.fromhex(SEEDS[0])).verify_key.encode().hex()
-    offered = 'publish: {nats_subjects: [{subject: "plant.>", stream: PLANT}]}'
+    reader = SigningKey(bytes.fromhex(SEEDS[1])).verify_key.encode().hex()
+    offered = f'readers: ["{reader}"]\npublish: {{nats_subjects: [{{subject: "plant.>", stream: PLANT}}]}}'
     wanted = f'subscribe: {{nats_subjects: [{{subject: "plant.*", stream: PLANT, public_key: "{author}"}}]}}'
     nodes = f'nodes: [{{public_key: "{author}", endpoints: ["localhost:9102"]}}]'
     for side, entries in ((a, offered), (b, f"{wanted}\n{nodes}")):

@@ -27,7 +27,7 @@ async def test_rhio_brings_an_object_although_both_are_killed(tmp_path):
     author = SigningKey(bytes.fromhex(SEEDS[0])).verify_key.encode().hex()
     content = random.Random(3).randbytes(SIZE)
     async with s3_server(tmp_path / "s3") as server, s3_store(server, "out", "into") as store:
-        configure(tmp_path / "a", server, "publish: {s3_buckets: [out]}")
+        configure(tmp_path / "a", server, "readers: '*'\npublish: {s3_buckets: [out]}")
         (tmp_path / "a" / "private.key").write_text(SEEDS[0])
         words = ("rmb_peer.commands.rhio", "-b", "0")
         async with program(*words, "-p", "9102", cwd=tmp_path / "a") as first:

@@ -3,8 +3,9 @@
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from types import MappingProxyType
 
 import nats
 from nats.js import JetStreamContext
@@ -57,13 +58,13 @@ class BridgedLog(Row):
 
     reader_stops_with = "target"
     retention = "limits"
-    per_subject_max = -1
+    limits: Mapping[str, object] = MappingProxyType({})
 
     async def set_up(self) -> None:
         self._source_url = await self.programs.start_nats("source")
         target_url = await self.programs.start_nats("target")
         await add_stream(self._source_url, retention=self.retention)
-        await add_stream(target_url, retention=self.retention, max_msgs_per_subject=self.per_subject_max)
+        await add_stream(target_url, retention=self.retention, **self.limits)
         await self.programs.start_bridges(self._source_url, target_url, is_durable=self.retention == "workqueue")
         await start_worker(self.programs, target_url)
 
@@ -76,7 +77,7 @@ class BridgedQueue(BridgedLog):
 
 
 class LimitedQueue(BridgedQueue):
-    per_subject_max = 100
+    limits = MappingProxyType({"max_msgs_per_subject": 100, "discard": "new", "discard_new_per_subject": True})
 
 
 class Signals(Row):

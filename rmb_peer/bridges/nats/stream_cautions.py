@@ -1,4 +1,4 @@
-"""Why a local NATS stream is outside the trusted setup; see `bridges/trusted_setup.py`."""
+"""The properties of a local NATS stream to which a known limit applies; see `bridges/setup_check.py`."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -16,7 +16,7 @@ SAMPLE_MESSAGES = 10_000
 _READ_BYTES = 1024 * 1024
 
 
-class TrustedStreams:
+class StreamCautions:
     """Examines streams without changing them. The methods raise the errors of `NatsConnection.api` and `Cursor`."""
 
     def __init__(self, connection: NatsConnection) -> None:
@@ -30,8 +30,6 @@ class TrustedStreams:
     async def target_reasons(self, subjects: str) -> list[str]:
         """Return the reasons for the streams that store `subjects`. A hub's shared target is read only once."""
         streams = await streams_with(self._connection, (subjects,))
-        if not streams:
-            return [f"no stream takes the subjects {subjects}"]
         for stream in streams:
             if stream not in self._of_target:
                 self._of_target[stream] = await self._examine_target(stream)

@@ -1,11 +1,11 @@
-"""`bridge check` names what is outside the trusted setup, and nothing else."""
+"""`bridge check` names what the bridge would refuse, and what a known limit applies to."""
 
 import json
 from dataclasses import replace
 
 import pytest
 
-from rmb_peer.bridges import trusted_setup
+from rmb_peer.bridges import setup_check
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
@@ -13,6 +13,7 @@ from rmb_peer.bridges.state.positions import SAVED_BY
 from rmb_peer.bridges.state.store_note import FILE, StoreNote
 from rmb_peer.commands import bridge, status
 from rmb_peer.commands.shared.bridge_file import BridgeFile
+from tests.bridges.test_settings import KEY
 from tests.support.bridge_programs import running, two_clusters
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.ports import CLOSED
@@ -42,17 +43,42 @@ async def test_each_kind_of_stream_has_its_reason(tmp_path):
         offered = {Publication("LOG", "LOG"): [], Publication("JOBS", "JOBS"): [STREAMS["JOBS"][1]]}
         login = NatsLogin((server.url,))
         settings = BridgeSettings(nats=login, publish=tuple(offered), subscribe=tuple(wanted), data=tmp_path)
-        assert await trusted_setup.examine_streams(settings) == wanted | offered
+        found = await setup_check.examine_streams(settings)
+        assert {entry: one.cautions for entry, one in found.items()} == wanted | offered
+        assert [entry for entry, one in found.items() if one.refusal] == [Publication("JOBS", "JOBS")]
         assert (await connection.api("STREAM.INFO.JOBS"))["state"]["messages"] == 1
 
 
-async def test_what_cannot_be_checked_is_not_trusted(tmp_path, monkeypatch):
-    monkeypatch.setattr(trusted_setup, "CONNECT_S_MAX", 0.01)
+async def test_the_check_fails_for_each_subscription_that_the_bridge_would_refuse(tmp_path):
+    remedies = {"FULL": "--discard new", "UNREAD": "nats consumer add", "RHIO": "set `start`", "NONE": "create one"}
+    async with nats_server(tmp_path / "nats") as server, connected(NatsLogin((server.url,))) as connection:
+        await make_stream(connection, "FULL", "FULL", retention="workqueue", max_msgs=1)
+        await make_stream(connection, "UNREAD", "UNREAD", retention="interest")
+        await make_stream(connection, "RHIO", "RHIO", max_msgs=1)
+        client = await connection.client()
+        for _ in range(2):
+            await client.request("RHIO", b"", timeout=30, headers={"X-Rhio-PublicKey": KEY})
+        entries = ", ".join(f'{{author = "{KEY}", subject = "{name}", stream = "{name}"}}' for name in remedies)
+        file = tmp_path / "gateway.toml"
+        file.write_text(
+            f'relay = "ws://127.0.0.1:{CLOSED}"\nredis = "embedded"\ndata = "{tmp_path / "data"}"\n'
+            f'[bridge]\nnats.server = "{server.url}"\nsubscribe.subjects = [{entries}]'
+        )
+        ended = await run_here(bridge.main, "check", "--config", str(file))
+    assert ended.code == 3, ended.err
+    errors = [line for line in ended.err.splitlines() if line.startswith("error: ")]
+    assert all(remedy in line for line, remedy in zip(errors, remedies.values(), strict=True))
+
+
+async def test_what_cannot_be_checked_gets_a_caution(tmp_path, monkeypatch):
+    monkeypatch.setattr(setup_check, "CONNECT_S_MAX", 0.01)
     (tmp_path / "bridge.json").write_text("damaged")
     wanted = SubscriptionSettings("a", "A", twin=7, also=(8,))
     settings = BridgeSettings(nats=NatsLogin((f"127.0.0.1:{CLOSED}",)), subscribe=(wanted,), data=tmp_path)
-    found = await trusted_setup.examine_streams(replace(settings, standby=True))
-    for reason, words in zip(found[wanted], ("standby", "mirrors", "its positions", "its stream"), strict=True):
+    found = await setup_check.examine_streams(replace(settings, standby=True))
+    for reason, words in zip(
+        found[wanted].cautions, ("standby", "mirrors", "its positions", "its stream"), strict=True
+    ):
         assert words in reason
 
 
@@ -110,11 +136,11 @@ async def test_the_commands_follow_a_subscription_through_changes(tmp_path):
                 await here.until_stored("PLANT", 1)
                 await until_slowly(stop_reports, equals=[])
             assert await stop_reports() == ["warning"]
-            assert "in the trusted setup: 1 of 1" in await notes()
+            assert "without a finding: 1 of 1" in await notes()
 
             async with running(configured(redis_url, "plant.>"), 2):
                 await here.until_stored("PLANT", 2)
-            assert f"plant.> of twin {twin.id} is outside the trusted setup: its filter" in await notes()
+            assert f"plant.> of twin {twin.id}: its filter" in await notes()
 
             without_redis = configured("embedded", "plant.>")
             assert "the positions were left in" in await notes()

@@ -1,0 +1,135 @@
+"""Finds the NATS entries that a bridge would refuse, and those to which a serious known limit applies.
+
+This needs no running bridge, and changes nothing. What cannot be examined gets a caution, and is never a refusal.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+
+from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.configuration.subscription import Publication
+from rmb_peer.bridges.core.progress import Progress
+from rmb_peer.bridges.core.start import ALL
+from rmb_peer.bridges.core.stores import is_kv_stream
+from rmb_peer.bridges.messages.rhio_copies import NEEDS_START, RhioCopies
+from rmb_peer.bridges.messages.stream_record import progress_by_filter
+from rmb_peer.bridges.nats.connection import CONNECT_S_MAX, JetStreamRefused, NatsConnection, NatsUnavailable
+from rmb_peer.bridges.nats.cursor import StreamGone
+from rmb_peer.bridges.nats.stream import stream_facts, streams_with
+from rmb_peer.bridges.nats.stream_cautions import StreamCautions
+from rmb_peer.bridges.nats.target import Target
+from rmb_peer.bridges.nats.target_fitness import why_unfit
+from rmb_peer.bridges.restarts import short
+from rmb_peer.bridges.state.positions import load_all, open_positions
+from rmb_peer.bridges.state.store_note import StoreNote, left_behind_text
+from rmb_peer.protocol.errors import OtherError
+from rmb_peer.runtime.concurrency.tasks import end_tasks, is_set_within
+from rmb_peer.store.library import AWAY
+
+NATS_S_MAX = 60.0
+"""Seconds for examining all streams."""
+
+Entry = Publication | SubscriptionSettings
+
+
+@dataclass
+class Findings:
+    """What was found for one entry.
+
+    Attributes:
+        refusal: why the bridge would not copy it, with the remedy; empty if it would.
+        cautions: why a known limit applies to it.
+        is_new: it is a subscription that is known to have no position.
+    """
+
+    refusal: str = ""
+    cautions: list[str] = field(default_factory=list)
+    is_new: bool = field(default=False, compare=False)
+
+
+async def examine_streams(settings: BridgeSettings) -> dict[Entry, Findings]:
+    """Examine the NATS subscriptions, and the publications, because a subscriber cannot see its source's settings."""
+    entries: tuple[Entry, ...] = (*settings.publish, *settings.subscribe)
+    found = {entry: Findings(cautions=list(_setting_cautions(settings, entry))) for entry in entries}
+    if not found:
+        return found
+    if settings.subscribe:
+        await _examine_positions(settings, found)
+    until_s = asyncio.get_running_loop().time() + NATS_S_MAX
+    async with _connected(settings) as connection:
+        streams = StreamCautions(connection)
+        for entry, findings in found.items():
+            try:
+                async with asyncio.timeout_at(until_s):
+                    if isinstance(entry, Publication):
+                        findings.refusal = entry.why_lossy((await stream_facts(connection, entry.stream)).retention)
+                        findings.cautions += await streams.source_reasons(entry.stream)
+                    else:
+                        findings.refusal = await _target_refusal(connection, entry, is_new=findings.is_new)
+                        findings.cautions += await streams.target_reasons(entry.options.target_subject or entry.subject)
+            except (NatsUnavailable, JetStreamRefused, StreamGone, TimeoutError) as error:
+                findings.cautions.append(_unknown("its stream", error))
+    return found
+
+
+@asynccontextmanager
+async def _connected(settings: BridgeSettings) -> AsyncIterator[NatsConnection]:
+    connection = NatsConnection(settings.nats)
+    connecting = asyncio.create_task(connection.run())
+    try:
+        await is_set_within(connection.up, CONNECT_S_MAX)
+        yield connection
+    finally:
+        await end_tasks([connecting])
+
+
+def _setting_cautions(settings: BridgeSettings, entry: Entry) -> Iterator[str]:
+    if settings.standby:
+        yield "the bridge runs with `standby`"
+    if not isinstance(entry, Publication) and entry.also:
+        yield "it reads mirrors (`also-ask`)"
+
+
+async def _target_refusal(connection: NatsConnection, wanted: SubscriptionSettings, *, is_new: bool) -> str:
+    subjects = wanted.options.target_subject or wanted.subject
+    names = await streams_with(connection, (subjects,))
+    if why := await why_unfit(connection, names, subjects, may_replace=wanted.options.may_replace):
+        return why
+    if not (is_new and wanted.author and wanted.options.start == ALL):
+        return ""
+    copies = RhioCopies()
+    targets = [await stream_facts(connection, name) for name in names if not is_kv_stream(name)]
+    await copies.search(Target(connection), targets, wanted.author, subjects)
+    return NEEDS_START if copies.are_incomplete else ""
+
+
+async def _examine_positions(settings: BridgeSettings, found: dict[Entry, Findings]) -> None:
+    try:
+        async with open_positions(settings.redis, settings.data) as positions:
+            saved = progress_by_filter(await load_all(positions))
+            former = await StoreNote(settings.data, settings.redis).left_in(positions)
+    except (*AWAY, OtherError, ValueError) as error:
+        for wanted in settings.subscribe:
+            found[wanted].cautions.append(_unknown("its positions", error))
+        return
+    for wanted in settings.subscribe:
+        findings = found[wanted]
+        copies = saved.get((wanted.source, wanted.subject), ())
+        # These positions may be elsewhere: in the former Redis, or in NATS.
+        findings.is_new = not (former or settings.standby or any(progress.is_used for progress in copies))
+        if former and not settings.standby:
+            findings.cautions.append(left_behind_text(former))
+        if any(_had_other_subjects(progress, wanted.subject) for progress in copies):
+            findings.cautions.append("its filter, or what the publisher shares of it, has changed")
+
+
+def _had_other_subjects(progress: Progress, subject: str) -> bool:
+    """Return whether the copied subjects have changed. The mark of a new key or a restore has no other filter."""
+    share = progress.coverage.share or (subject,)
+    return progress.narrowest is not None or any(mark.filters not in ((), share) for mark in progress.coverage.marks)
+
+
+def _unknown(what: str, error: Exception) -> str:
+    return f"cannot check {what}: {short(str(error)) or 'no response'}"
