@@ -48,7 +48,7 @@ async def test_an_operator_checks_repairs_and_confirms(tmp_path, relay, capsys):
         async with running(offers, 1) as author:
             await until(lambda: author.twin is not None)
             entry = f'twin = {author.twin.id}\nbucket = "out"\nlocal-bucket = "into"\nmax-delete = 1'
-            entry += '\nstorage-class = "STANDARD_IA"'
+            entry += '\nstorage-class = "STANDARD_IA"\ntrash-days = 0'
             text = settings_text(relay, server, tmp_path / "2", f"[[bridge.subscribe.buckets]]\n{entry}")
             config.write_text(f'key-type = "ed25519"\n{text}')
             wants = replace(toml_settings.read(tomllib.loads(text)), register=True)
@@ -95,7 +95,7 @@ async def test_an_operator_checks_repairs_and_confirms(tmp_path, relay, capsys):
             assert (code, result["repaired"]) == (0, 1)
             assert await contents(store, "into") == await contents(store, "out")
 
-            config.write_text(config.read_text().replace("max-delete = 1", "max-delete = 1\ntrash-days = 7"))
+            config.write_text(config.read_text().replace("trash-days = 0", "trash-days = 7"))
             assert await asyncio.to_thread(bridge.main, ["check", "--setup", "--config", str(config)]) == 0
             assert capsys.readouterr().err == ""
             await store.put("into", "a", b"x")
