@@ -125,6 +125,10 @@ def objects_restored(bridge, patch):
     bucket_with(bridge, patch, restored=1)
 
 
+def trash_large(bridge, patch):
+    bucket_with(bridge, patch, trash_bytes=2**31)
+
+
 def bucket_with(bridge, patch, **fields):
     entry = of_unknown(BucketSubscription("out", "into", twin=7), "") | fields
     patch.setattr(bridge, "_buckets", SimpleNamespace(status=lambda path_to: {"published": [], "subscribed": [entry]}))
@@ -207,6 +211,7 @@ SEVERITIES = {
     copy_outdated: "warning",
     objects_kept: "warning",
     objects_restored: "warning",
+    trash_large: "warning",
     queue_unlimited: "warning",
 }
 
