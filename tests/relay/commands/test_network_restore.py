@@ -12,6 +12,7 @@ from relay.store import keys
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.store.archive import check_archive
 from rmb_peer.store.data_format import DataUnfit, check_fields
+from rmb_peer.store.dump_commands import Command
 from tests.support.hosted_registry import signer
 from tests.support.named_network import Member, relay_on
 from tests.support.processes import run_here
@@ -47,7 +48,7 @@ async def test_a_restore_undoes_no_change_and_destroys_no_network(tmp_path, monk
             assert code == 1 and reason in errors and "nothing was changed" in errors
 
         with monkeypatch.context() as patched:
-            patched.setattr("rmb_peer.store.backup._Target._try", lambda *_: OSError("denied"))
+            patched.setattr("rmb_peer.store.backup.commands_for", lambda key, _: [Command("SET", (key,))])
             assert (await relay.command("restore", backup, "--replace"))[0] == 1
         assert not await redis.exists(keys.DIRECTORY_REPLACED)
 
