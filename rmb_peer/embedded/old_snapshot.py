@@ -1,4 +1,4 @@
-"""Converts a snapshot (RDB file) of Valkey 9.0 that Valkey 9.1 rejects. This module does no I/O.
+"""Converts a snapshot (RDB file) of Valkey 9.0 that Valkey 9.1.2 rejects. This module does no I/O.
 
 Both have the same RDB version, but in a listpack, 9.0 stores a value of 16,378 or 2,097,146 bytes with one more byte.
 """
