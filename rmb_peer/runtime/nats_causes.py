@@ -7,7 +7,8 @@ class NatsCause(Enum):
     """The cause of a NATS error, as far as a decision depends on it."""
 
     OTHER = auto()
-    STREAM_FULL = auto()
+    STREAM_FULL = auto()  # in bytes
+    TOO_MANY_MESSAGES = auto()  # in a stream, or on one of its subjects
     STORAGE_FULL = auto()  # of the account or the server
     DENIED = auto()
     PULL_TOO_SMALL = auto()
@@ -16,6 +17,8 @@ class NatsCause(Enum):
 
 _ENDINGS = {
     "maximum bytes exceeded": NatsCause.STREAM_FULL,
+    "maximum messages exceeded": NatsCause.TOO_MANY_MESSAGES,
+    "maximum messages per subject exceeded": NatsCause.TOO_MANY_MESSAGES,
     "resource limits exceeded for account": NatsCause.STORAGE_FULL,
     "insufficient resources": NatsCause.STORAGE_FULL,
     "exceeds maxbytes": NatsCause.PULL_TOO_SMALL,

@@ -14,7 +14,8 @@ from rmb_peer.runtime.nats_causes import NatsCause, nats_cause
         ('nats: Permissions Violation for Publish to "a"', NatsCause.DENIED),
         ("Message Size Exceeds MaxBytes", NatsCause.PULL_TOO_SMALL),
         ("Batch Completed", NatsCause.PULL_COMPLETE),
-        ("maximum messages exceeded", NatsCause.OTHER),
+        ("maximum messages exceeded", NatsCause.TOO_MANY_MESSAGES),
+        ("no message found", NatsCause.OTHER),
     ],
 )
 def test_causes(error, cause):
