@@ -15,7 +15,7 @@ from typing import Any
 from rmb_peer.bridges.configuration.settings import BridgeSettings
 from rmb_peer.bridges.objects.operations import select
 from rmb_peer.bridges.objects.restore_plan import Stored
-from rmb_peer.bridges.objects.restoring import FAILED, KEEP, REPLACE, RESTORE, Selection, Step, TargetBucket
+from rmb_peer.bridges.objects.restoring import ERASE, FAILED, KEEP, REPLACE, RESTORE, Selection, Step, TargetBucket
 from rmb_peer.bridges.s3.store import S3Store, StoreError
 from rmb_peer.commands.bridge.buckets import print_rows
 from rmb_peer.commands.bridge.status import EXIT_TROUBLE
@@ -31,6 +31,10 @@ _SOURCE_DIFFERS = (
     "or `rmb-peer bridge check --repair`, can overwrite it."
 )
 _LAST_MAY_BE_BAD = "If the last version is damaged, as after ransomware, restore with --at and a time before that."
+_MAY_BE_FOREIGN = (
+    "Entries outside the subscription's `prefix` stay, because they may be another bridge's. "
+    "To erase them, name their own prefix with --prefix, or their key with --object"
+)
 _WHAT_LASTS = "For a lasting result, copy the objects back to the source, or restore them with --into BUCKET."
 
 
@@ -65,8 +69,10 @@ async def _run(settings: BridgeSettings, arguments: argparse.Namespace) -> int:
             raise BadRequest(f"choose a local bucket with --bucket: {', '.join(one.name for one in targets)}")
         if arguments.what == "trash":
             if arguments.object is None and arguments.prefix is None:
-                raise BadRequest("--erase needs --object or --prefix; --prefix '' selects the whole trash")
-            return await _erase(targets[0], selection, as_json=arguments.json)
+                raise BadRequest(
+                    "--erase needs --object or --prefix; --prefix '' selects all of the subscription's keys"
+                )
+            return await _erase(targets[0], selection, as_json=arguments.json, is_dry_run=arguments.dry_run)
         return await _restore(targets[0], selection, arguments)
     finally:
         await store.close()
@@ -78,8 +84,7 @@ async def _list(targets: Sequence[TargetBucket], selection: Selection, *, as_jso
     if as_json:
         print(json.dumps([{"bucket": bucket} | _fields(one) for bucket, one in found]))
         return EXIT_OK
-    rows = [(bucket, _second(one.written), _exact(one.left), bytes_text(one.size), one.key) for bucket, one in found]
-    print_rows(("bucket", "written", "removed", "size", "object"), rows, (3,))
+    _print_entries(found)
     print(f"in the trash: {len(found)} ({bytes_text(sum(one.size for _, one in found))})")
     if found:
         print("To restore one version: rmb-peer bridge restore --object OBJECT --at REMOVED")
@@ -91,18 +96,36 @@ async def _list(targets: Sequence[TargetBucket], selection: Selection, *, as_jso
     return EXIT_OK
 
 
-async def _erase(target: TargetBucket, selection: Selection, *, as_json: bool) -> int:
-    entries = await target.trash(selection)
-    if not entries:
+def _print_entries(found: Sequence[tuple[str, Stored]]) -> None:
+    rows = [
+        (target, one.bucket, _second(one.written), _exact(one.left), bytes_text(one.size), one.key)
+        for target, one in found
+    ]
+    print_rows(("bucket", "kept in", "written", "removed", "size", "object"), rows, (4,))
+
+
+async def _erase(target: TargetBucket, selection: Selection, *, as_json: bool, is_dry_run: bool) -> int:
+    selected = await target.trash(selection)
+    if not selected:
         raise OtherError(f"the trash of {target.name} has no such object: see `rmb-peer bridge trash`")
-    with _phase("erasing", len(entries), shows_bar=not as_json) as advance:
-        steps = await target.erase(entries, advance)
+    entries = [one for one in selected if target.may_erase(one, selection)]
+    if not entries:
+        raise OtherError(f"nothing was erased. {_MAY_BE_FOREIGN}")
+    steps = [Step(one, one.bucket, one.place, ERASE) for one in entries]
+    if not is_dry_run:
+        with _phase("erasing", len(steps), shows_bar=not as_json) as advance:
+            steps = await target.erase(steps, advance)
     failed = [one for one in steps if one.action == FAILED]
     if as_json:
         print(json.dumps([{"bucket": target.name} | _fields(one.version) | {"error": one.error} for one in steps]))
+    elif is_dry_run:
+        _print_entries([(target.name, one) for one in entries])
+        print(f"dry run, nothing was changed; to erase: {len(entries)}")
     else:
         print_rows(("object", "error"), [(one.version.key, one.error) for one in failed])
         print(f"erased from the trash: {len(steps) - len(failed)}; failed: {len(failed)}")
+    if len(entries) < len(selected) and not as_json:
+        print(_MAY_BE_FOREIGN)
     return EXIT_TROUBLE if failed else EXIT_OK
 
 

@@ -214,18 +214,33 @@ async def test_entries_from_before_a_new_prefix_and_trash_bucket_are_listed_and_
     config = tmp_path / "gateway.toml"
     config.write_text(config.read_text() + 'prefix = "new/"\ntrash-bucket = "out"\n')
 
-    assert "lets 3 of these entries expire" in (await command("trash"))[1]
+    _, text = await command("trash")
+    assert "lets 3 of these entries expire" in text
+    assert re.search(r"into +out .* new/c", text)
     assert (await command("restore", "--prefix", ""))[0] == 0
     assert await contents(store, "into") == {"new/c": b"moved"}
     assert (await command("restore", "--object", "a", "--into", "out/old"))[0] == 0
     assert (await command("trash", "--erase"))[0] == 2
     assert (await command("trash", "--erase", "--object", "a"))[0] == 0
     assert {one["key"] for one in (await command("trash", "--json"))[1]} == {"ab", "dir/", "new/c"}
-    assert (await command("trash", "--erase", "--prefix", ""))[0] == 0
+    for prefix in ("", "a", "dir/"):
+        assert (await command("trash", "--erase", "--prefix", prefix))[0] == 0
     assert not [
         key for bucket in ("into", "out") async for page in store.pages(bucket, trash_keys.FOLDER) for key in page
     ]
     assert await contents(store, "into") == {"new/c": b"moved"}
+
+
+@pytest.mark.parametrize("prefix", ["", "sites/"])
+async def test_erasing_spares_the_entries_of_another_site(pair, command, tmp_path, prefix):
+    for key in ("sites/hub/a", "sites/two/a"):
+        await put_in_trash(pair[1].store, key, b"old")
+    config = tmp_path / "gateway.toml"
+    config.write_text(config.read_text() + 'prefix = "sites/hub/"\n')
+    for succeeds in (True, False):
+        code, text = await command("trash", "--erase", "--prefix", prefix)
+        assert (code == 0, "outside the subscription's `prefix`" in text) == (succeeds, True)
+        assert [one["key"] for one in (await command("trash", "--json"))[1]] == ["sites/two/a"]
 
 
 async def test_trash_days_outside_a_subscription_is_rejected(command, tmp_path):
