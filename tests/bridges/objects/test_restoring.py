@@ -221,6 +221,7 @@ async def test_entries_from_before_a_new_prefix_and_trash_bucket_are_listed_and_
     assert await contents(store, "into") == {"new/c": b"moved"}
     assert (await command("restore", "--object", "a", "--into", "out/old"))[0] == 0
     assert (await command("trash", "--erase"))[0] == 2
+    assert "to erase: 2" in (await command("trash", "--erase", "--prefix", "a", "--dry-run"))[1]
     assert (await command("trash", "--erase", "--object", "a"))[0] == 0
     assert {one["key"] for one in (await command("trash", "--json"))[1]} == {"ab", "dir/", "new/c"}
     for prefix in ("", "a", "dir/"):
