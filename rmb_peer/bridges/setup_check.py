@@ -10,13 +10,17 @@ from dataclasses import dataclass, field
 
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.configuration.subscription import Publication
+from rmb_peer.bridges.core.limits import why_evicting
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.core.stores import is_kv_stream
 from rmb_peer.bridges.messages.rhio_copies import NEEDS_START, RhioCopies
 from rmb_peer.bridges.messages.stream_record import progress_by_filter
 from rmb_peer.bridges.nats.connection import CONNECT_S_MAX, JetStreamRefused, NatsConnection, NatsUnavailable
+from rmb_peer.bridges.nats.consumers import rivals_for, taken_text
 from rmb_peer.bridges.nats.cursor import StreamGone
+from rmb_peer.bridges.nats.durable import holds_nothing_text
+from rmb_peer.bridges.nats.durable_names import is_of_a_bridge
 from rmb_peer.bridges.nats.stream import stream_facts, streams_with
 from rmb_peer.bridges.nats.stream_cautions import StreamCautions
 from rmb_peer.bridges.nats.target import Target
@@ -40,11 +44,13 @@ class Findings:
 
     Attributes:
         refusal: why the bridge would not copy it, with the remedy; empty if it would.
+        fault: why its status would fail although it is served, with the remedy.
         cautions: why a known limit applies to it.
         is_new: it is a subscription that is known to have no position.
     """
 
     refusal: str = ""
+    fault: str = ""
     cautions: list[str] = field(default_factory=list)
     is_new: bool = field(default=False, compare=False)
 
@@ -66,6 +72,7 @@ async def examine_streams(settings: BridgeSettings) -> dict[Entry, Findings]:
                     if isinstance(entry, Publication):
                         findings.refusal = entry.why_lossy((await stream_facts(connection, entry.stream)).retention)
                         findings.cautions += await streams.source_reasons(entry.stream)
+                        findings.fault = await _source_fault(connection, entry)
                     else:
                         findings.refusal = await _target_refusal(connection, entry, is_new=findings.is_new)
                         findings.cautions += await streams.target_reasons(entry.options.target_subject or entry.subject)
@@ -90,6 +97,22 @@ def _setting_cautions(settings: BridgeSettings, entry: Entry) -> Iterator[str]:
         yield "the bridge runs with `standby`"
     if not isinstance(entry, Publication) and entry.also:
         yield "it reads mirrors (`also-ask`)"
+
+
+async def _source_fault(connection: NatsConnection, offered: Publication) -> str:
+    if not offered.durable:
+        return ""
+    info = await connection.api(f"STREAM.INFO.{offered.stream}")
+    config = info["config"]
+    if config["retention"] == "limits":
+        return holds_nothing_text(offered.stream)
+    if why := why_evicting(config):
+        return why
+    if config["retention"] == "workqueue" and info["state"]["consumer_count"]:
+        for rival in await rivals_for(connection, offered.stream, offered.subject):
+            if not is_of_a_bridge(rival, offered.subject):
+                return taken_text(offered.stream, rival["name"])
+    return ""
 
 
 async def _target_refusal(connection: NatsConnection, wanted: SubscriptionSettings, *, is_new: bool) -> str:

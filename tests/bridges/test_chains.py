@@ -271,9 +271,10 @@ async def test_a_mirror_counts_what_it_drops_between_two_responses(chain, config
 
 
 async def recreate_forgetful(side):
-    """Make the target a queue that forgets each job at once, because its consumer wants another subject."""
+    """Make the target a queue that forgets each job at once, because its consumer needs no acknowledgement."""
     await recreate(side, retention="interest")
-    config = {"durable_name": "other", "ack_policy": "explicit", "filter_subject": "s.other"}
+    await (await side.connection.client()).take("forgotten", lambda message: None)
+    config = {"durable_name": "other", "ack_policy": "none", "deliver_subject": "forgotten"}
     await side.connection.api("CONSUMER.CREATE.S.other", {"stream_name": "S", "config": config})
 
 

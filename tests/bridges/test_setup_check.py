@@ -1,5 +1,6 @@
 """`bridge check` names what the bridge would refuse, and what a known limit applies to."""
 
+import asyncio
 import json
 from dataclasses import replace
 
@@ -8,11 +9,14 @@ import pytest
 from rmb_peer.bridges import setup_check
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.configuration.subscription import Publication
+from rmb_peer.bridges.messages.publications import PublicationChecks
+from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.state.positions import SAVED_BY
 from rmb_peer.bridges.state.store_note import FILE, StoreNote
 from rmb_peer.commands import bridge, status
 from rmb_peer.commands.shared.bridge_file import BridgeFile
+from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.bridges.test_settings import KEY
 from tests.support.bridge_programs import running, two_clusters
 from tests.support.nats import connected, make_stream, nats_server
@@ -50,7 +54,7 @@ async def test_each_kind_of_stream_has_its_reason(tmp_path):
 
 
 async def test_the_check_fails_for_each_subscription_that_the_bridge_would_refuse(tmp_path):
-    remedies = {"FULL": "--discard new", "UNREAD": "nats consumer add", "RHIO": "set `start`", "NONE": "create one"}
+    remedies = {"FULL": "--discard new", "UNREAD": "consumer add UNREAD", "RHIO": "set `start`", "NONE": "create one"}
     async with nats_server(tmp_path / "nats") as server, connected(NatsLogin((server.url,))) as connection:
         await make_stream(connection, "FULL", "FULL", retention="workqueue", max_msgs=1)
         await make_stream(connection, "UNREAD", "UNREAD", retention="interest")
@@ -63,6 +67,44 @@ async def test_the_check_fails_for_each_subscription_that_the_bridge_would_refus
         file.write_text(
             f'relay = "ws://127.0.0.1:{CLOSED}"\nredis = "embedded"\ndata = "{tmp_path / "data"}"\n'
             f'[bridge]\nnats.server = "{server.url}"\nsubscribe.subjects = [{entries}]'
+        )
+        ended = await run_here(bridge.main, "check", "--config", str(file))
+    assert ended.code == 3, ended.err
+    errors = [line for line in ended.err.splitlines() if line.startswith("error: ")]
+    assert all(remedy in line for line, remedy in zip(errors, remedies.values(), strict=True))
+
+
+@pytest.mark.slow
+async def test_the_check_and_the_status_fail_for_a_published_queue_that_can_lose_jobs(tmp_path):
+    remedies = {
+        "FULL": "`nats stream edit FULL --discard new`",
+        "SHARED": "`nats consumer rm SHARED w`",
+        "LOG": "limits",
+    }
+    async with nats_server(tmp_path / "nats") as server, connected(NatsLogin((server.url,))) as connection:
+        await make_stream(connection, "FULL", "FULL.*", retention="workqueue", max_msgs=1)
+        await make_stream(connection, "LOG", "LOG.*", max_msgs=1)
+        for name, subject in (("SHARED", "SHARED.*"), ("FINE", "FINE.b")):
+            await make_stream(connection, name, f"{name}.*", retention="workqueue")
+            config = {"durable_name": "w", "ack_policy": "explicit", "filter_subject": subject}
+            await connection.api(f"CONSUMER.CREATE.{name}.w", {"stream_name": name, "config": config})
+        shared, fine = (Durable(connection, b"key", name, f"{name}.a", [7]) for name in ("SHARED", "FINE"))
+        tasks = [asyncio.create_task(one.run()) for one in (shared, fine)]
+        try:
+            await until(lambda: remedies["SHARED"] in shared.last_error and not fine.last_error)
+        finally:
+            await end_tasks(tasks)
+        assert "an interest stream or a log" in shared.last_error
+        full = Publication("FULL.a", "FULL", frozenset({7}), durable=True)
+        assert remedies["FULL"] in (await PublicationChecks(connection)._check([full]))[full]
+        entries = ", ".join(
+            f'{{subject = "{name}.a", stream = "{name}", readers = [7], durable = true}}'
+            for name in (*remedies, "FINE")
+        )
+        file = tmp_path / "gateway.toml"
+        file.write_text(
+            f'relay = "ws://127.0.0.1:{CLOSED}"\nredis = "embedded"\ndata = "{tmp_path / "data"}"\n'
+            f'[bridge]\nnats.server = "{server.url}"\npublish.subjects = [{entries}]'
         )
         ended = await run_here(bridge.main, "check", "--config", str(file))
     assert ended.code == 3, ended.err

@@ -43,8 +43,8 @@ async def state_of(connection, stream="T"):
     return (await connection.api(f"STREAM.INFO.{stream}"))["state"]
 
 
-async def add_consumer(connection, name):
-    config = {"durable_name": name, "ack_policy": "explicit"}
+async def add_consumer(connection, name, **filters):
+    config = {"durable_name": name, "ack_policy": "explicit", **filters}
     await connection.api(f"CONSUMER.CREATE.T.{name}", {"stream_name": "T", "config": config})
 
 
@@ -144,6 +144,28 @@ async def test_jobs_wait_for_the_first_consumer_of_an_interest_stream(sites):
         assert "no consumer" in sites.problems()["subscription_failing"]
         await add_consumer(sites.here.connection, "w")
         await until(sites.work, equals=[0, 1, 2])
+        await until(sites.problems, equals={})
+
+
+@pytest.mark.parametrize(
+    ("config", "first", "second"),
+    [
+        ({}, {"filter_subjects": ["s.a", "s.c"]}, "s.b"),
+        ({"subject_transform": {"src": "s.b", "dest": "t.b"}}, {"filter_subject": "s.*"}, "t.*"),
+    ],
+)
+async def test_a_job_waits_until_a_consumer_takes_its_subject(sites, config, first, second):
+    connection = sites.here.connection
+    await sites.offer(["s.a"])
+    await make_stream(connection, "T", "s.>", retention="interest", **config)
+    await add_consumer(connection, "first", **first)
+    async with sites.following({}):
+        await until(sites.work, equals=[0])
+        assert sites.problems() == {}
+        await sites.there.connection.request("s.b", b"1")
+        await until(lambda: "`nats consumer add T --filter " in sites.problems().get("subscription_failing", ""))
+        await add_consumer(connection, "second", filter_subject=second)
+        await until(sites.work, equals=[0, 1])
         await until(sites.problems, equals={})
 
 

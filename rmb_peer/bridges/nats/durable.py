@@ -27,6 +27,7 @@ from rmb_peer.bridges.nats.connection import (
     NatsConnection,
     NatsUnavailable,
 )
+from rmb_peer.bridges.nats.consumers import rivals_for, taken_text
 from rmb_peer.bridges.nats.cursor import AckMetadata, Cursor, place_of
 from rmb_peer.bridges.nats.durable_names import DurableNames
 from rmb_peer.bridges.nats.peeker import PeekingCursor
@@ -60,6 +61,11 @@ _PULL_MESSAGES = 1000
 _PULL_BYTES = 256 * 1024
 _PULL_S = 15.0
 _LOG = get_logger("bridge")
+
+
+def holds_nothing_text(stream: str) -> str:
+    """Return why a log cannot have a durable publication."""
+    return f"stream {stream} has limits retention, where no consumer holds messages back: remove `durable`"
 
 
 class Durable:
@@ -180,18 +186,25 @@ class Durable:
             except (NatsUnavailable, JetStreamRefused, StreamGone) as error:
                 is_taken = isinstance(error, JetStreamRefused) and error.code == _NOT_UNIQUE
                 self._lost_through = NUMBER_MAX if is_taken else self._lost_through
-                advice = "remove the other consumer of these subjects with `nats consumer rm`; its messages stay"
-                self._report(f"{error}: {advice}" if is_taken else str(error))
+                self._report(f"{error}: {taken_text(self._stream, await self._rival())}" if is_taken else str(error))
             except Exception as error:  # noqa: BLE001 - must not end other publications
                 self._report(unexpected(error))
             finally:
                 pulls.close()
             await asyncio.sleep(backoff.next_s())
 
+    async def _rival(self) -> str | None:
+        """Return the name of the consumer that has this one's subjects, if NATS tells it."""
+        try:
+            rivals = await rivals_for(self._connection, self._stream, self._subject)
+        except (NatsUnavailable, JetStreamRefused):
+            return None
+        return next((one["name"] for one in rivals if one["name"] != self.name), None)
+
     async def _create(self, pulls: Pulls) -> None:
         facts = await stream_facts(self._connection, self._stream)
         if facts.retention == "limits":
-            raise StreamGone(f"stream {self._stream} has limits retention, where no consumer holds messages back")
+            raise StreamGone(holds_nothing_text(self._stream))
         self.name = await self._names.find(self._connection, self._stream, self._subject)
         config = {
             "durable_name": self.name,

@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsDenied
+from rmb_peer.bridges.nats.consumers import consumers_of
 from rmb_peer.bridges.state.positions import Positions
 
 _PURPOSE = "Holds messages until the subscribers of an rmb-peer bridge have stored them"
@@ -54,8 +55,14 @@ class DurableNames:
         return {
             one["name"]: not one["num_waiting"] and one["num_pending"] + one["num_ack_pending"] > 0
             async for one in _consumers(connection, stream, subject, at_least=2)
-            if one["name"] != own and one["config"].get("description", "").startswith(_PURPOSE)
+            if one["name"] != own and is_of_a_bridge(one, subject)
         }
+
+
+def is_of_a_bridge(consumer: dict[str, Any], subject: str) -> bool:
+    """Return whether a `CONSUMER.INFO` is that of some bridge's durable publication of `subject`."""
+    config = consumer["config"]
+    return bool(config.get("filter_subject") == subject and config.get("description", "").startswith(_PURPOSE))
 
 
 async def _consumers(
@@ -64,16 +71,10 @@ async def _consumers(
     """Yield the consumers of `subject`, if the stream has `at_least` so many in all and the NATS user may list them."""
     if (await connection.api(f"STREAM.INFO.{stream}"))["state"]["consumer_count"] < at_least:
         return  # the server would log a violation for a user without the optional permission
-    offset = 0
     with suppress(NatsDenied):
-        while True:
-            page = await connection.api(f"CONSUMER.LIST.{stream}", {"offset": offset})
-            for consumer in page["consumers"] or ():
-                if consumer["config"].get("filter_subject") == subject:
-                    yield consumer
-            offset += page["limit"]
-            if not page["consumers"] or offset >= page["total"]:
-                return
+        async for consumer in consumers_of(connection, stream):
+            if consumer["config"].get("filter_subject") == subject:
+                yield consumer
 
 
 def _digest(data: bytes) -> str:
