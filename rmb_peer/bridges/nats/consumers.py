@@ -37,6 +37,6 @@ def taken_text(stream: str, consumer: str | None) -> str:
     command = shlex.join(("nats", "consumer", "rm", stream, *filter(None, [consumer])))
     return (
         f"the work queue {stream} has another consumer of these subjects: if local workers need the jobs too, "
-        "recreate the queue as an interest stream or a log; "
+        "stop its producers, let it drain, and recreate it as an interest stream or a log; "
         f"after `{command}`, the bridge copies and deletes the jobs, and that consumer's workers get none"
     )
