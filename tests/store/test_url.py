@@ -1,7 +1,9 @@
 """URLs of stores: every form that people write, and passwords with any character."""
 
+import re
+
 import pytest
-from hypothesis import example, given
+from hypothesis import assume, example, given
 from hypothesis import strategies as st
 from redis.asyncio.connection import parse_url
 
@@ -64,9 +66,16 @@ def test_what_is_no_url_is_not_repeated(url: str) -> None:
 @given(st.text(st.characters(exclude_categories=("Cs",), exclude_characters="%@"), min_size=1))
 @example("12?a=b")
 @example("12/3#4")
+@example("?username=")
+@example("/?client_name=x")
+@example("?password=")
 def test_any_password_arrives_and_is_not_shown(password: str) -> None:
     """As it came from a generator, next to a user name."""
     url = f"redis://gate:{password}@store.example:6379/1"
+    assume(not re.match(r"\d+(/[^?#]*)?\?[^#]*(username|password|client_name)=", password))  # a port and a parameter
+    if re.search(r"(?i)[?&;][\w-]*password=", password):  # or a mistyped URL, whose password goes on after the @
+        assert public_url(url) == "(no valid URL)"
+        return
     read = parse_url(normal_url(url))
     assert (read["host"], read["password"]) == ("store.example", password)
     assert public_url(url) == "redis://store.example:6379/1"
