@@ -12,7 +12,7 @@ from rmb_peer.queues.codec.cancel_messages import HAS_RUN
 from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX, STILL_SUPERSEDES
 from rmb_peer.sdk.calls import Outcome
 from rmb_peer.sdk.cancelling import CancelResult
-from rmb_peer.sdk.errors import BAD_REQUEST, ServiceError
+from rmb_peer.sdk.errors import BAD_REQUEST, CallError, ServiceError
 from rmb_peer.sdk.handling import Request
 
 _KEY_USED = 409
@@ -28,6 +28,7 @@ class SentMessage:
         not_before: its time, if it is scheduled.
         replaces: whether it was sent as a replacement.
         run: the task of its handler, once that has started.
+        follows_run: whether a handler has had an earlier version with its key.
     """
 
     site: int | str
@@ -35,6 +36,7 @@ class SentMessage:
     not_before: datetime | None
     replaces: bool
     run: asyncio.Task[Outcome] | None = None
+    follows_run: bool = False
 
     @property
     def due_s(self) -> float:
@@ -46,12 +48,14 @@ class _Generation(NamedTuple):
     """The key that messages carry at present, and their version if `supersede` has set it and they all have it.
 
     `finished` is the result that a cancellation repeats, if the last message has run and only cancellations followed.
+    `follows_run` is set if a handler has had a message of an earlier generation.
     The gateway's `durable/generations.py` needs protobuf, which rmb-peer-client does not install.
     """
 
     key: str
     version: bytes = b""
     finished: CancelResult | None = None
+    follows_run: bool = False
 
 
 class SentMessages:
@@ -83,6 +87,7 @@ class SentMessages:
             raise ServiceError(BAD_REQUEST, text)
         if key is not None:
             message.request = replace(message.request, key=self._key_for(message, key, supersedes))
+            message.follows_run = self._generation(message.site, key).follows_run
         request = message.request
         holder = self._by_key.get((message.site, request.key), message)
         if holder.request.command != request.command:
@@ -111,6 +116,8 @@ class SentMessages:
     def cancel_key(self, site: int | str, key: str | None) -> CancelResult:
         """Cancel the unfinished message with this key, and its repeats."""
         message = self._by_key.get((site, key and self._generation(site, key).key))
+        if message is not None and _has_run(message):
+            return CancelResult(message.request.uid, site, "finished", HAS_RUN)
         if message is None or _has_ended(message):
             return CancelResult(None, site, "unknown")
         return self._cancel(message)
@@ -126,29 +133,30 @@ class SentMessages:
         """Let a new message begin or join a generation, and return the key that it carries."""
         generation = self._generation(message.site, key)
         version = _version_of(message)
-        if version != generation.version and supersedes:
+        if supersedes and (
+            version != generation.version or _has_failed(self._by_key.get((message.site, generation.key)))
+        ):
             self._begin_generation(message.site, key, version)
         elif version != generation.version:
-            self._generations[message.site, key] = _Generation(generation.key)
+            self._generations[message.site, key] = _Generation(generation.key, follows_run=generation.follows_run)
         return self._generation(message.site, key).key
 
     def _begin_generation(self, site: int | str, key: str, version: bytes) -> CancelResult:
         """Give a key a new suffix, and return the result of cancelling the message with the previous one."""
         ended = self._generation(site, key)
         last = self._by_key.get((site, ended.key))
-        finished = ended.finished
-        if last is not None and _has_run(last):
-            finished = CancelResult(last.request.uid, site, "finished", HAS_RUN)
-        result = finished or self.cancel_key(site, key)
+        follows_run = ended.follows_run or (last is not None and last.run is not None)
+        result = ended.finished or self.cancel_key(site, key)
+        finished = result if result.outcome == "finished" and not version else None
         suffix = "#" + secrets.token_hex(8)
         start = key.encode()[: KEY_BYTES_MAX - len(suffix)].decode(errors="ignore")
-        self._generations[site, key] = _Generation(start + suffix, version, None if version else finished)
+        self._generations[site, key] = _Generation(start + suffix, version, finished, follows_run)
         return result
 
     def _cancel(self, message: SentMessage) -> CancelResult:
         if message.run is None:
             self._remove(message)
-            return CancelResult(message.request.uid, message.site, "removed")
+            return CancelResult(message.request.uid, message.site, "removed", may_have_run=message.follows_run)
         message.run.cancel()
         return CancelResult(message.request.uid, message.site, "stopped")
 
@@ -168,6 +176,11 @@ def _is_same_replacement(first: SentMessage, second: SentMessage) -> bool:
 
 def _has_run(message: SentMessage) -> bool:
     return message.run is not None and message.run.done() and not message.run.cancelled()
+
+
+def _has_failed(message: SentMessage | None) -> bool:
+    run = message.run if message is not None and _has_run(message) else None
+    return run is not None and (run.exception() is not None or isinstance(run.result(), CallError))
 
 
 def _has_ended(message: SentMessage) -> bool:

@@ -217,8 +217,8 @@ async def cancel_after_a_changed_repeat(shop, hub, change, state, replace):
 
 
 @pytest.mark.parametrize("state", _STATES)
-@pytest.mark.parametrize("change", [{"keep": KEEP_S - 5}, {"keep": 2 * KEEP_S}, {"ordering_key": "lane"}], ids=str)
-async def test_a_repeat_with_other_options_is_cancelled_with_the_first(sites, change, state):
+@pytest.mark.parametrize("change", [{"keep": KEEP_S - 5}, {}], ids=str)
+async def test_a_repeat_with_no_longer_keep_is_cancelled_with_the_first(sites, change, state):
     """A program may compute `keep` from a deadline."""
     shop, hub = sites
     await cancel_after_a_changed_repeat(shop, hub, change, state, replace=False)
@@ -234,8 +234,6 @@ async def test_a_repeat_with_other_options_is_cancelled_with_the_first(sites, ch
 )
 async def test_a_spared_repeat_runs_or_leaves_a_letter_if_the_first_is_cancelled(sites, change, state, replace):
     shop, hub = sites
-    shop.spare_changed_repeats = True
-    shop.restart()
     first = await cancel_after_a_changed_repeat(shop, hub, change, state, replace)
     assert (await jobs(hub), await endings(shop)) in ((["job"], []), ([], ["key-taken"]))
     await shop.dead("retry", "--all")

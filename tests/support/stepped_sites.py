@@ -72,7 +72,6 @@ class Site:
         self.cancelled = Cancelled(CancelMarks(), Journal())
         self.at_relay = []
         self.unread_age = 0
-        self.spare_changed_repeats = False
         self.restart()
 
     def restart(self):
@@ -93,7 +92,6 @@ class Site:
         config = SimpleNamespace(
             durable_bytes_max=2**24,
             durable_share=50,
-            spare_changed_repeats=self.spare_changed_repeats,
             redis=self.url,
             metered=False,
             unread_age=self.unread_age,
