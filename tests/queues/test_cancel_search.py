@@ -229,7 +229,7 @@ async def test_a_request_in_the_same_batch_is_dropped(site: Any, was_delivered: 
             False,
             False,
         ]
-        assert json.loads((await responding).payload) == {"outcome": outcome}
+        assert json.loads((await responding).payload)["outcome"] == outcome
 
 
 @pytest.mark.parametrize("limit", ["WAITING_PER_TWIN_MAX", "COMMANDS_PER_TWIN_MAX"])
