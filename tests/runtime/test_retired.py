@@ -75,6 +75,11 @@ def test_a_table_with_a_retired_http_key(file, key, harmless, other):
         read_entries(file)
 
 
+@pytest.mark.parametrize("value", ["5min", 300, 0])
+def test_every_cancel_wait_is_dropped(value):
+    assert migrated({"cancel-wait": value}, "gateway.toml") == ({}, ["cancel-wait"])
+
+
 def test_a_misplaced_flag_that_still_exists_is_not_called_retired():
     assert retired_flag(["--no-trailing-slash"]) is None
 

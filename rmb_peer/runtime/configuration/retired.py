@@ -11,19 +11,24 @@ class Retired(NamedTuple):
     """A deleted switch, or a deleted choice between numbers.
 
     Attributes:
-        value: the value that is now the only behaviour.
+        value: the value that is now the only behaviour; `None` if that serves every value.
         behaviour: what happens now.
         step: what to do if you relied on the other value.
         in_files: false for a flag that was no key of a settings file.
     """
 
-    value: bool | int
+    value: bool | int | None
     behaviour: str
     step: str
     in_files: bool = True
 
 
 RETIRED = {
+    "cancel-wait": Retired(
+        None,
+        "scheduled messages always wait after a start while cancellations from the outage arrive",
+        "give scheduled messages a `keep` that allows for that wait",
+    ),
     "keep-children": Retired(
         True,
         "`serve` always lets a program's children finish",
@@ -126,7 +131,7 @@ def retired_flag(arguments: Iterable[str]) -> str | None:
 
 def _is_harmless(value: Any, retired: Retired) -> bool:
     """An empty string counts as no value, as for any setting."""
-    if isinstance(value, str) and not plain(value):
+    if retired.value is None or (isinstance(value, str) and not plain(value)):
         return True
     if not isinstance(retired.value, bool):
         return plain(str(value)) == str(retired.value)
