@@ -59,6 +59,11 @@ RETIRED = {
         "`failed_durable.selection` has either letters that never ran, or only those of one command",
         "let a script retry until no selection is left",
     ),
+    "spare-changed-repeats": Retired(
+        True,
+        "a cancellation by uid always spares a repeat with a longer `keep`, or another time or ordering key",
+        "cancel by key",
+    ),
     "trailing-slash": Retired(
         False,
         "a request for /SITE/COMMAND always reaches the base URL without a final slash",
