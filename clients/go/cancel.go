@@ -43,6 +43,8 @@ type CancelResult struct {
 	Outcome string
 	// Detail is the reason for "unconfirmed".
 	Detail string
+	// MayHaveRun is false only if the gateway says that no worker has had this or an earlier version of the key.
+	MayHaveRun bool `json:"may_have_run"`
 }
 
 // Cancel cancels the message with a Receipt's UID, and returns one result for each of its sites.
@@ -146,7 +148,7 @@ func (c cancellation) results(ctx context.Context, target message) ([]CancelResu
 	}
 	if len(results) == 0 {
 		uid, _ := target["uid"].(string)
-		return []CancelResult{{UID: uid, Outcome: "unconfirmed", Detail: notTakenText}}, nil
+		return []CancelResult{{UID: uid, Outcome: "unconfirmed", Detail: notTakenText, MayHaveRun: true}}, nil
 	}
 	return finalResults(results)
 }
@@ -202,6 +204,7 @@ func resultsIn(entry string) (results []CancelResult) {
 		Results []struct {
 			CancelResult
 			NameOrID *json.RawMessage `json:"site"`
+			Stated   *bool            `json:"may_have_run"` // a gateway before 0.11.0 omits it
 		}
 	}
 	_ = json.Unmarshal([]byte(entry), &confirmation) // an entry that cannot be decoded confirms nothing
@@ -212,6 +215,7 @@ func resultsIn(entry string) (results []CancelResult) {
 		if one.NameOrID != nil {
 			one.Site = strings.Trim(string(*one.NameOrID), `"`)
 		}
+		one.MayHaveRun = one.Stated == nil || *one.Stated
 		results = append(results, one.CancelResult)
 	}
 	return results
@@ -236,7 +240,7 @@ func finalResults(results []CancelResult) ([]CancelResult, error) {
 		case result.Outcome == "invalid":
 			return nil, invalid(result.Detail)
 		case result.Outcome == "sent":
-			results[index] = CancelResult{result.UID, result.Site, "unconfirmed", silentText}
+			results[index] = CancelResult{result.UID, result.Site, "unconfirmed", silentText, true}
 		}
 	}
 	return results, nil

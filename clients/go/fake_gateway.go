@@ -48,6 +48,8 @@ type sentMessage struct {
 	first         *sentMessage // the message that it repeats, or itself
 	isWaiting     bool
 	holdsKey      bool
+	hasRun        bool
+	hasFailed     bool
 }
 
 // Send runs the handler, unless the message is a repeat or its time is still to come.
@@ -86,10 +88,10 @@ func (g *FakeGateway) Cancel(_ context.Context, uid string, options *CancelOptio
 	defer g.mutex.Unlock()
 	for _, one := range g.sent {
 		if one.ref == uid && one.first.isWaiting {
-			return []CancelResult{one.cancel()}, nil
+			return []CancelResult{g.cancelWaiting(one)}, nil
 		}
 	}
-	return []CancelResult{{UID: uid, Outcome: "unknown"}}, nil
+	return []CancelResult{{UID: uid, Outcome: "unknown", MayHaveRun: true}}, nil
 }
 
 // CancelKey removes the waiting message with this key.
@@ -99,7 +101,7 @@ func (g *FakeGateway) CancelKey(_ context.Context, site, key string, options *Ca
 	}
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
-	result := g.cancelHolder(site, key, options.isInOrder())
+	result := g.cancelHolder(site, key)
 	if !options.isInOrder() {
 		return result, nil
 	}
@@ -114,21 +116,38 @@ func (g *FakeGateway) CancelKey(_ context.Context, site, key string, options *Ca
 	return result, nil
 }
 
-func (g *FakeGateway) cancelHolder(site, key string, isInOrder bool) CancelResult {
+func (g *FakeGateway) cancelHolder(site, key string) CancelResult {
 	switch holder := g.holderOf(site, key); {
-	case holder == nil, !holder.isWaiting && !isInOrder:
-		return CancelResult{Site: site, Outcome: "unknown"}
+	case holder == nil:
+		return CancelResult{Site: site, Outcome: "unknown", MayHaveRun: true}
 	case holder.isWaiting:
-		return holder.cancel()
+		return g.cancelWaiting(holder)
 	default:
-		return CancelResult{holder.ref, site, "finished", hasRunText}
+		return CancelResult{holder.ref, site, "finished", hasRunText, true}
 	}
+}
+
+func (g *FakeGateway) cancelWaiting(one *sentMessage) CancelResult {
+	if one.first != one {
+		return CancelResult{one.ref, one.site, "unconfirmed", "it only repeated the key of " + one.first.ref + ": cancel that one", true}
+	}
+	one.remove()
+	return CancelResult{UID: one.ref, Site: one.site, Outcome: "removed", MayHaveRun: g.hasVersionRun(one.site, one.Key)}
+}
+
+func (g *FakeGateway) hasVersionRun(site, key string) bool {
+	for _, one := range g.sent {
+		if one.hasRun && key != "" && one.site == site && one.Key == key {
+			return true
+		}
+	}
+	return false
 }
 
 // beginGeneration removes the key's waiting message, and frees the key.
 func (g *FakeGateway) beginGeneration(site, key string, finished *CancelResult) {
 	if holder := g.holderOf(site, key); holder != nil {
-		holder.cancel()
+		holder.remove()
 	}
 	if g.generations == nil {
 		g.generations = map[siteAndKey]generation{}
@@ -160,7 +179,7 @@ func (g *FakeGateway) add(one *sentMessage) error {
 	case one.repeats(first):
 		one.first = first
 	case first.isWaiting:
-		first.cancel()
+		first.remove()
 	default:
 		return &Error{Code: codeKeyTaken, Message: "a worker has already had the message that this one was to replace"}
 	}
@@ -186,11 +205,15 @@ func (g *FakeGateway) runIfDue(ctx context.Context, one *sentMessage, until time
 	g.mutex.Lock()
 	wasWaiting := one.isWaiting
 	one.isWaiting = false
+	one.hasRun = one.hasRun || wasWaiting
 	g.mutex.Unlock()
 	if !wasWaiting {
 		return nil
 	}
 	_, err := g.run(withoutCancel{ctx}, one.command, one.payload, one.request, time.Now().Add(one.keep()))
+	g.mutex.Lock()
+	defer g.mutex.Unlock()
+	one.hasFailed = err != nil
 	return err
 }
 
@@ -236,18 +259,14 @@ func (m *sentMessage) repeats(first *sentMessage) bool {
 }
 
 func (m *sentMessage) repeatsVersion(last *sentMessage) bool {
-	return last != nil && last.Supersede && m.equals(last)
+	return last != nil && last.Supersede && !last.hasFailed && m.equals(last)
 }
 
 func (m *sentMessage) equals(other *sentMessage) bool {
 	return m.command == other.command && bytes.Equal(m.payload.Data, other.payload.Data) && m.NotBefore.Equal(other.NotBefore)
 }
 
-func (m *sentMessage) cancel() CancelResult {
-	if m.first != m {
-		return CancelResult{m.ref, m.site, "unconfirmed", "it only repeated the key of " + m.first.ref + ": cancel that one"}
-	}
+func (m *sentMessage) remove() {
 	m.isWaiting = false
 	m.holdsKey = false
-	return CancelResult{UID: m.ref, Site: m.site, Outcome: "removed"}
 }

@@ -122,4 +122,11 @@ async def cancellation_reports_each_site_and_an_older_gateway(bench):
             if "stopped" in outcomes.values():
                 break
         assert outcomes == {"7": "stopped", "faro": "unconfirmed"}
+
+        bench.begin("cancel", uid="u")
+        stated = {7: {"may_have_run": False}, 8: {"may_have_run": True}, 9: {}}  # 0.10.0 omits it
+        results = [{"uid": "u", "site": site, "outcome": "removed", "detail": None} | stated[site] for site in stated]
+        cancellation = json.loads(await until(lambda: redis.rpop(keys.CANCELLATIONS)))
+        await redis.lpush(cancellation["confirm"], json.dumps({"results": results}))
+        assert [one["may_have_run"] for one in (await bench.outcome())["results"]] == [False, True, True]
         await bench.close()

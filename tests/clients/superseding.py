@@ -28,14 +28,18 @@ async def _supersede_and_cancel(bench, expect_run, in_time):
             await send_keyed(bench, day, "visit", supersede=True)
         await expect_run(day)
     waiting = await send_keyed(bench, "cancelled", "visit", 3600, supersede=True)
-    assert await cancel_one(bench, key="visit", in_order=True) in [(waiting, outcome) for outcome in in_time]
+    [result] = (await bench.ask("cancel", key="visit", in_order=True))["results"]
+    assert (result["uid"], result["may_have_run"]) == (waiting, True)
+    assert result["outcome"] in in_time
     assert await cancel_one(bench, key="never used", in_order=True) == (None, "unknown")
 
     ran = await send_keyed(bench, "again", "visit")
     await expect_run("again")
-    assert await cancel_one(bench, key="visit") == (None, "unknown")
+    assert await cancel_one(bench, key="visit") == (ran, "finished")
     for _ in range(3):
         assert await cancel_one(bench, key="visit", in_order=True) == (ran, "finished")
+    [result] = (await bench.ask("cancel", key="visit"))["results"]
+    assert (result["outcome"], result["may_have_run"]) == ("unknown", True)
     await send_keyed(bench, "again", "visit")
     await expect_run("again")
 
@@ -82,6 +86,15 @@ async def fake_lets_the_last_word_win(bench):
         pytest.skip("rmb_peer.testing has its own tests")
     assert not await bench.open("fake")
     await _supersede_and_cancel(bench, expect_run, ["removed"])
+
+    await send_keyed(bench, "first", "new", 3600, supersede=True)
+    await send_keyed(bench, "second", "new", 3600, supersede=True)
+    [result] = (await bench.ask("cancel", key="new", in_order=True))["results"]
+    assert (result["outcome"], result["may_have_run"]) == ("removed", False)
+
+    for supersede in (True, True, False):
+        await bench.ask("send", json="fails", key="failing", supersede=supersede)
+    await expect_run("fails", "fails")
 
 
 async def cancellation_keeps_its_place_among_unawaited_sends(bench):

@@ -35,6 +35,8 @@ export interface CancelResult {
   outcome: "removed" | "stopped" | "finished" | "not-found" | "unconfirmed" | "unknown";
   /** The reason for "unconfirmed". */
   detail: string | null;
+  /** False only if the gateway says that no worker has had this or an earlier version of the key. The library always sets it. */
+  mayHaveRun?: boolean;
 }
 
 export interface KeyTarget {
@@ -48,6 +50,12 @@ export type Target = { uid: string } | KeyTarget;
 type Enqueue = (text: string, deadline: number) => Promise<void>;
 
 type Confirmed = CancelResult | (Omit<CancelResult, "outcome"> & ({ outcome: "sent" } | { outcome: "invalid" }));
+
+interface Confirmation {
+  /** A gateway before 0.11.0 omits `may_have_run`. */
+  results: (Confirmed & { may_have_run?: boolean })[];
+  err?: Response["err"];
+}
 
 export class Cancellation {
   #confirm = `rmb-call.lib.${randomUUID()}`; // the gateway lets lists with this prefix expire
@@ -74,7 +82,7 @@ export class Cancellation {
     const results = await this.#collect();
     await briefly(this.connection.command("del", this.#confirm));
     if (results.length) return results.map(finalResult);
-    return [{ uid, site: null, outcome: "unconfirmed", detail: NOT_TAKEN }];
+    return [{ uid, site: null, outcome: "unconfirmed", detail: NOT_TAKEN, mayHaveRun: true }];
   }
 
   /** This also replaces a dead connection before the push. */
@@ -133,8 +141,9 @@ function latestResults(entries: Buffer[]): Confirmed[] {
 
 /** An entry is a confirmation, or the error of a rejected request. */
 function resultsIn(entry: Buffer): Confirmed[] {
-  const { results, err } = JSON.parse(entry.toString()) as { results: Confirmed[]; err?: Response["err"] };
-  return err ? [{ uid: null, site: null, outcome: "invalid", detail: err.message }] : results;
+  const { results, err } = JSON.parse(entry.toString()) as Confirmation;
+  if (err) return [{ uid: null, site: null, outcome: "invalid", detail: err.message }];
+  return results.map(({ may_have_run, ...result }) => ({ ...result, mayHaveRun: may_have_run ?? true }));
 }
 
 function isComplete(results: Confirmed[]): boolean {
@@ -142,7 +151,7 @@ function isComplete(results: Confirmed[]): boolean {
 }
 
 function finalResult(result: Confirmed): CancelResult {
-  if (result.outcome === "sent") return { ...result, outcome: "unconfirmed", detail: SILENT };
+  if (result.outcome === "sent") return { ...result, outcome: "unconfirmed", detail: SILENT, mayHaveRun: true };
   if (result.outcome !== "invalid") return result;
   if (result.detail?.startsWith(NO_ORDER)) {
     throw new RmbError(501, "nothing was cancelled: the local gateway cannot cancel in order; upgrade it to 0.10.0");

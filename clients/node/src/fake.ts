@@ -46,7 +46,7 @@ export class FakeClient implements Canceller {
 
   async cancelKey(site: Site, key: string, options: CancelKeyOptions = {}): Promise<CancelResult> {
     const target = keyTarget(site, key);
-    return Promise.resolve(options.inOrder ? this.#sent.cancelInOrder(target, site, key) : this.#sent.cancel(target));
+    return Promise.resolve(options.inOrder ? this.#sent.cancelInOrder(target) : this.#sent.cancel(target));
   }
 
   /** Runs the messages that wait for their time: all, or those that are due at `until`. It stops at the first error. */
@@ -55,7 +55,7 @@ export class FakeClient implements Canceller {
   }
 
   async #runIfDue(message: SentMessage, nowMs: number): Promise<void> {
-    if (message.dueMs <= nowMs && this.#sent.take(message)) await message.run();
+    if (message.dueMs <= nowMs) await this.#sent.run(message);
   }
 
   async #run(command: string, payload: PayloadFields, request: Partial<ServedRequest>): Promise<unknown> {

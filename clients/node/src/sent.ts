@@ -1,5 +1,5 @@
 // What two gateways would know of a fake client's durable messages. A key never expires.
-import type { CancelResult, Target } from "./cancelling.js";
+import type { CancelResult, KeyTarget, Target } from "./cancelling.js";
 import { RmbError } from "./errors.js";
 
 const HAS_RUN = "the last message with this key has already run";
@@ -25,6 +25,8 @@ export class SentMessages {
   #byUid = new Map<string, SentMessage>(); // the uid of a repeat leads to the first message
   #generations = new Map<string, number>();
   #lastRun = new Map<string, SentMessage>(); // a key's last message, if it has run and only cancellations have followed
+  #keysThatRan = new Set<string>();
+  #failed = new Set<SentMessage>();
 
   /** Lets a message wait, unless it is a repeat. Throws if either gateway would reject it. */
   add(message: SentMessage, keepSeconds: number): void {
@@ -42,7 +44,7 @@ export class SentMessages {
       this.#byUid.set(uid, first);
       return;
     }
-    if (first && !this.take(first)) throw new RmbError(409, "a worker has already had the message that this one was to replace");
+    if (first && !this.#take(first)) throw new RmbError(409, "a worker has already had the message that this one was to replace");
     this.#waiting.add(message);
     this.#byUid.set(uid, message);
     if (key) this.#byKey.set(nameOf(site, key), message);
@@ -52,7 +54,7 @@ export class SentMessages {
   #beginGeneration(site: string | number, key?: string): void {
     const name = nameOf(site, key);
     const last = this.#byKey.get(name);
-    if (last) this.take(last);
+    if (last) this.#take(last);
     this.#byKey.delete(name);
     this.#lastRun.delete(name);
     this.#generations.set(name, (this.#generations.get(name) ?? 0) + 1);
@@ -69,41 +71,62 @@ export class SentMessages {
     return [...this.#waiting].sort((one, other) => one.dueMs - other.dueMs);
   }
 
+  /** Runs a message, unless it has stopped waiting. */
+  async run(message: SentMessage): Promise<void> {
+    if (!this.#take(message)) return;
+    if (message.key) this.#keysThatRan.add(nameOf(message.site, message.key));
+    try {
+      await message.run();
+    } catch (error) {
+      this.#failed.add(message);
+      throw error;
+    }
+  }
+
   /** Ends a message's wait. Returns false if it was not waiting. */
-  take(message: SentMessage): boolean {
+  #take(message: SentMessage): boolean {
     return this.#waiting.delete(message);
   }
 
   /** Cancels a key, and lets any later message with it run. */
-  cancelInOrder(target: Target, site: string | number, key: string): CancelResult {
+  cancelInOrder({ dst: [site], key }: KeyTarget): CancelResult {
     const name = nameOf(site, key);
     const last = this.#byKey.get(name) ?? this.#lastRun.get(name);
-    const hasRun = last && !this.#waiting.has(last);
-    const result = this.cancel(target);
+    const result = this.#cancelLast(site, last);
     this.#beginGeneration(site, key);
-    if (!hasRun) return result;
-    this.#lastRun.set(name, last);
-    return { uid: last.uid, site: last.site, outcome: "finished", detail: HAS_RUN };
+    if (last && result.outcome === "finished") this.#lastRun.set(name, last);
+    return result;
   }
 
   cancel(target: Target): CancelResult {
-    const uid = "uid" in target ? target.uid : null;
-    const message = "uid" in target ? this.#byUid.get(target.uid) : this.#byKey.get(nameOf(target.dst[0], target.key));
-    if (!message || !this.#waiting.has(message)) {
-      return { uid, site: "dst" in target ? target.dst[0] : null, outcome: "unknown", detail: null };
-    }
-    const { site } = message;
-    if (uid && uid !== message.uid) {
-      return { uid, site, outcome: "unconfirmed", detail: `it only repeated the key of ${message.uid}: cancel that one` };
-    }
-    this.take(message);
-    this.#byKey.delete(nameOf(site, message.key));
-    return { uid: message.uid, site, outcome: "removed", detail: null };
+    if ("uid" in target) return this.#cancelUid(target.uid);
+    return this.#cancelLast(target.dst[0], this.#byKey.get(nameOf(target.dst[0], target.key)));
+  }
+
+  #cancelUid(uid: string): CancelResult {
+    const message = this.#byUid.get(uid);
+    if (!message || !this.#waiting.has(message)) return { uid, site: null, outcome: "unknown", detail: null, mayHaveRun: true };
+    if (uid === message.uid) return this.#remove(message);
+    const detail = `it only repeated the key of ${message.uid}: cancel that one`;
+    return { uid, site: message.site, outcome: "unconfirmed", detail, mayHaveRun: true };
+  }
+
+  #cancelLast(site: string | number, last?: SentMessage): CancelResult {
+    if (!last) return { uid: null, site, outcome: "unknown", detail: null, mayHaveRun: true };
+    if (this.#waiting.has(last)) return this.#remove(last);
+    return { uid: last.uid, site: last.site, outcome: "finished", detail: HAS_RUN, mayHaveRun: true };
+  }
+
+  #remove(message: SentMessage): CancelResult {
+    const { uid, site, key } = message;
+    this.#take(message);
+    this.#byKey.delete(nameOf(site, key));
+    return { uid, site, outcome: "removed", detail: null, mayHaveRun: this.#keysThatRan.has(nameOf(site, key)) };
   }
 
   #repeatsLastVersion(message: SentMessage): boolean {
     const last = this.#byKey.get(nameOf(message.site, message.key));
-    return last?.supersede === true && isEqual(message, last);
+    return last?.supersede === true && !this.#failed.has(last) && isEqual(message, last);
   }
 }
 

@@ -9,6 +9,7 @@ use LogicException;
 use RmbPeer\Internal\Cancellation;
 use RmbPeer\Internal\SentMessage;
 use RmbPeer\Internal\SentMessages;
+use Throwable;
 
 /** Runs handlers without a network. A `ServiceError` becomes an `RmbError`; other exceptions pass through. */
 final class FakeClient implements Superseder
@@ -100,14 +101,17 @@ final class FakeClient implements Superseder
 
     private function runIfDue(SentMessage $message, float $now): void
     {
-        if ($message->due > $now || !$this->sent->take($message)) {
+        if ($message->due > $now || !$this->sent->start($message)) {
             return;
         }
         $job = Job::fake(key: $this->sent->workersKey($message), traceparent: $message->traceparent);
         try {
             $this->run($message->command, $message->payload, $job);
-        } catch (RmbError) {
-            // As with a gateway, the receipt does not depend on the handler's outcome.
+        } catch (Throwable $error) {
+            $message->hasFailed = true;
+            if (!$error instanceof RmbError) { // as with a gateway, a service's error does not change the receipt
+                throw $error;
+            }
         }
     }
 

@@ -87,10 +87,11 @@ final class Cancellation
             throw new RmbError(RmbError::GATEWAY_TOO_OLD, "nothing was cancelled: $reason", mayHaveRun: false);
         }
         $site = isset($result['site']) ? (string) $result['site'] : null;
+        $mayHaveRun = $result['may_have_run'] ?? true; // a gateway before 0.11.0 omits it
         return match ($result['outcome']) {
             'invalid' => throw new RmbError(400, $result['detail'], mayHaveRun: false),
             'sent' => new CancelResult($result['uid'], $site, 'unconfirmed', self::SILENT),
-            default => new CancelResult($result['uid'], $site, $result['outcome'], $result['detail']),
+            default => new CancelResult($result['uid'], $site, $result['outcome'], $result['detail'], $mayHaveRun),
         };
     }
 }

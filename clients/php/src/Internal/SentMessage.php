@@ -17,6 +17,7 @@ final class SentMessage
     /** Its Unix time, or 0. */
     public readonly int $due;
     public readonly bool $isBeyondKeep;
+    public bool $hasFailed = false;
 
     /** @throws RmbError if it is malformed */
     public function __construct(
@@ -53,7 +54,7 @@ final class SentMessage
 
     public function repeatsVersion(?self $last): bool
     {
-        return $last?->supersede && $this->equals($last);
+        return $last?->supersede && !$last->hasFailed && $this->equals($last);
     }
 
     private function equals(self $other): bool

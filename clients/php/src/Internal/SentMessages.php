@@ -23,6 +23,8 @@ final class SentMessages
     private array $generations = [];
     /** @var array<string, CancelResult> by site and key, if its last message has run and only cancellations followed */
     private array $finished = [];
+    /** @var array<string, bool> by site and key */
+    private array $hasRun = [];
 
     /** Let a message wait, unless it is a repeat. Throw if either gateway would reject it. */
     public function add(SentMessage $message): void
@@ -63,8 +65,18 @@ final class SentMessages
         return $messages;
     }
 
+    /** Give a message to a worker. Return false if it was not waiting. */
+    public function start(SentMessage $message): bool
+    {
+        if (!$this->take($message)) {
+            return false;
+        }
+        $this->hasRun["$message->site $message->key"] = (string) $message->key !== '';
+        return true;
+    }
+
     /** End a message's wait. Return false if it was not waiting. */
-    public function take(SentMessage $message): bool
+    private function take(SentMessage $message): bool
     {
         $wasWaiting = isset($this->waiting[$message->uid]);
         unset($this->waiting[$message->uid]);
@@ -81,7 +93,7 @@ final class SentMessages
     public function cancel(Cancellation $cancellation): CancelResult
     {
         $target = $cancellation->target;
-        $result = $this->remove($target, $cancellation->inOrder);
+        $result = $this->remove($target);
         if (!$cancellation->inOrder) {
             return $result;
         }
@@ -104,12 +116,12 @@ final class SentMessages
         $this->generations[$name] = ($this->generations[$name] ?? 0) + 1;
     }
 
-    private function remove(array $target, bool $inOrder): CancelResult
+    private function remove(array $target): CancelResult
     {
         $uid = $target['uid'] ?? null;
         $site = $uid === null ? (string) $target['dst'][0] : null;
         $message = $uid === null ? ($this->byKey["$site {$target['key']}"] ?? null) : ($this->byUid[$uid] ?? null);
-        if ($message && $inOrder && !isset($this->waiting[$message->uid])) {
+        if ($message && $uid === null && !isset($this->waiting[$message->uid])) {
             return new CancelResult($message->uid, $site, 'finished', self::HAS_RUN);
         }
         if (!$message || !isset($this->waiting[$message->uid])) {
@@ -120,7 +132,8 @@ final class SentMessages
             return new CancelResult($uid, $message->site, 'unconfirmed', $detail);
         }
         $this->take($message);
-        unset($this->byKey["$message->site $message->key"]);
-        return new CancelResult($message->uid, $message->site, 'removed');
+        $name = "$message->site $message->key";
+        unset($this->byKey[$name]);
+        return new CancelResult($message->uid, $message->site, 'removed', null, $this->hasRun[$name] ?? false);
     }
 }

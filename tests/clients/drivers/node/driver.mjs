@@ -19,6 +19,11 @@ class Flaky extends Error {}
 let client;
 const ran = [];
 
+function note(payload) {
+  ran.push(payload);
+  if (payload === "fails") throw new ServiceError(422, "failed");
+}
+
 async function created(path) {
   while (!existsSync(path)) await sleep(20, undefined, { ref: false });
 }
@@ -60,7 +65,7 @@ async function carryOut(order) {
   const options = optionsOf(order);
   switch (order.op) {
     case "open":
-      client = order.url === "fake" ? new FakeClient({ manual: (payload) => ran.push(payload) }) : new Client(order.url);
+      client = order.url === "fake" ? new FakeClient({ manual: note }) : new Client(order.url);
       return {};
     case "close":
       await client?.close?.();
@@ -75,8 +80,10 @@ async function carryOut(order) {
       const outcomes = await client.callMany(order.sites, command, order.json, options);
       return { outcomes: outcomes.map((one) => ({ ...one, ...(one.error && failure(one.error)) })) };
     }
-    case "cancel":
-      return { results: order.uid ? await client.cancel(order.uid, options) : [await client.cancelKey(site, order.key, options)] };
+    case "cancel": {
+      const results = order.uid ? await client.cancel(order.uid, options) : [await client.cancelKey(site, order.key, options)];
+      return { results: results.map((one) => ({ ...one, may_have_run: one.mayHaveRun })) };
+    }
     case "unawaited": {
       const start = (step) => carryOut({ ...order, ...step });
       return { outcomes: await Promise.all(order.steps.map(start)) };

@@ -78,14 +78,20 @@ function send(Superseder $client, object $order): array
 
 function cancel(Superseder $client, object $order): array
 {
-    return ['results' => isset($order->uid)
+    $results = isset($order->uid)
         ? $client->cancel($order->uid, $order->timeout)
-        : [$client->cancelKey($order->site, $order->key, $order->timeout, inOrder: $order->in_order ?? false)]];
+        : [$client->cancelKey($order->site, $order->key, $order->timeout, inOrder: $order->in_order ?? false)];
+    return ['results' => array_map(fn ($one) => (array) $one + ['may_have_run' => $one->mayHaveRun], $results)];
 }
 
 function open(#[SensitiveParameter] string $url, ArrayObject $ran): Superseder
 {
-    $handlers = ['manual' => fn ($payload) => $ran->append($payload->json())];
+    $handlers = ['manual' => function (Payload $payload) use ($ran): void {
+        $ran->append($payload->json());
+        if ($payload->json() === 'fails') {
+            throw new ServiceError(422, 'failed');
+        }
+    }];
     return $url === 'fake' ? new FakeClient($handlers, likeGateway: true) : new Client($url);
 }
 

@@ -38,6 +38,9 @@ var (
 
 func note(_ context.Context, request *rmb.Request) (any, error) {
 	ran = append(ran, request.Data)
+	if string(request.Data) == `"fails"` {
+		return nil, &rmb.ServiceError{Code: 422, Message: "failed"}
+	}
 	return nil, nil
 }
 
@@ -84,7 +87,7 @@ func (o operation) run() object {
 		results, err := o.cancel(ctx)
 		shown := []object{}
 		for _, one := range results {
-			shown = append(shown, object{"uid": one.UID, "site": one.Site, "outcome": one.Outcome})
+			shown = append(shown, object{"uid": one.UID, "site": one.Site, "outcome": one.Outcome, "may_have_run": one.MayHaveRun})
 		}
 		return report(object{"results": shown}, err)
 	case "due":

@@ -114,7 +114,8 @@ final class Cancellation {
         fields.optString("uid", null),
         fields.optString("site", null),
         fields.getString("outcome"),
-        fields.optString("detail", null));
+        fields.optString("detail", null),
+        fields.optBoolean("may_have_run", true)); // a gateway before 0.11.0 omits it
     bySite.merge(result.site(), result, (earlier, later) -> isOpen(earlier) ? later : earlier);
   }
 

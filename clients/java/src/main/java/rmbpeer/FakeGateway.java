@@ -44,14 +44,16 @@ public final class FakeGateway {
   }
 
   private void runIfDue(Message message, Instant now) throws Exception {
-    if (message.due().isAfter(now) || !sent.take(message)) {
+    if (message.due().isAfter(now) || !sent.start(message)) {
       return;
     }
     try {
       sites.respond(message.site(), message.command(), message.payload());
-    } catch (RmbException error) {
-      if (!error.mayHaveRun()) { // the function plays a gateway that has rejected it
-        sent.freeKey(message);
+    } catch (Throwable error) {
+      if (error instanceof RmbException known && !known.mayHaveRun()) {
+        sent.reject(message); // the function plays a gateway
+      } else {
+        sent.fail(message);
       }
       throw error;
     }

@@ -5,6 +5,7 @@ import java.time.Instant;
 import java.util.Arrays;
 import java.util.Comparator;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
@@ -63,11 +64,13 @@ final class SentMessages {
   private final Map<String, Message> byUid = new HashMap<>();
   /** A key's last message, if it has run and only cancellations have followed. */
   private final Map<List<String>, Message> lastRun = new HashMap<>();
+  private final Set<Message> started = new HashSet<>();
+  private final Set<Message> failed = new HashSet<>();
 
   /** Lets a message wait, unless it is a repeat. Throws if either gateway would reject it. */
   synchronized void add(Message message) {
     Message last = byKey.get(message.siteAndKey());
-    if (message.supersedes && last != null && !(last.supersedes && message.hasContentOf(last))) {
+    if (message.supersedes && last != null && !repeatsVersion(message, last)) {
       take(last);
       freeKey(last);
     }
@@ -97,17 +100,41 @@ final class SentMessages {
     }
   }
 
+  private boolean repeatsVersion(Message message, Message last) {
+    return last.supersedes && !failed.contains(last) && message.hasContentOf(last);
+  }
+
   /** The earliest comes first. */
   synchronized List<Message> waiting() {
     return waiting.stream().sorted(Comparator.comparing(Message::due)).toList();
   }
 
+  /** Gives a message to a worker. Returns false if it was not waiting. */
+  synchronized boolean start(Message message) {
+    return take(message) && started.add(message);
+  }
+
+  synchronized void fail(Message message) {
+    failed.add(message);
+  }
+
+  /** Undoes {@link #start}, because no worker has had the message. */
+  synchronized void reject(Message message) {
+    started.remove(message);
+    freeKey(message);
+  }
+
+  private boolean hasVersionRun(String site, String key) {
+    return !key.isEmpty()
+        && started.stream().anyMatch(one -> one.site.equals(site) && one.key.equals(key));
+  }
+
   /** Ends a message's wait. Returns false if it was not waiting. */
-  synchronized boolean take(Message message) {
+  private boolean take(Message message) {
     return waiting.remove(message);
   }
 
-  synchronized void freeKey(Message message) {
+  private void freeKey(Message message) {
     byKey.remove(message.siteAndKey());
   }
 
@@ -119,9 +146,11 @@ final class SentMessages {
     if (cancellation.options.inOrder && uid == null && message == null) {
       message = lastRun.get(List.of(site, target.getString("key")));
     }
-    if (cancellation.options.inOrder && message != null && !waiting.contains(message)) {
-      freeKey(message);
-      lastRun.put(message.siteAndKey(), message);
+    if (uid == null && message != null && !waiting.contains(message)) {
+      if (cancellation.options.inOrder) {
+        freeKey(message);
+        lastRun.put(message.siteAndKey(), message);
+      }
       return new CancelResult(message.uid, site, "finished", HAS_RUN);
     }
     if (!waiting.contains(message)) {
@@ -133,6 +162,7 @@ final class SentMessages {
     }
     take(message);
     freeKey(message);
-    return new CancelResult(message.uid, message.site, "removed", null);
+    boolean mayHaveRun = hasVersionRun(message.site, message.key);
+    return new CancelResult(message.uid, message.site, "removed", null, mayHaveRun);
   }
 }

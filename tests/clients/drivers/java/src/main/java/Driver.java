@@ -9,7 +9,7 @@ import rmbpeer.*;
 public class Driver {
   static RmbClient client;
   static final List<Object> ran = new ArrayList<>();
-  static final FakeGateway fake = new FakeGateway((site, command, payload) -> ran.add(payload.json()));
+  static final FakeGateway fake = new FakeGateway((site, command, payload) -> note(payload.json()));
 
   static class Flaky extends IOException {}
 
@@ -51,7 +51,7 @@ public class Driver {
       case "call" -> Map.of("result", call(order));
       case "calls" -> Map.of("results", calls(order));
       case "many" -> Map.of("outcomes", many(order).stream().map(Driver::shown).toList());
-      case "cancel" -> Map.of("results", cancel(order));
+      case "cancel" -> Map.of("results", cancel(order).stream().map(Driver::shownResult).toList());
       case "due" -> {
         fake.runScheduled(OffsetDateTime.parse(order.getString("not_before")).toInstant());
         var payloads = List.copyOf(ran);
@@ -148,6 +148,22 @@ public class Driver {
       options = options.withKeep(Duration.ofSeconds(order.getLong("keep")));
     }
     return client.send(order.getString("site"), order.getString("command"), payload(order), options);
+  }
+
+  static Object note(Object payload) {
+    ran.add(payload);
+    if ("fails".equals(payload)) {
+      throw new ServiceException(422, "failed");
+    }
+    return null;
+  }
+
+  static Map<String, Object> shownResult(CancelResult result) {
+    return Map.of(
+        "uid", Objects.requireNonNullElse(result.uid(), JSONObject.NULL),
+        "site", Objects.requireNonNullElse(result.site(), JSONObject.NULL),
+        "outcome", result.outcome(),
+        "may_have_run", result.mayHaveRun());
   }
 
   static List<CancelResult> cancel(JSONObject order) {
