@@ -115,6 +115,14 @@ async def find_ids(call: Call, uid: str) -> list[MessageId]:
     return [one for one in map(MessageId.parse, found) if one.uid == uid]
 
 
+async def find_ids_at(call: Call, uid: str, site: str) -> list[MessageId]:
+    """Like `find_ids`, for one destination. It does not read the copies for the other members of a group."""
+    start = f"{uid} {site}"
+    spans = ((f"[{start} ", f"({start}!"), (f"[{start}/", f"({start}0"))  # its first queue, and its other lanes
+    found = [name for span in spans for name in await call("ZRANGE", keys.INDEX, *span, "BYLEX")]
+    return [one for one in map(MessageId.parse, found) if one.uid == uid]
+
+
 async def find_message(call: Call, uid: str) -> list[WaitingMessage]:
     """Return where the message with this uid waits: one item per destination, or none."""
     waiting = []

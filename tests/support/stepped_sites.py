@@ -9,7 +9,7 @@ import json
 import re
 import shlex
 import time
-from base64 import b64decode
+from base64 import b64decode, b64encode
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager, redirect_stderr, redirect_stdout
 from datetime import UTC, datetime
@@ -32,6 +32,7 @@ from rmb_peer.gateway.cancellation.cancelled import Cancelled
 from rmb_peer.gateway.features.durable_setup import DurableMessages, local_side
 from rmb_peer.inspection.health import _published_problems
 from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.cancellation import read_cancel_request
 from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch
@@ -64,13 +65,18 @@ def in_seconds(seconds):
 
 
 class Site:
-    """One gateway. `at_relay` has the payloads of its `rmb.cancel` requests that the other has not read yet."""
+    """One gateway. `at_relay` has the payloads of its `rmb.cancel` requests that the other has not read yet.
+
+    `responses` has its responses to those of the other site, by the uid that they cancel.
+    """
 
     def __init__(self, twin, url, redis, client):
         self.twin, self.url, self.redis, self.client = twin, url, redis, client
         self.store = RetryingStore(client)
         self.cancelled = Cancelled(CancelMarks(), Journal())
         self.at_relay = []
+        self.references = {}
+        self.responses = {}
         self.unread_age = 0
         self.restart()
 
@@ -116,6 +122,7 @@ class Site:
             request = parse_request(taken.raw)
             if request.durability is None:
                 self.at_relay.append(request.payload)
+                self.references[read_cancel_request(request.payload).uid] = request.reference
             else:
                 uids.append(durable_uid(request_uid(b"key", taken.entry)))
                 await self.local.intake.accept([Offer(taken, uids[-1], request, request.payload)])
@@ -157,8 +164,18 @@ class Site:
             command = new_cancel_command(search, tasks, cancelled=self.cancelled, **durable)
             while sender.at_relay:
                 arrival = Arrival(envelope, Address(sender.twin), "request", 600, (), 0, sender.at_relay.pop(0))
-                outcomes.append(json.loads((await command.answer(arrival)).payload)["outcome"])
+                response = (await command.answer(arrival)).payload
+                self.responses[read_cancel_request(arrival.payload).uid] = response
+                outcomes.append(json.loads(response)["outcome"])
         return outcomes
+
+    async def take_responses(self, receiver):
+        """Process the other site's responses to `rmb.cancel`, and return the results for `confirm` lists."""
+        for uid, payload in receiver.responses.items():
+            fields = {"ver": 1, "ref": self.references[uid], "src": str(receiver.twin), "now": 0, "err": None}
+            await self.redis.lpush(keys.CANCELLATIONS, json.dumps(fields | {"dat": b64encode(payload).decode()}))
+        receiver.responses.clear()
+        return await self.cancel()
 
     async def transfer(self, other, *, loses_ack=False, count=256):
         """Send one batch of each queue for the other site. Return whether there was any."""
