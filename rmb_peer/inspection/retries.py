@@ -34,6 +34,7 @@ class WaitingRetry:
     """A request whose attempt number `attempt` is due at `due_s`. Times are Unix seconds.
 
     If it `is_scheduled`, that is its first attempt, and it has no `reason`.
+    If it `is_parked`, it waits for the handler of an earlier version instead, at most until `due_s`.
     """
 
     uid: str
@@ -46,6 +47,7 @@ class WaitingRetry:
     is_scheduled: bool = False
     source: str = ""
     key: str | None = None
+    is_parked: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +80,12 @@ def waiting_retries(store: _Store, count_max: int | None = None) -> Iterator[Wai
         except UnreadableRequest:
             continue
         reason = request.last_error if pause.is_given_back else "its worker ended without finishing it"
+        expires_s = request.timestamp_s + request.expiration_s
+        is_parked = member.startswith(keys.SCHEDULED_MARK) and due_s == expires_s + keys.PARKED_SPARE_S
+        if is_parked and request.is_scheduled and request.timestamp_s > store.now_s():
+            is_parked, due_s = False, request.timestamp_s
+        elif is_parked:
+            reason, due_s = "the handler of an earlier version with its key has not ended", expires_s
         uid = request.return_to.reference
         yield WaitingRetry(
             uid,
@@ -86,10 +94,11 @@ def waiting_retries(store: _Store, count_max: int | None = None) -> Iterator[Wai
             request.timestamp_s,
             due_s,
             reason or "no reason",
-            request.timestamp_s + request.expiration_s,
-            pause.is_given_back and request.is_scheduled,
+            expires_s,
+            pause.is_given_back and request.is_scheduled and not is_parked,
             request.return_to.source,
             request.key,
+            is_parked,
         )
 
 

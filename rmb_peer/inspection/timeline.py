@@ -101,6 +101,9 @@ def timeline(trace: Trace, now_s: float) -> Timeline:
         steps.append(TimelineStep(due_s, "scheduled", "it does not run before this time", {}, "store", ""))
     for retry in (one for one in trace.retries if not one.is_scheduled):
         verdict = "under way"
+        if retry.is_parked:
+            summary = f"it waits, at most until {clock_text(retry.due_s)}: {retry.reason}"
+            continue
         summary = f"it waits until {clock_text(retry.due_s)} for attempt {retry.attempt}: {retry.reason}"
         facts = {"command": retry.command, "attempt": retry.attempt, "why": retry.reason}
         steps.append(TimelineStep(retry.due_s, "retry", "it is tried again at this time", facts, "store", ""))

@@ -46,6 +46,8 @@ class HandlerWatch:
         stopped_at_s: the monotonic time at which the slot was told to stop.
         is_leaving: whether the program has failed, so that an abandoned request is left for its next run.
         has_thread: whether the slot waits for the thread of a request that has ended.
+        has_key: whether the request is a one-way message with a key, whose next version waits for this handler.
+        threads: the work that the handler of such a message has left behind in threads.
         needs_timeout: whether only the handler's own timeout starts a stop's grace. Otherwise any signal does.
     """
 
@@ -56,6 +58,8 @@ class HandlerWatch:
         self.stopped_at_s = math.inf
         self.is_leaving = False
         self.has_thread = False
+        self.has_key = False
+        self.threads: list[asyncio.Future[Any]] = []
         self.needs_timeout = False
         self._grace_s = grace_s
         self._timeout_at_s = math.inf
@@ -71,8 +75,10 @@ class HandlerWatch:
         began_s = self._timeout_at_s if self.needs_timeout else self._signal_at_s
         return max(self.stopped_at_s, began_s) + self._grace_s
 
-    def begin(self) -> None:
-        """Forget the last handler's signal and timeout."""
+    def begin(self, *, has_key: bool = False) -> None:
+        """Forget the last handler's signal, timeout and threads."""
+        self.has_key = has_key
+        self.threads = []
         self._signal_at_s = math.inf
         self._timeout_at_s = math.inf
 
@@ -115,6 +121,21 @@ class HandlerWatch:
         self.signal()
         self._timeout_at_s = time.monotonic()  # after a cancellation, `Command.timeouts_end_s` prolongs the grace
         self.has_thread = True
+
+    def unfinished_threads(self) -> list[asyncio.Future[Any]]:
+        """Return those of `threads` that still run."""
+        return [thread for thread in self.threads if not thread.done()]
+
+    async def wait_for_threads(self) -> None:
+        """Wait until `threads` have ended, at most until a stop's grace has passed."""
+        self.follow_thread()
+        ended = asyncio.gather(*self.threads, return_exceptions=True)
+        waiting = asyncio.create_task(asyncio.wait([ended]))
+        try:
+            await self.wait(waiting)
+        finally:
+            waiting.cancel()
+            self.has_thread = False
 
     def is_late(self) -> bool:
         """Return whether the handler has outlasted its signal for long enough to be reported."""

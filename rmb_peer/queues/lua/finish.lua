@@ -22,6 +22,7 @@ if not remove(KEYS[1], ARGV[1]) then
   if not (is_allowed and was_open) then return 0 end
   redis.pcall("DEL", tries_key(ARGV[1]))
 end
+if ARGV[2] == ARGV[1] and is_withdrawn(ARGV[1]) then return 1 end
 if ARGV[2] ~= ARGV[1] and ARGV[1]:find('"retry_at":', 1, true) then redis.pcall("DEL", tries_key(ARGV[1])) end
 local push = ARGV[2] == ARGV[1] and "RPUSH" or "LPUSH" -- an entry that is given back stays the next in its queue
 if ARGV[2] ~= "" then redis.call(push, KEYS[2], ARGV[2]) end

@@ -10,7 +10,7 @@ local function keep_failed(request, response, queue)
   local is_owed, copy_s = unpack(redis.call("HMGET", "rmb:durable:owed:" .. name, "request", "copy_s"))
   if copy_s then
     redis.call("SET", "rmb:tries:failed:" .. name, request, "EX", copy_s)
-  elseif not is_owed then -- such as a retried dead letter
+  elseif not is_owed and not redis.call("ZSCORE", keys.CANCELLED, name) then -- such as a retried dead letter
     local reason = "the worker failed, and the sender awaits no report: " .. tostring(failure.message):sub(1, 1000)
     redis.call("XADD", "rmb:dead", "*", "kind", "unfinished", "reason", reason, "raw", request, "uid", uid,
       "list", queue, "group", "durable-response")

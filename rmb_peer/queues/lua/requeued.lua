@@ -3,6 +3,8 @@ local LEASES, LATER, NAME = "rmb:leases", "rmb:later", "^rmb:lease:([%w_.-]+):([
 
 local function tries_key(request) return "rmb:tries:" .. redis.sha1hex(request) end
 
+local function is_withdrawn(request) return redis.pcall("GET", tries_key(request)) == keys.CANCELLED_TRIES end
+
 local function any_lease(command, test)
   for _, lease in ipairs(redis.call("SMEMBERS", LEASES)) do
     if select(3, lease:match(NAME)) == command and test(lease) then return true end
