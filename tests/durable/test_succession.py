@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import sys
 import threading
 import time
 
@@ -16,6 +17,7 @@ from rmb_peer.queues.leasing.stranded import StrandedRequests
 from rmb_peer.queues.leasing.worker_reports import LATE_HANDLERS
 from rmb_peer.sdk import Service
 from tests.durable.test_generations import cancel_in_order
+from tests.support.processes import background, environment
 from tests.support.stepped_sites import KEEP_S, LIST, job_of, settle, stepped_sites
 from tests.support.waiting import until
 
@@ -190,3 +192,24 @@ async def test_a_python_handler_is_signalled_and_waited_for(idle_lab, kind, time
         await until(has_run)
     assert [request.json() for request in requests] == ["old", "new"]
     assert not await lab.redis.exists(keys.DEAD)
+
+
+@pytest.mark.slow
+async def test_serve_ends_its_program_before_the_new_version_starts(idle_lab, tmp_path):
+    lab = idle_lab
+    (notes := tmp_path / "notes").touch()
+    program = "cat >>notes; echo >>notes; if [ -e pid ]; then kill -0 $(cat pid) || echo alone >>notes; exit; fi; "
+    program += "echo $$ >pid; exec sleep 600"
+    words = ["-m", "rmb_peer", "serve", "work", "--redis", lab.hub.url, "--workers", "2", "--", "sh", "-c", program]
+
+    async def noted():
+        await lab.queued()
+        return notes.read_text().split()
+
+    async with background(
+        await asyncio.create_subprocess_exec(sys.executable, *words, env=environment(), cwd=tmp_path)
+    ):
+        await lab.send("old")
+        await until((tmp_path / "pid").exists)
+        await lab.send("new")
+        await until(noted, equals=['"old"', '"new"', "alone"])
