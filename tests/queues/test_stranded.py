@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -48,7 +49,9 @@ class Site:
 
 @pytest.fixture
 async def site(tmp_path, monkeypatch):
-    monkeypatch.setattr(lease_upkeep, "time", SimpleNamespace(monotonic=itertools.count(step=200).__next__))
+    monkeypatch.setattr(
+        lease_upkeep, "time", SimpleNamespace(monotonic=itertools.count(step=200).__next__, time=time.time)
+    )
     async with valkey(tmp_path, port=0) as (server, redis):
         made = Site(redis)
         made.url = server.url
