@@ -55,6 +55,7 @@ BEHAVIOURS = (
     stopping.stopping_worker_holds_no_request_that_it_has_not_started,
     serving.stop_finishes_the_running_jobs,
     stopping.timeout_fails_the_call_and_a_hung_handler_is_reported_and_abandoned,
+    stopping.new_version_waits_for_a_handler_that_is_cancelled_or_has_timed_out,
     stopping.timeout_is_retried_only_after_its_run_has_failed,
     stopping.stop_abandons_a_handler_only_after_its_own_timeout,
     stopping.long_lease_outlives_an_outage,

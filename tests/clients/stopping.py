@@ -104,6 +104,41 @@ async def timeout_fails_the_call_and_a_hung_handler_is_reported_and_abandoned(be
     assert bench.language.ends_handlers or "abandon" in worker.output
 
 
+async def _send_version(bench, key, name, **job):
+    job = {"id": name, "do": "empty"} | job
+    message = {"cmd": "work", "dst": "porto", "json": job, "keep": 7200, "key": key, "one_way": {"supersede": True}}
+    await bench.lisbon.redis.lpush(keys.LOCAL_REQUESTS, json.dumps(message))
+
+
+async def _expect_new_version_only_after(bench, release, key):
+    await _send_version(bench, key, f"{key}-new")
+    await _send_version(bench, f"{key}-other", f"{key}-other")
+    await until(lambda: bench.runs(f"{key}-other"))
+    held_s = time.time() + 2  # in which a worker watches its lease, and the gateway looks at it
+    await until(lambda: time.time() > held_s or bench.runs(f"{key}-new"))
+    assert not bench.runs(f"{key}-new")
+    release.touch()
+    await until(lambda: bench.runs(key), equals=[f"{key}-new", f"{key}-old", f"{key}-other"])
+
+
+async def new_version_waits_for_a_handler_that_is_cancelled_or_has_timed_out(bench):
+    if bench.language.ends_handlers:
+        pytest.skip("every handler ends at its signal")
+    await bench.stop_worker()
+    for key, settings in (("amended", {}), ("overran", {"TIMEOUT_SECONDS": "1"})):
+        count = 1 if bench.language.concurrent else 2
+        workers = [await bench.start_worker(bench.porto.direct_url, **settings) for _ in range(count)]
+        release = bench.new_path()
+        job = {"do": "overrun", "release": str(release)} if settings else {"do": "signal", "until": str(release)}
+        await _send_version(bench, key, f"{key}-old", **job)
+        await until(lambda key=key: f"late {key}-old" in bench.logs() or bench.runs("amended") == [f"{key}-old"])
+        await _expect_new_version_only_after(bench, release, key)
+        await until(lambda: "stopped amended-old" in bench.logs())
+        for worker in workers:
+            worker.process.terminate()
+            assert await worker.end() == 0, str(worker)
+
+
 async def timeout_is_retried_only_after_its_run_has_failed(bench):
     worker = await bench.replace_worker(TIMEOUT_SECONDS="1", RETRY_TIMEOUTS="1", GRACE_SECONDS="1")
     release = bench.new_path()

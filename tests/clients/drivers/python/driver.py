@@ -112,13 +112,14 @@ async def call():
         print(json.dumps(outcome), flush=True)
 
 
-async def await_signal(request, name):
+async def await_signal(request, job):
     """The deadline only sets `should_stop`. The other signals also cancel an async handler."""
     try:
         while not request.should_stop:
             await asyncio.sleep(0.02)
     finally:
-        print("stopped", name, flush=True)
+        await appears(job.get("until", "."))
+        print("stopped", job["id"], flush=True)
 
 
 async def hang():
@@ -138,7 +139,7 @@ async def overrun(job):
 async def work(request):
     job = request.json()
     print("job", job.get("id"), flush=True)
-    if "until" in job:
+    if "until" in job and job["do"] != "signal":
         await appears(job["until"])
     time.sleep(job.get("block", 0))
     match job["do"]:
@@ -149,7 +150,7 @@ async def work(request):
         case "trace":
             return request.traceparent
         case "signal":
-            return await await_signal(request, job["id"])
+            return await await_signal(request, job)
         case "overrun":
             return await overrun(job)
         case "hang":
