@@ -2,11 +2,16 @@
 
 import asyncio
 import random
+import time
+from contextlib import suppress
 
 import pytest
 
 from rmb_peer.durable import keys
+from rmb_peer.queues.keys import LATER
+from rmb_peer.sdk import Service
 from tests.support.durable_pair import RECEIVER_KEYS, SENDER_KEYS, durable_pair
+from tests.support.stepped.stories import eventually, story
 
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long_simulation) for seed in range(1, 40))]
 
@@ -91,3 +96,60 @@ async def test_a_restored_receiver_gets_every_message_that_was_not_acknowledged(
             await restore()
         await pair.drained()
         assert list(dict.fromkeys(await pair.delivered())) == list(map(str, range(240)))
+
+
+class Orders:
+    """A handler that cannot be interrupted, and the versions of each key that it runs or has finished."""
+
+    def __init__(self, chance):
+        self.chance, self.running, self.finished, self.overlaps, self.signals = chance, [], {}, [], 0
+
+    async def handle(self, request):
+        key, version = request.json()
+        self.overlaps += [(key, earlier, version) for other, earlier in self.running if other == key]
+        self.running.append((key, version))
+        end_s = time.monotonic() + self.chance.choice([0.1, 3, 8])
+        while time.monotonic() < end_s:
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(end_s - time.monotonic())
+                break
+            self.signals += 1
+        self.running.remove((key, version))
+        self.finished.setdefault(key, []).append(version)
+
+    def last_finished(self):
+        return {key: versions[-1] for key, versions in self.finished.items()}
+
+
+@pytest.mark.parametrize("seed", SEEDS[:10])
+@story
+async def test_with_two_workers_the_last_version_of_each_key_is_the_last_to_finish(network, seed):
+    chance, orders, last_sent = random.Random(seed), Orders(random.Random(seed)), {}
+    relay = await network.relay("relay")
+    clinic, lab = await network.site("clinic"), await network.site("lab")
+    workers = [Service(lab.config.redis) for _ in range(2)]
+    for worker in workers:
+        worker.command("order")(orders.handle)
+    serving = [asyncio.create_task(worker.serve()) for worker in workers]
+    for version in range(60):
+        key = f"order-{version // 6 + chance.randrange(2)}"
+        last_sent[key] = version
+        await clinic.send("lab", "order", json=[key, version], key=key, keep=3600, one_way={"supersede": True})
+        await asyncio.sleep(chance.choice([0, 1, 2, 4]))
+        if chance.random() < 0.1:
+            victim = chance.choice([clinic, lab, relay])
+            await (victim.stop() if victim is relay else victim.kill())
+            await victim.start(*["--network=acme"] if victim is relay else [])
+
+    async def is_idle():
+        waits = await clinic.redis.exists(keys.DEADLINES) or await lab.redis.exists(LATER, "msgbus.order")
+        return not waits and not orders.running and orders.last_finished().keys() == last_sent.keys()
+
+    await eventually(is_idle)
+    for worker in workers:
+        worker.stop()
+    await asyncio.gather(*serving)
+    assert orders.last_finished() == last_sent, f"the versions have finished in this order: {orders.finished}"
+    assert all(versions == sorted(set(versions)) for versions in orders.finished.values()), orders.finished
+    assert not orders.overlaps, orders.overlaps
+    assert orders.signals, "no version was cancelled while it ran"
