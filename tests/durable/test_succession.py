@@ -92,6 +92,7 @@ async def test_only_the_last_version_runs_when_the_old_handler_has_ended(lab, en
     assert await ENDS[end](lab) != lab.old
     assert await lab.queued() == ["third"]
     assert not await lab.redis.exists(keys.DEAD, keys.LATER, keys.PARKED, keys.UNENDED)
+    assert not await lab.redis.keys(keys.TRIES_PREFIX + "?" * 40)
 
 
 async def test_a_send_after_a_cancellation_in_order_waits_and_can_be_replaced(lab):
@@ -122,6 +123,39 @@ async def test_the_only_slot_keeps_the_order_of_its_list(lab):
     await lab.send("new")
     await lab.send("other", "another key")
     assert await lab.queued() == ["new", "other"]
+    await lab.respond()
+    assert await lab.queued() == ["new", "other"]
+    assert not await lab.redis.exists(keys.PARKED)
+
+
+@pytest.mark.parametrize("worker", ["script", "python"])
+async def test_a_worker_that_joins_the_only_slot_leaves_the_new_version(lab, worker):
+    await lab.redis.srem(keys.LEASES, keys.lease_list("b", "0", "work"))
+    await lab.send("new")
+    await lab.send("other", "another key")
+    if worker == "script":
+        jobs = [job_of(json.loads(await lab.step("b", "take", 30)))]
+    else:
+        service, jobs = Service(lab.hub.url), []
+        service.add("work", lambda request: jobs.append(request.json()))
+        async with service:
+            await until(lambda: "other" in jobs)
+    assert (jobs, await lab.queued()) == (["other"], [])
+    await lab.respond()
+    assert await lab.queued() == ["new"]
+
+
+async def test_the_handler_of_a_retried_dead_letter_is_waited_for(lab):
+    await lab.respond(code=500)
+    await lab.hub.take_input()
+    await settle(lab.shop, lab.hub)
+    assert await lab.shop.dead("retry", "--all")
+    await settle(lab.shop, lab.hub)
+    lab.old = await lab.step("a", "take", 30)
+    await lab.send("new")
+    assert await lab.queued() == []
+    await lab.respond()
+    assert await lab.queued() == ["new"]
 
 
 async def test_the_policy_of_an_older_janitor_does_not_retry_the_cancelled_version(lab):
@@ -192,6 +226,7 @@ async def test_a_python_handler_is_signalled_and_waited_for(idle_lab, kind, time
         await until(has_run)
     assert [request.json() for request in requests] == ["old", "new"]
     assert not await lab.redis.exists(keys.DEAD)
+    assert not await lab.redis.keys(keys.TRIES_PREFIX + "?" * 40)
 
 
 @pytest.mark.slow
