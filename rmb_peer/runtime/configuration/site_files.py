@@ -235,7 +235,7 @@ def _relative_path(name: str, value: Any) -> Path | None:
         return None
     if name == "registry" and plain(value).startswith(_FILE_REGISTRY):
         value = plain(value).removeprefix(_FILE_REGISTRY)
-    elif name not in ("data", "order") and not name.endswith(("-file", "_file")):
+    elif name not in ("data", "files", "order") and not name.endswith(("-file", "_file")):
         return None
     path = file_path(value)
     return path if plain(value) and not path.is_absolute() else None
