@@ -25,7 +25,7 @@ from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks, is_set_within
 from rmb_peer.runtime.logs import get_logger
 from rmb_peer.runtime.processes.server import run_tuned
 from rmb_peer.sdk.errors import STOPPED, ServiceError
-from rmb_peer.sdk.handling import Request
+from rmb_peer.sdk.handling import Request, reject_file
 from rmb_peer.sdk.payloads import Payload
 from rmb_peer.transport.localhost import service_addresses
 
@@ -121,6 +121,7 @@ class TcpService(ConnectionService):
         line = LogLine(_LOG, request.source_name or request.twin, request.command, source=request.twin, uid=request.uid)
         try:
             with self._counts.request():
+                reject_file(request)
                 return await self._open(request, line)
         except ServiceError as error:
             self._counts.errors[error.code] += 1

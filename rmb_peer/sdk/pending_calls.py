@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import time
 import uuid
 from abc import ABC, abstractmethod
@@ -182,6 +183,7 @@ class Caller(ABC):
         not_before: datetime | None = None,
         replace: bool = False,
         supersede: bool = False,
+        file: str | os.PathLike[str] | None = None,
     ) -> Receipt:
         """Send a durable one-way message, which waits for an offline site (docs/guides/durable-messages.md).
 
@@ -202,8 +204,11 @@ class Caller(ABC):
                 repeat of the last version is a duplicate. The handler sees the key with a suffix for each version.
             replace: take the place of the waiting message with this key and command, if there is one. If a worker has
                 had that, this message fails with error 409 after "accepted", and becomes a dead letter.
+            file: the path of a file of any size. A copy travels with the message, whose payload then has at most
+                64 KiB. The handler finds it at `Request.file`.
             wait: the stage to wait for; see `Receipt`.
-            timeout_s: how long to wait for that stage.
+            timeout_s: how long to wait for that stage. With `file`, it begins after the copy, and grows by 1 s per
+                10 MB, in which the gateway hashes the file.
 
         Raises:
             NotTaken: no gateway is running; the message was not sent.
@@ -211,7 +216,8 @@ class Caller(ABC):
             CallError: the message was rejected or has failed; the subclass gives the cause. After error 429 in place
                 of "accepted", the gateway keeps no dead letter: send the message again later.
             StoreUnavailable: Redis is unavailable; the text says whether the message may have been sent.
-            ValueError: an argument is invalid, or this is a `DirectClient`, which cannot store messages.
+            ValueError: an argument is invalid, `file` cannot be read, or this is a `DirectClient`, which cannot store
+                messages.
         """
         call = Call(twin, command, payload, tag=tag, traceparent=traceparent)
         message = DurableMessage(
@@ -223,6 +229,7 @@ class Caller(ABC):
             not_before=not_before,
             replace=replace,
             supersede=supersede,
+            file=file,
         )
         return await self.send_message(message, timeout_s=timeout_s)
 

@@ -87,7 +87,7 @@ async def push(
         connection = None
         try:
             async with asyncio.timeout(min(ANSWER_S_MAX, max(timeout_s - waited_s, PUSH_S_MIN))):
-                entries = entries_at(await _time_on_live_connection(redis, clock), waited_s)
+                entries = entries_at(await time_on_live_connection(redis, clock), waited_s)
                 connection = await redis.connect()
                 is_large = max(map(len, entries)) >= LARGE_BYTES
                 await connection.send(pack(("LPUSH", keys.LOCAL_REQUESTS, *entries), is_large))
@@ -104,7 +104,7 @@ async def push(
             await asyncio.sleep(min(RECONNECT_S, (timeout_s - waited_s) / 2))
 
 
-async def _time_on_live_connection(redis: StoreClient, clock: GatewayClock) -> int:
+async def time_on_live_connection(redis: StoreClient, clock: GatewayClock) -> int:
     """Return the gateway's time. This also replaces a dead connection before the push, which cannot be repeated."""
     connection = await redis.connect()
     try:

@@ -9,6 +9,7 @@ gevent and eventlet. A call ends at most `CLEANUP_S_MAX` after its timeout, whic
 
 import atexit
 import contextlib
+import os
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Generator, Sequence
@@ -35,6 +36,8 @@ from rmb_peer.store.url import public_url
 T = TypeVar("T")
 
 CLOSED = "this client is closed"
+
+_COPY_S_MAX = 7 * 24 * 3600.0  # the copy of a file is no part of a timeout
 
 
 class _Client(Client):
@@ -138,6 +141,7 @@ class SyncClient:
         not_before: datetime | None = None,
         replace: bool = False,
         supersede: bool = False,
+        file: str | os.PathLike[str] | None = None,
     ) -> Receipt:
         """Send a durable one-way message and block until its receipt. Arguments and errors are as in `Client.send`."""
         return self._wait(
@@ -154,9 +158,11 @@ class SyncClient:
                 not_before=not_before,
                 replace=replace,
                 supersede=supersede,
+                file=file,
                 traceparent=traceparent,
             ),
             timeout_s,
+            0.0 if file is None else _COPY_S_MAX,
         )
 
     def stream(

@@ -1,11 +1,15 @@
 """Clients that run a service's handlers in this process, for tests without a network."""
 
 import asyncio
+import hashlib
+import shutil
+import tempfile
 import time
 import uuid
 from collections.abc import AsyncGenerator, Sequence
 from dataclasses import replace
 from datetime import datetime
+from pathlib import Path
 from typing import cast
 
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
@@ -14,6 +18,7 @@ from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT, CancelResult, check_in_ord
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.durable import DurableMessage, Receipt
 from rmb_peer.sdk.errors import NOT_FOUND, CallError, NoAnswer, ServiceError, call_error
+from rmb_peer.sdk.files import size_of
 from rmb_peer.sdk.handling import HandlerResult, Request
 from rmb_peer.sdk.payloads import Payload
 from rmb_peer.sdk.pending_calls import Caller
@@ -30,6 +35,7 @@ class FakeClient(Caller):
     """Stands in for a `Client` in `call`, `call_many`, `send` and `cancel`. Every site has the commands of one service.
 
     Each request runs once, and `send` waits for its handler. A retry is error 503, and an unknown command 404.
+    A handler gets a temporary copy of a message's file, which `close` deletes.
     """
 
     def __init__(self, service: Service, *, source_name: str | None = None, like_gateway: bool = False) -> None:
@@ -42,6 +48,7 @@ class FakeClient(Caller):
         self._commands = service.on(_UNUSED_URL)._commands
         self._source_name = source_name
         self._sent = SentMessages()
+        self._files: tempfile.TemporaryDirectory[str] | None = None
 
     async def outcomes(
         self, calls: Sequence[Call], *, timeout_s: float = TIMEOUT_S_DEFAULT
@@ -60,6 +67,8 @@ class FakeClient(Caller):
         call = message._call
         request = replace(self._request(call, message._keep_s), one_way=True, key=message._keys.get("key"))
         sent = SentMessage(call.twins[0], request, message.not_before, message.replace)
+        if message.file is not None:
+            self._attach(sent, message.file)
         if not (self._like_gateway or message.replace or message.supersede):
             await self._finish(sent, timeout_s)
             return Receipt(request.uid, "finished")
@@ -68,7 +77,7 @@ class FakeClient(Caller):
             first = self._sent.add(sent, message._keep_s, supersedes=message.supersede)
         except ServiceError as error:
             raise _error(sent.site, error.code, error.text, is_local=True) from None
-        differs = first.request.payload != request.payload
+        differs = first.content != sent.content
         message.receipt = Receipt(request.uid, "delivered", first is not sent, payload_differs=differs)
         awaits_end = message.wait == "finished"
         is_due = first.due_s <= time.time() + (timeout_s if awaits_end else 0)
@@ -121,6 +130,17 @@ class FakeClient(Caller):
 
     async def close(self) -> None:
         self._commands.close()
+        if self._files is not None:
+            self._files.cleanup()
+            self._files = None
+
+    def _attach(self, message: SentMessage, file: Path) -> None:
+        size_of(file)
+        self._files = self._files or tempfile.TemporaryDirectory(prefix="rmb-fake-")
+        copy = shutil.copyfile(file, Path(self._files.name, message.request.uid))
+        message.request = replace(message.request, file=copy)
+        with copy.open("rb") as content:
+            message.file_hash = hashlib.file_digest(content, "sha256").digest()
 
     def _check_like_gateway(self) -> None:
         if not self._like_gateway:

@@ -27,6 +27,7 @@ class SentMessage:
         request: what its handler gets.
         not_before: its time, if it is scheduled.
         replaces: whether it was sent as a replacement.
+        file_hash: the hash of its file, which counts as a part of its payload.
         run: the task of its handler, once that has started.
         follows_run: whether a handler has had an earlier version with its key.
     """
@@ -35,8 +36,14 @@ class SentMessage:
     request: Request
     not_before: datetime | None
     replaces: bool
+    file_hash: bytes = b""
     run: asyncio.Task[Outcome] | None = None
     follows_run: bool = False
+
+    @property
+    def content(self) -> tuple[bytes, bytes]:
+        """What an exact repeat has too."""
+        return self.request.payload, self.file_hash
 
     @property
     def due_s(self) -> float:
@@ -166,12 +173,12 @@ class SentMessages:
 
 
 def _version_of(message: SentMessage) -> bytes:
-    return f"{math.ceil(message.due_s)} {message.request.command}\0".encode() + message.request.payload
+    return f"{math.ceil(message.due_s)} {message.request.command} {message.content!r}".encode()
 
 
 def _is_same_replacement(first: SentMessage, second: SentMessage) -> bool:
     is_same_time = math.ceil(first.due_s) == math.ceil(second.due_s)
-    return first.replaces and is_same_time and first.request.payload == second.request.payload
+    return first.replaces and is_same_time and first.content == second.content
 
 
 def _has_run(message: SentMessage) -> bool:
