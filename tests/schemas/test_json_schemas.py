@@ -85,7 +85,7 @@ def test_what_we_write_has_all_keys_in_order(name: str) -> None:
         "receipt",
         "duplicate",
     }
-    optional |= {"payload_differs", "warning", "attempt", "retry_at", "last_error", "not_before"}
+    optional |= {"payload_differs", "warning", "attempt", "retry_at", "last_error", "not_before", "file"}
     optional |= {"stream", "credit", "part", "more"}
     optional |= {"json_omitted", "expected", "received", "explanation", "not_run"}
     assert schema["required"] == [key for key in schema["properties"] if key not in optional]
