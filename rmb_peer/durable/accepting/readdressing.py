@@ -115,7 +115,7 @@ class Readdressing:
         async with self._queue.appending() as new_id:
             allowance = await self._quota.allowance([name])
             changes = []
-            for old, record, _ in messages:
+            for old, record, *_ in messages:
                 changes.append(change := Change(old.uid, "is_unsent", str(old)))
                 new = new_id(old.uid, change.open_lane(allowance, name, record.ordering_key))
                 change.do("move", str(old), str(new._replace(accepted_s=old.accepted_s)), _ANY_ACCOUNT)
