@@ -3,8 +3,8 @@
     programs -- Valkey A -- gateway A --lines-- relay 1 -- Valkey 1     (and the same to relay 2)
     programs -- Valkey B -- gateway B --lines-- relay 1, relay 2
 
-Requests, durable messages, streams, cancellations and TCP connections go both ways. The driver chooses part, fault and
-instant from a seed; the machine's own timing is its own.
+Requests, durable messages, files, streams, cancellations and TCP connections go both ways. The driver chooses part,
+fault and instant from a seed; the machine's own timing is its own.
 """
 
 import asyncio
@@ -52,8 +52,8 @@ class Plan:
         workers: processes for signatures that each gateway has.
         programs: the directory with the product's programs.
         route: from the gateways to the relays.
-        extensions: whether to add durable messages, streams and cancellations while the faults last; also connections,
-            unless `programs` are those of another release.
+        extensions: whether to add durable messages, streams and cancellations while the faults last; also connections
+            and files, unless `programs` are those of another release.
     """
 
     requests: int
@@ -73,7 +73,7 @@ class Report:
     Attributes:
         verdict: the figures of the onlooker.
         faults: how often each fault struck, by "kind part".
-        left_over: what was still in a list or outbox at the end, by site and key.
+        left_over: what was still in a list, outbox or directory of files at the end, by site and key.
         last_lines: what the parts logged last, by name; for a campaign that failed.
         extensions: what happened to durable messages, streams, cancellations and connections.
         events: the failovers and takeovers that the faults caused, and other observations.
@@ -119,6 +119,7 @@ class Campaign:
         self._histories = (History(), History())
         self._extension_sites: list[ExtensionSite] = []
         self._connection_sites: list[ConnectionSite] = []
+        self._files: dict[str, Path] = {}
 
     @property
     def ended(self) -> int:
@@ -145,7 +146,8 @@ class Campaign:
             programs = [tasks.start(side.serve_and_collect()) for side in self.sides]
             for name, twin in SITES.items() if self.plan.extensions else ():
                 own, other = self._histories[twin - 1], self._histories[2 - twin]
-                site = ExtensionSite(name, network.client(name), 3 - twin, self.plan.seed, own, other)
+                files = self._files.get(name)
+                site = ExtensionSite(name, network.client(name), 3 - twin, self.plan.seed, own, other, files)
                 stack.push_async_callback(site.close)
                 self._extension_sites.append(site)
                 programs.append(tasks.start(site.run()))
@@ -160,7 +162,10 @@ class Campaign:
 
     async def _network(self, stack: AsyncExitStack) -> Layout:
         self._lines = await open_lines(stack, self.plan.route)
-        return Network(self._folder, self._lines, self.plan.programs, self.plan.workers)
+        if self.plan.extensions and self.plan.programs == PROGRAMS:
+            self._files = {name: self._folder / f"files-{name}" for name in SITES}
+        flags = {name: ("--files", str(path)) for name, path in self._files.items()}
+        return Network(self._folder, self._lines, self.plan.programs, self.plan.workers, flags)
 
     def _log(self, name: str, text: str) -> None:
         with (self._folder / "all.log").open("a") as file:

@@ -1,4 +1,4 @@
-"""Judges durable messages, streams, cancelled requests and connections. Pure, and imports nothing from the product.
+"""Judges durable messages, files, streams, cancellations and connections. Pure, and imports nothing from the product.
 
 No fault of this campaign loses stored data or lasts as long as a durable message lives, so nothing is excused.
 """
@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-DURABLE, STREAM, CANCELLED, CONNECTION = "durable", "stream", "cancelled", "connection"
+DURABLE, FILE, STREAM, CANCELLED, CONNECTION = "durable", "file", "stream", "cancelled", "connection"
 CLEAN, RESET = "clean", "reset"
 RESPONSE, PART, ERROR = "response", "part", "error"
 """The kinds of entries besides receipts, whose kind is their stage. A `PART` has `more`; a `RESPONSE` does not."""
@@ -93,12 +93,16 @@ class Connection:
 
 @dataclass(slots=True)
 class History:
-    """One direction: a site's requests by `ref` in the order of the pushes, and the durable ones as they arrived."""
+    """One direction: a site's requests by `ref` in the order of the pushes, and the durable ones as they arrived.
+
+    Files have their own order. A damaged payload or file is recorded with an empty key.
+    """
 
     sent: dict[str, Sent] = field(default_factory=dict)
     delivered: list[str] = field(default_factory=list)
     unknown: list[str] = field(default_factory=list)
     connections: dict[str, Connection] = field(default_factory=dict)
+    delivered_files: list[str] = field(default_factory=list)
 
     @property
     def has_recovered(self) -> bool:
@@ -127,7 +131,7 @@ def check(histories: Sequence[History]) -> Findings:
             errors = [f"error {entry.number}" for entry in sent.entries if entry.kind == ERROR]
             repeated = ["repeated key"] * any(entry.duplicate for entry in sent.entries)
             counts.update(f"{sent.flow}: {name}" for name in ("sent", *errors, *repeated))
-            if sent.flow != DURABLE and sent.ended and not errors:
+            if sent.flow not in (DURABLE, FILE) and sent.ended and not errors:
                 counts[f"{sent.flow}: complete"] += 1
             if parts := sum(entry.kind == PART for entry in sent.entries):
                 counts[f"{sent.flow}: parts"] += parts
@@ -140,15 +144,17 @@ def check(histories: Sequence[History]) -> Findings:
 
 def _violations(history: History) -> Iterator[tuple[str, str]]:
     yield from (("entry for an unknown request", name) for name in history.unknown)
-    keys: dict[str, int] = {}
+    positions: dict[str, dict[str, int]] = {DURABLE: {}, FILE: {}}
     for reference, sent in history.sent.items():
-        rules = list(_receipts(sent, sent.key in keys) if sent.flow == DURABLE else _outcome(sent))
+        keys = positions.get(sent.flow)
+        rules = list(_outcome(sent) if keys is None else _receipts(sent, sent.key in keys))
         if not all(entry.intact for entry in sent.entries):
             rules.append("damaged payload")
         yield from ((f"{sent.flow}: {rule}", reference) for rule in rules)
-        if sent.flow == DURABLE:
+        if keys is not None:
             keys.setdefault(sent.key, len(keys))
-    yield from ((f"{DURABLE}: {rule}", key) for rule, key in _deliveries(keys, history.delivered))
+    for flow, delivered in (DURABLE, history.delivered), (FILE, history.delivered_files):
+        yield from ((f"{flow}: {rule}", key) for rule, key in _deliveries(positions[flow], delivered))
     for key, connection in history.connections.items():
         yield from ((f"{CONNECTION}: {rule}", key) for rule in _transfers(connection))
     if history.connections and not history.has_recovered:

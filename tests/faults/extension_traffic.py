@@ -1,4 +1,4 @@
-"""A site's programs for durable messages, streams and cancellation. They use only the documented Redis lists."""
+"""A site's programs for durable messages, files, streams and cancellation. They use only the documented Redis lists."""
 
 import asyncio
 import base64
@@ -7,14 +7,20 @@ import time
 from collections import defaultdict
 from collections.abc import Mapping
 from itertools import count
+from pathlib import Path
 from random import Random
 from typing import Any
 
-from tests.faults.extension_checker import CANCELLED, DURABLE, ERROR, PART, RESPONSE, STREAM, Entry, History, Sent
+from tests.faults.extension_checker import CANCELLED, DURABLE, ERROR, FILE, PART, RESPONSE, STREAM, Entry, History, Sent
 from tests.faults.programs_side import EXPIRES_S, exchange, key_of, payload_of, response_to, until_done
 
 KEPT, STREAMED, SLOW, UNSERVED = "faults.kept", "faults.streamed", "faults.slow", "faults.unserved"
 """Commands. This module serves the first, `worker.py` the next two, and nothing the last."""
+
+FILED = "faults.filed"
+"""The command of the messages with a file, which this module serves too."""
+
+FILE_SIZES = (0, 1, 5000, 100_000, 1_000_000, 5_000_000)
 
 STEP_S = 0.1
 KEEP_S = 86400
@@ -42,11 +48,32 @@ def part_of(key: str, number: int) -> bytes:
     return chance.randbytes(chance.choice((10, 1000, 60_000)))
 
 
-class ExtensionSite:
-    """Sends to the other site, and serves its durable messages. The record is kept outside Redis."""
+def file_of(key: str) -> bytes:
+    chance = Random(f"{key} file")
+    return chance.randbytes(chance.choice(FILE_SIZES))
 
-    def __init__(self, name: str, redis: Any, receiver: int, seed: int, own: History, other: History) -> None:
+
+def filed_key(request: dict[str, Any]) -> str:
+    """The key of a request that has its whole file; else empty."""
+    key = key_of(request["dat"])
+    try:
+        return key if Path(request["file"]["path"]).read_bytes() == file_of(key) else ""
+    except (KeyError, OSError):
+        return ""
+
+
+class ExtensionSite:
+    """Sends to the other site, and serves its durable messages. The record is kept outside Redis.
+
+    `files` is the directory of the gateway's setting, if it has one.
+    """
+
+    def __init__(
+        self, name: str, redis: Any, receiver: int, seed: int, own: History, other: History, files: Path | None
+    ) -> None:
         self.name = name
+        self._files = files
+        self._cancelled_files: set[str] = set()
         self.sending = True
         self._redis = redis
         self._receiver, self._own, self._other = receiver, own, other
@@ -55,7 +82,7 @@ class ExtensionSite:
         self._step = 0
         self._due: defaultdict[int, list[tuple[str, str]]] = defaultdict(list)
         self._stream_lists: dict[str, Sent] = {}
-        self._repeats: dict[str, tuple[int, dict[str, Any], tuple[str, ...]]] = {}
+        self._repeats: dict[str, tuple[int, Sent, str, dict[str, Any]]] = {}
         self._lock = asyncio.Lock()
 
     async def run(self) -> None:
@@ -71,26 +98,29 @@ class ExtensionSite:
         await self._exchange(dict.fromkeys(self._stream_lists, _ALL))
 
     async def left_over(self) -> dict[str, int]:
-        """Cancelled requests that are still in the service's list, each with what identifies it."""
+        """Cancelled requests that are still in the service's list, each with what identifies it; and all files."""
         waiting = map(json.loads, await until_done(lambda: self._redis.lrange(f"msgbus.{UNSERVED}", 0, -1)))
-        return {f"msgbus.{UNSERVED} {fields | {'dat': key_of(fields['dat'])}}": 1 for fields in waiting}
+        requests = [f"msgbus.{UNSERVED} {fields | {'dat': key_of(fields['dat'])}}" for fields in waiting]
+        return dict.fromkeys([*requests, *map(str, self._files.glob("*/*") if self._files else ())], 1)
 
     async def close(self) -> None:
         await self._redis.aclose()
 
     def _plan(self) -> None:
         chance = self._chance
-        for key, (step, fields, expected) in list(self._repeats.items()):
+        for key, (step, sent, command, fields) in list(self._repeats.items()):
             if step <= self._step:
-                self._send(Sent(DURABLE, key, expected), KEPT, fields | {"ref": f"{key} again"})
+                self._send(sent, command, fields | {"ref": f"{key} again"})
                 del self._repeats[key]
         for _ in range(chance.choice((0, 0, 1, 3))):
-            key, (fields, expected) = self._new_key(), chance.choice(_DURABLE_KINDS)
-            fields = fields | {"keep": KEEP_S}
-            if fields.get("receipt") == "delivered":
-                fields["key"] = key
-                self._repeats[key] = (self._step + chance.choice((0, 3, 50)), fields, expected)
-            self._send(Sent(DURABLE, key, expected), KEPT, fields)
+            self._send_durable(DURABLE, KEPT, *chance.choice(_DURABLE_KINDS))
+        if self._files and (self._files / "out").exists() and chance.random() < 0.1:
+            if chance.random() < 0.8:
+                self._send_durable(FILE, FILED, *chance.choice(_DURABLE_KINDS[:2]))
+            else:  # only `left_over` judges it
+                self._cancelled_files.add(key := self._new_key())
+                self._send(Sent(FILE, key), UNSERVED, {"one_way": True, "keep": KEEP_S, "receipt": "accepted"})
+                del self._own.sent[key]
         if chance.random() < 0.3 and sum(not sent.ended for sent in self._stream_lists.values()) < OPEN_STREAMS_MAX:
             key = self._new_key()
             sent = Sent(chance.choice((STREAM, STREAM, CANCELLED)), key, parts=part_count(key))
@@ -101,6 +131,14 @@ class ExtensionSite:
             sent = Sent(CANCELLED, self._new_key(), served=command == SLOW)
             self._send(sent, command, {"keep": KEEP_S, "receipt": "accepted"} if chance.random() < 0.3 else {})
 
+    def _send_durable(self, flow: str, command: str, fields: dict[str, Any], expected: tuple[str, ...]) -> None:
+        key, fields = self._new_key(), fields | {"keep": KEEP_S}
+        if fields.get("receipt") == "delivered":
+            fields["key"] = key
+            step = self._step + self._chance.choice((0, 3, 50))
+            self._repeats[key] = step, Sent(flow, key, expected), command, fields
+        self._send(Sent(flow, key, expected), command, fields)
+
     def _new_key(self) -> str:
         return f"{self.name}:{next(self._numbers)}"
 
@@ -110,6 +148,9 @@ class ExtensionSite:
             "dat": base64.b64encode(payload_of(sent.key)).decode(), "now": int(time.time()),
         } | changes  # fmt: skip
         self._own.sent[fields["ref"]] = sent
+        if self._files and sent.flow == FILE:
+            fields["file"] = f"file-{next(self._numbers)}"
+            (self._files / "out" / fields["file"]).write_bytes(file_of(sent.key))
         self._push(_INPUT, fields)
         if sent.flow == CANCELLED and "keep" not in fields:
             self._cancel({"ref": fields["ref"], "ret": fields["ret"]})
@@ -123,17 +164,23 @@ class ExtensionSite:
     async def _exchange(self, streams: Mapping[str, int]) -> None:
         async with self._lock:
             step, self._step = self._step, self._step + 1
-            pops = {_RETURNS: _ALL, f"msgbus.{KEPT}": _ALL, **streams}
+            pops = {_RETURNS: _ALL, f"msgbus.{KEPT}": _ALL, f"msgbus.{FILED}": _ALL, **streams}
             for name, fields in await exchange(self._redis, "faults-extension", step, self._due.pop(step, []), pops):
-                (self._serve if name == f"msgbus.{KEPT}" else self._record)(fields)
+                (self._serve if name.startswith("msgbus.") else self._record)(fields)
 
     def _serve(self, request: dict[str, Any]) -> None:
-        self._other.delivered.append(key_of(request["dat"]))
+        if request["cmd"] == FILED:
+            self._other.delivered_files.append(filed_key(request))
+        else:
+            self._other.delivered.append(key_of(request["dat"]))
         self._push(request["ret"], response_to(request))
 
     def _record(self, fields: dict[str, Any]) -> None:
         sent = self._own.sent.get(fields["ref"])
-        if sent is None:
+        if fields["ref"] in self._cancelled_files:
+            if fields.get("receipt") == "accepted":
+                self._cancel({"uid": fields["uid"]})
+        elif sent is None:
             self._own.unknown.append(str(fields["ref"]))
         elif sent.flow == CANCELLED and fields.get("receipt") == "accepted":
             self._cancel({"uid": fields["uid"]})  # a durable request is not found by its `ref`

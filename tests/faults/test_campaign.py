@@ -23,7 +23,7 @@ async def test_durable_messages_streams_and_cancellation(tmp_path: Path) -> None
     report = await run(Plan(requests=200, faults=30, fault_gap_s=2, seed=34, extensions=True), tmp_path)
     assert report.good, report
     exercised = {"durable: repeated key", "stream: complete", "cancelled: error 499", "connection: complete"}
-    assert exercised <= set(report.extensions.counts)
+    assert exercised | {"file: repeated key"} <= set(report.extensions.counts)
 
 
 @pytest.mark.long_simulation

@@ -11,6 +11,7 @@ from tests.faults.extension_checker import (
     CLEAN,
     DURABLE,
     ERROR,
+    FILE,
     PART,
     RESET,
     RESPONSE,
@@ -22,7 +23,8 @@ from tests.faults.extension_checker import (
     Transfer,
     check,
 )
-from tests.faults.extension_traffic import part_of, read_entry
+from tests.faults.extension_traffic import file_of, filed_key, part_of, read_entry
+from tests.faults.programs_side import payload_of
 
 ACCEPTED, DELIVERED, REPEAT = Entry("accepted"), Entry("delivered"), Entry("delivered", duplicate=True)
 FIRST, SECOND, END, FAILED, STOPPED = (
@@ -149,3 +151,26 @@ async def test_other_bytes_than_those_sent_are_noticed(data: bytes, is_prefix: b
     reader.feed_eof()
     await receive(reader, b"abc", transfer)
     assert transfer == Transfer(3, len(data), is_prefix, CLEAN)
+
+
+@pytest.mark.parametrize(
+    ("delivered", "rules"),
+    [
+        (["f"], []),
+        ([], ["never delivered"]),
+        (["f", "f"], ["delivered twice"]),
+        (["f", ""], ["damaged or unknown message"]),
+    ],
+)
+def test_files_are_judged_in_their_own_order(delivered: list[str], rules: list[str]) -> None:
+    history = good()
+    history.sent, history.delivered_files = {"f": Sent(FILE, "f")} | history.sent, delivered
+    assert list(check([history]).violations) == [f"file: {rule}" for rule in rules]
+
+
+def test_a_missing_or_damaged_file_has_no_key(tmp_path) -> None:
+    path, request = tmp_path / "file", {"dat": base64.b64encode(payload_of("A:1"))}
+    assert filed_key(request) == filed_key(request := request | {"file": {"path": str(path)}}) == ""
+    for extra, key in (b"!", ""), (b"", "A:1"):
+        path.write_bytes(file_of("A:1") + extra)
+        assert filed_key(request) == key
