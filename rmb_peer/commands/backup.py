@@ -13,6 +13,7 @@ import orjson
 from rmb_peer.bridges.state.backup_files import own_record, saved_record, snapshots
 from rmb_peer.bridges.state.positions import LEASE_KEY
 from rmb_peer.commands.shared.command_line import add_redis_flag, make_parser
+from rmb_peer.commands.shared.message_files import left_out
 from rmb_peer.embedded.backup_commands import EXIT_OK, add_backup_flags, back_up_command, reporting_errors
 from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.gateway.identity.database_owner import owner_in
@@ -40,7 +41,7 @@ from rmb_peer.runtime.processes import installed_units
 from rmb_peer.sdk.site_redis import EmbeddedUrl
 from rmb_peer.store.archive import strings_of
 from rmb_peer.store.backup import BackupFailed, BackupScope, back_up_files
-from rmb_peer.store.data_format import COMPACT_FORMAT
+from rmb_peer.store.data_format import FILES_FORMAT
 from rmb_peer.store.fenced_lease import lease_keys
 from rmb_peer.store.url import DATA_DEFAULT
 
@@ -66,7 +67,7 @@ def _other_site(redis: Any, file: Path, bridge_record: bytes | None = None) -> s
 GATEWAY = BackupScope(
     "gateway",
     FORMAT,
-    newest=COMPACT_FORMAT,
+    newest=FILES_FORMAT,
     other_identity=_other_site,
     own=(b"rmb:", b"rmb-", b"msgbus."),
     made_anew=(
@@ -87,6 +88,7 @@ examples:
 
 The file contains the whole database, including the applications' lists, and the positions of the site's bridge.
 Back up the mnemonic and the settings, with their access rules and tables, separately.
+The files of durable messages are left out too.
 
 exit codes:
   0  the backup was written and verified
@@ -130,7 +132,11 @@ def _back_up(arguments: argparse.Namespace) -> int:
             back_up_files(scope, arguments.file, partial(other_site, None))
             print(printable(f"{arguments.file}: a bridge, written and verified; no gateway has data in {data}"))
         else:
-            note = partial(_tables_note, arguments.site_file or named_config(arguments.config))
+
+            def note(redis: Any) -> str:
+                lines.extend(left_out(redis))
+                return _tables_note(arguments.site_file or named_config(arguments.config), redis)
+
             if code := back_up_command(PROG, scope, arguments, url, data, note=note):
                 return code
     lines += [f"warning: a file of the bridge is not in the backup: {failure}" for failure in failures]

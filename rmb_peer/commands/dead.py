@@ -73,6 +73,7 @@ A dead letter is a local program's request or response, a received message that 
 that no worker could finish, or a corrupt record of the gateway. Those of durable messages get the room that these
 messages had (--durable-bytes-max of the gateway). Of the others the newest 10,000 are kept; see also --dead-age and
 --dead-bytes. `status` lists failed durable messages, near limits and dropped letters until you acknowledge them.
+A letter keeps its message's file on the disk, until it is purged or dropped, or its retry has succeeded.
 
 retry atomically moves a dead letter back to its source or target list. A request gets a new id, and its `now` and
 `exp` still apply. A message from another gateway that could not be verified cannot be retried: its
@@ -293,6 +294,7 @@ def _show(store: "StoreReader", arguments: argparse.Namespace) -> int:
             **({"ending": ending, "work": work} if ending else {}),
             "message": printable(letter.uid) or "unknown",
             "retry puts it into": printable(letter.goes_back_to or "nothing: only its sender can send it again"),
+            **({"file": printable(letter.file)} if letter.file else {}),
             "content": one_line(letter.raw),
         }
     )
@@ -447,6 +449,7 @@ def _as_json(letter: "Letter") -> dict[str, Any]:
         "ref": letter.reference,
         "list": letter.list_name or None,
         "retry_into": letter.goes_back_to,
+        **({"file": letter.file} if letter.file else {}),
         "raw": base64.b64encode(letter.raw).decode(),
         "content": json.loads(json_field(letter.raw)) if as_text(letter.raw) is not None else None,
     }

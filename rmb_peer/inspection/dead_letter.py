@@ -76,6 +76,20 @@ class Letter:
         return int(self.order[:10] if self.order[:10].isdecimal() else self.at_s) <= time_s
 
     @property
+    def file(self) -> str | None:
+        """The untrusted path of its message's file: absolute at the receiver, or within the sender's directory."""
+        try:
+            file = json_fields.object_of(self.raw).get("file") if b'"file":{' in self.raw else None
+        except BadRequest:
+            return None
+        match file:
+            case {"path": str(path)}:
+                return path
+            case {"id": str(name)}:
+                return f"held/{name}"
+        return None
+
+    @property
     def reference(self) -> str | None:
         """The reference string that the calling program gave the message (its JSON field `ref`), or `None`."""
         try:

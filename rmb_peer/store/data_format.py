@@ -26,6 +26,9 @@ NEW_KEY_FORMAT = 3
 COMPACT_FORMAT = 2
 """The version of a gateway's data once it has sets of deduplication marks. `queues/lua/marks.lua` writes both."""
 
+FILES_FORMAT = 3
+"""The version of a gateway's data while messages have files. `durable/unneeded_files.lua` raises and lowers it."""
+
 VERSION = "version"
 RELEASE = "release"
 RESTORING = "restoring"

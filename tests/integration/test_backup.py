@@ -9,7 +9,7 @@ from redis.asyncio import Redis
 from relay.cli import main as relay_main
 from rmb_peer.cli import main
 from rmb_peer.embedded.valkey import EmbeddedValkey
-from rmb_peer.store.data_format import COMPACT_FORMAT, NEW_KEY_FORMAT
+from rmb_peer.store.data_format import FILES_FORMAT, NEW_KEY_FORMAT
 from tests.support.processes import run_here
 from tests.support.programs import GatewayProgram, Program, RelayProgram, Site, new_secret, payload, running, site
 
@@ -55,7 +55,7 @@ async def test_a_network_moves_to_other_folders(tmp_path: Path) -> None:
 
 async def _is_refused_later(store: EmbeddedValkey, gateway: GatewayProgram) -> None:
     async with Redis.from_url(store.url) as redis:
-        await redis.hset("rmb:format", mapping={"version": COMPACT_FORMAT + 1, "release": "7.0.0"})
+        await redis.hset("rmb:format", mapping={"version": FILES_FORMAT + 1, "release": "7.0.0"})
         await redis.hset("relay.format", mapping={"version": NEW_KEY_FORMAT + 1, "release": "7.0.0"})
     for program in (gateway.arguments, ("relay", "--listen", "127.0.0.1:0", "--redis", store.url)):
         process = Program(*program, env={"RMB_MNEMONIC": new_secret()})

@@ -51,7 +51,9 @@ local function store_marks(by_life, times)
     local all = {}
     for _, time in pairs(times) do all[#all + 1] = time end
     redis.call("SET", keys.MARKS, table.concat(all, " "))
-    redis.call("HSET", keys.FORMAT, "version", 2, "release", "0.5.0") -- 0.4.0 would deliver the duplicates
+    if redis.call("HGET", keys.FORMAT, "version") ~= "3" then -- `durable/unneeded_files.lua` lowers that
+      redis.call("HSET", keys.FORMAT, "version", 2, "release", "0.5.0") -- 0.4.0 would deliver the duplicates
+    end
   end
 end
 
