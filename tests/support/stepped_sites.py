@@ -98,6 +98,7 @@ class Site:
         config = SimpleNamespace(
             durable_bytes_max=2**24,
             durable_share=50,
+            files=None,
             redis=self.url,
             metered=False,
             unread_age=self.unread_age,
