@@ -15,6 +15,9 @@ const noReplacing = "malformed request: as an object, `one_way` must have \"not_
 // noSuperseding is how a gateway of 0.9.0 rejects a superseding message.
 const noSuperseding = "malformed request: as an object, `one_way` must have \"not_before\", \"replace\" or both, and no other key"
 
+// noFiles is how a gateway of 0.10.0 rejects a message with a file.
+const noFiles = "malformed request: as an object, `one_way` must have \"not_before\", \"replace\" or \"supersede\", and no other key"
+
 // Outcome is the result or the error of one site.
 type Outcome struct {
 	Site   string
@@ -92,12 +95,17 @@ func (c *Client) Send(ctx context.Context, site, command string, payload any, op
 	if err != nil {
 		return Receipt{}, err
 	}
-	responses, err := c.exchange(ctx, durable)
+	var responses []response
+	if options != nil && options.File != "" {
+		responses, err = c.exchangeWithFile(ctx, durable, options.File)
+	} else {
+		responses, err = c.exchange(ctx, durable)
+	}
 	if err != nil {
 		return Receipt{}, err
 	}
 	for _, one := range responses {
-		if one.Err != nil && (one.Err.Message == noScheduling || one.Err.Message == noReplacing || one.Err.Message == noSuperseding) {
+		if one.Err != nil && isUnknownOption(one.Err.Message) {
 			return Receipt{}, tooOldFor(options)
 		}
 		if one.Err != nil && len(responses) > 1 {
@@ -108,6 +116,10 @@ func (c *Client) Send(ctx context.Context, site, command string, payload any, op
 	return Receipt{responses[0].UID, responses[0].Receipt}, responses[0].failure()
 }
 
+func isUnknownOption(text string) bool {
+	return text == noScheduling || text == noReplacing || text == noSuperseding || text == noFiles
+}
+
 func tooOldFor(options *SendOptions) *Error {
 	lack := "schedule messages; upgrade it to 0.8.0"
 	if options != nil && options.Replace {
@@ -116,5 +128,8 @@ func tooOldFor(options *SendOptions) *Error {
 	if options != nil && options.Supersede {
 		lack = "supersede messages; upgrade it to 0.10.0"
 	}
-	return &Error{Code: codeOldGateway, Message: "the message was not sent: the local gateway cannot " + lack}
+	if options != nil && options.File != "" {
+		lack = "send files; upgrade it to 0.11.0"
+	}
+	return rejected(codeOldGateway, "the local gateway cannot "+lack)
 }

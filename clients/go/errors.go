@@ -11,7 +11,10 @@ import (
 
 const (
 	codeInvalid     = 400
+	codeForbidden   = 403
 	codeTimeout     = 408
+	codeTooLarge    = 413
+	codeNoRoom      = 429
 	codeCancelled   = 499
 	codeFailed      = 500
 	codeOldGateway  = 501

@@ -2,7 +2,10 @@ package rmb
 
 import (
 	"context"
+	"io"
 	"log"
+	"os"
+	"path/filepath"
 	"time"
 )
 
@@ -16,7 +19,7 @@ type Caller interface {
 var _, _ Caller = (*Client)(nil), Fake(nil)
 
 // Fake is a Caller for tests. It runs a command's handler at once and once, for any site.
-// Of the options, only Key, Traceparent, Keep and a call's Timeout apply. Commands have no Timeout.
+// Of the options, only Key, Traceparent, Keep, File and a call's Timeout apply. Commands have no Timeout.
 // It remembers nothing: for repeated keys, times and cancellations, use a FakeGateway.
 type Fake map[string]Handler
 
@@ -41,12 +44,27 @@ func (f Fake) CallMany(ctx context.Context, sites []string, command string, payl
 
 // Send runs the handler. Unlike a Client, it returns the handler's error.
 func (f Fake) Send(ctx context.Context, site, command string, payload any, options *SendOptions) (Receipt, error) {
-	durable, err := newDurable(ctx, site, command, nil, options)
+	durable, err := newFakeDurable(ctx, site, command, options)
 	if err != nil {
 		return Receipt{}, err
 	}
 	_, err = f.run(ctx, command, payload, durable, time.Now().Add(options.keep()))
 	return Receipt{durable.ref, "accepted"}, err
+}
+
+// newFakeDurable reads the message's file at once, because the caller may then delete it.
+func newFakeDurable(ctx context.Context, site, command string, options *SendOptions) (*request, error) {
+	durable, err := newDurable(ctx, site, command, nil, options)
+	if err != nil || options == nil || options.File == "" {
+		return durable, err
+	}
+	file, _, err := openRegular(options.File)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	durable.content, err = io.ReadAll(file)
+	return durable, err
 }
 
 func (f Fake) run(ctx context.Context, command string, payload any, r *request, deadline time.Time) (Payload, error) {
@@ -69,6 +87,17 @@ func (f Fake) run(ctx context.Context, command string, payload any, r *request, 
 	request := Request{Payload: sent.Payload, Caller: "test", Source: "test", UID: r.ref, Attempt: 1, Deadline: deadline, signal: ctx}
 	request.Key, _ = r.fields["key"].(string)
 	request.Traceparent, _ = r.fields["traceparent"].(string)
+	if r.content != nil {
+		directory, err := os.MkdirTemp("", "rmb-fake-")
+		if err != nil {
+			return Payload{}, err
+		}
+		defer os.RemoveAll(directory)
+		request.File = filepath.Join(directory, "file")
+		if err := os.WriteFile(request.File, r.content, 0o600); err != nil {
+			return Payload{}, err
+		}
+	}
 	handled := w.handle(withoutCancel{ctx}, request, r.isDurable)
 	if ctx.Err() != nil {
 		return Payload{}, interrupted(ctx, true)

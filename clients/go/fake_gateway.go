@@ -227,7 +227,7 @@ func newSentMessage(ctx context.Context, site, command string, payload any, opti
 		return nil, err
 	}
 	sent.Data = append([]byte(nil), sent.Data...) // the caller may reuse its buffer
-	durable, err := newDurable(ctx, site, command, nil, options)
+	durable, err := newFakeDurable(ctx, site, command, options)
 	switch {
 	case err != nil:
 		return nil, err
@@ -263,7 +263,8 @@ func (m *sentMessage) repeatsVersion(last *sentMessage) bool {
 }
 
 func (m *sentMessage) equals(other *sentMessage) bool {
-	return m.command == other.command && bytes.Equal(m.payload.Data, other.payload.Data) && m.NotBefore.Equal(other.NotBefore)
+	isSameFile := (m.content == nil) == (other.content == nil) && bytes.Equal(m.content, other.content)
+	return isSameFile && m.command == other.command && bytes.Equal(m.payload.Data, other.payload.Data) && m.NotBefore.Equal(other.NotBefore)
 }
 
 func (m *sentMessage) remove() {

@@ -28,6 +28,8 @@ type Request struct {
 	Key string `json:"key"`
 	// Traceparent is the caller's W3C trace context, if it has sent one.
 	Traceparent string `json:"traceparent"`
+	// File is the path of the message's verified file, if it has one. It is deleted after the handler has succeeded.
+	File string `json:"-"`
 	// Deadline is when the request expires, by this machine's clock. It does not end the Context of a one-way message.
 	Deadline time.Time `json:"-"`
 	signal   context.Context

@@ -9,7 +9,8 @@ import (
 // job is a request whose handler runs in a goroutine of its own, so that the slot can give up on it.
 type job struct {
 	Request
-	OneWay             bool `json:"one_way"`
+	OneWay             bool                  `json:"one_way"`
+	Attached           struct{ Path string } `json:"file"`
 	Now, Received, Exp int64
 	cancel             context.CancelFunc // fires the signal
 	signalled          time.Time          // when the watcher first saw the signal
@@ -20,6 +21,7 @@ type job struct {
 func (w *worker) start(running context.Context, entry string) *job {
 	j := &job{Request: Request{Attempt: 1, began: time.Now()}, done: make(chan struct{})}
 	err := json.Unmarshal([]byte(entry), j)
+	j.File = j.Attached.Path
 	if j.Caller == "" {
 		j.Caller = j.Source
 	}

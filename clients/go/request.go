@@ -47,6 +47,9 @@ type SendOptions struct {
 	Replace bool
 	// Supersede cancels the earlier messages with its Key. This one runs even if one of them has. It excludes Replace.
 	Supersede bool
+	// File is the path of a file of any size. A copy travels with the message.
+	// Timeout begins after the copy, and grows by a second per 10 MB. The context's deadline covers the copy too.
+	File string
 }
 
 // request is a message for a site or a group.
@@ -54,6 +57,7 @@ type request struct {
 	ref       string
 	fields    message
 	isDurable bool
+	content   []byte        // of its file, in a fake; otherwise nil
 	expires   time.Time     // it is not pushed after this time
 	grace     time.Duration // how much longer the caller waits for responses
 }
@@ -161,6 +165,9 @@ func (o *SendOptions) oneWay() any {
 	}
 	if o.Supersede {
 		fields["supersede"] = true
+	}
+	if o.File != "" {
+		fields["file"] = true // an older gateway rejects this, but would ignore the field of that name
 	}
 	if len(fields) == 0 {
 		return true

@@ -14,8 +14,10 @@ const NO_SCHEDULING = "malformed request: `one_way` must be true or false";
 const NO_REPLACING = 'malformed request: as an object, `one_way` must have "not_before" and no other key';
 /** How a gateway of 0.9.0 rejects a superseding message. */
 const NO_SUPERSEDING = 'malformed request: as an object, `one_way` must have "not_before", "replace" or both, and no other key';
+/** How a gateway of 0.10.0 rejects a message with a file. */
+const NO_FILES = 'malformed request: as an object, `one_way` must have "not_before", "replace" or "supersede", and no other key';
 
-const SEND_OPTIONS: (keyof SendOptions)[] = ["keepSeconds", "key", "orderingKey", "notBefore", "replace", "supersede", "timeoutSeconds", "signal", "traceparent"];
+const SEND_OPTIONS: (keyof SendOptions)[] = ["keepSeconds", "key", "orderingKey", "notBefore", "replace", "supersede", "file", "timeoutSeconds", "signal", "traceparent"];
 /** The options that get no warning, or no further one. OpenTelemetry injects the last two beside `traceparent`. */
 const quietOptions = new Set([...SEND_OPTIONS, "tracestate", "baggage"]);
 
@@ -46,6 +48,8 @@ export interface SendOptions extends WaitOptions {
   replace?: boolean;
   /** The message cancels the earlier ones with its `key`, and runs even if one of them has. It excludes `replace`. */
   supersede?: boolean;
+  /** The path of a file of any size. A copy travels with the message. The timeout begins after the copy, and grows by 1 s per 10 MB. */
+  file?: string;
 }
 
 export type Outcome<T> = { site: Site; result: T; error?: undefined } | { site: Site; result?: undefined; error: RmbError };
@@ -96,10 +100,13 @@ export class Client {
 
   /** Sends a durable one-way message to a site or a group. Resolves when your gateway has stored it. */
   async send(site: Site, command: string, payload?: unknown, options: SendOptions = {}): Promise<Receipt> {
-    const receipts = await this.#exchanges.run(durableFields(site, command, options), payload, options);
+    const receipts = await this.#exchanges.send(durableFields(site, command, options), payload, options, options.file);
     const failed = receipts.filter((receipt) => receipt.err);
     if (!failed.length) return { uid: receipts[0].uid!, stage: "accepted" };
     const error = errorOf(failed[0]);
+    if (options.file != null && [NO_SCHEDULING, NO_REPLACING, NO_SUPERSEDING, NO_FILES].includes(error.message)) {
+      throw new RmbError(501, "the message was not sent: the local gateway cannot send files; upgrade it to 0.11.0");
+    }
     if (options.supersede && [NO_SCHEDULING, NO_REPLACING, NO_SUPERSEDING].includes(error.message)) {
       throw new RmbError(501, "the message was not sent: the local gateway cannot supersede messages; upgrade it to 0.10.0");
     }
@@ -155,9 +162,10 @@ function warnOfUnknown(options: SendOptions): void {
   }
 }
 
-function oneWay({ notBefore, replace, supersede }: SendOptions): true | { not_before?: string; replace?: true; supersede?: true } {
-  const flags = { replace: replace || undefined, supersede: supersede || undefined };
-  if (notBefore == null) return replace || supersede ? flags : true;
+/** An older gateway rejects `file` here, but would ignore the field of that name. */
+function oneWay({ notBefore, replace, supersede, file }: SendOptions): true | { not_before?: string; replace?: true; supersede?: true; file?: true } {
+  const flags = { replace: replace || undefined, supersede: supersede || undefined, file: file != null || undefined };
+  if (notBefore == null) return replace || supersede || flags.file ? flags : true;
   if (!types.isDate(notBefore) || Number.isNaN(notBefore.getTime())) throw new RmbError(400, "notBefore must be a valid Date");
   return { not_before: notBefore.toISOString(), ...flags };
 }

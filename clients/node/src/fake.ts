@@ -1,9 +1,13 @@
 // A client for tests, which runs handlers without a network.
 import { randomUUID } from "node:crypto";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import type { CancelKeyOptions, CancelOptions, CancelResult } from "./cancelling.js";
 import { durableFields, keyTarget, outcomeOf, uidTarget } from "./client.js";
 import type { CallOptions, Canceller, Outcome, Receipt, SendOptions, Site } from "./client.js";
 import { RmbError, ServiceError } from "./errors.js";
+import { sizeOf } from "./files.js";
 import type { Handler } from "./handling.js";
 import type { ServedRequest } from "./job.js";
 import { decode, fieldsOf, type PayloadFields } from "./payload.js";
@@ -33,8 +37,9 @@ export class FakeClient implements Canceller {
     const { key, replace, supersede, traceparent, notBefore } = options;
     const uid = randomUUID();
     const fields = fieldsOf(payload);
-    const run = () => this.#run(command, fields, { uid, key: this.#sent.workersKey(site, key), traceparent });
-    const message = { uid, site: String(site), command, key, dat: fields.dat, dueMs: notBefore?.getTime() ?? 0, replace, supersede, run };
+    const file = options.file == null ? undefined : contentOf(options.file);
+    const run = () => withCopy(file, (path) => this.#run(command, fields, { uid, key: this.#sent.workersKey(site, key), traceparent, file: path }));
+    const message = { uid, site: String(site), command, key, dat: fields.dat, file, dueMs: notBefore?.getTime() ?? 0, replace, supersede, run };
     this.#sent.add(message, keep);
     await this.#runIfDue(message, Date.now());
     return { uid, stage: "accepted" };
@@ -65,5 +70,22 @@ export class FakeClient implements Canceller {
     } catch (error) {
       throw error instanceof ServiceError ? new RmbError(error.code, error.message, true) : error;
     }
+  }
+}
+
+function contentOf(file: string): Buffer {
+  sizeOf(file);
+  return readFileSync(file);
+}
+
+/** Like a gateway, gives a handler a file of its own, and deletes that afterwards. */
+async function withCopy<T>(content: Buffer | undefined, run: (path?: string) => Promise<T>): Promise<T> {
+  if (!content) return run();
+  const directory = mkdtempSync(join(tmpdir(), "rmb-fake-"));
+  try {
+    writeFileSync(join(directory, "file"), content);
+    return await run(join(directory, "file"));
+  } finally {
+    rmSync(directory, { recursive: true });
   }
 }

@@ -26,6 +26,8 @@ export interface ServedRequest extends Request {
   readonly signal: AbortSignal;
   /** The caller's W3C trace context. */
   traceparent?: string;
+  /** The path of the message's verified file, if it has one. It is deleted after the handler has succeeded. */
+  file?: string;
 }
 
 export interface Fields extends PayloadFields {
@@ -38,6 +40,7 @@ export interface Fields extends PayloadFields {
   attempt?: number;
   key?: string;
   one_way?: boolean;
+  file?: { path: string };
   traceparent?: string;
 }
 
@@ -69,6 +72,7 @@ export class Job {
       attempt,
       key,
       traceparent,
+      file: fields.file?.path,
       deadline: new Date(deadlineMs),
       bytes: () => Buffer.from(fields.dat, "base64"),
       get signal() {

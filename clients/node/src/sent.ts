@@ -1,4 +1,5 @@
 // What two gateways would know of a fake client's durable messages. A key never expires.
+import { isDeepStrictEqual } from "node:util";
 import type { CancelResult, KeyTarget, Target } from "./cancelling.js";
 import { RmbError } from "./errors.js";
 
@@ -12,6 +13,8 @@ export interface SentMessage {
   key?: string;
   /** The payload in base64. */
   dat: string;
+  /** The content of its file. */
+  file?: Buffer;
   /** In Unix milliseconds; 0 if it is not scheduled. */
   dueMs: number;
   replace?: boolean;
@@ -140,5 +143,5 @@ function repeats(message: SentMessage, first: SentMessage): boolean {
 }
 
 function isEqual(one: SentMessage, other: SentMessage): boolean {
-  return one.command === other.command && one.dat === other.dat && one.dueMs === other.dueMs;
+  return one.command === other.command && one.dat === other.dat && one.dueMs === other.dueMs && isDeepStrictEqual(one.file, other.file);
 }

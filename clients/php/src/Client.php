@@ -12,18 +12,20 @@ use RmbPeer\Internal\Cancellation;
 use RmbPeer\Internal\Connection;
 use RmbPeer\Internal\Entry;
 use RmbPeer\Internal\Exchange;
+use RmbPeer\Internal\FileCopy;
 use RmbPeer\Internal\RedisUrl;
 use RmbPeer\Internal\Socket;
 use SensitiveParameter;
 
 /** Calls commands at other sites. A payload is a `Payload`, or any value for `json_encode`. Times are in seconds. */
-final class Client implements Superseder
+final class Client implements FileSender
 {
-    /** How gateways of 0.7.0 to 0.9.0 reject an option of `send` that they lack. */
+    /** How gateways of 0.7.0 to 0.10.0 reject an option of `send` that they lack. */
     private const UNKNOWN_OPTION = [
         'malformed request: `one_way` must be true or false',
         'malformed request: as an object, `one_way` must have "not_before" and no other key',
         'malformed request: as an object, `one_way` must have "not_before", "replace" or both, and no other key',
+        'malformed request: as an object, `one_way` must have "not_before", "replace" or "supersede", and no other key',
     ];
 
     private readonly Connection $connection;
@@ -110,6 +112,8 @@ final class Client implements Superseder
      *     If that one has started, this one becomes a dead letter
      * @param bool $supersede it cancels the earlier messages with its key, and runs even if one of them has.
      *     It excludes `$replace`
+     * @param ?string $file the path of a file of any size. A copy travels with the message.
+     *     The timeout begins after the copy, and grows by a second per 10 MB
      * @throws RmbError
      */
     public function send(
@@ -124,18 +128,24 @@ final class Client implements Superseder
         ?DateTimeInterface $notBefore = null,
         bool $replace = false,
         bool $supersede = false,
+        ?string $file = null,
     ): Receipt {
         $time = $notBefore ? self::utcText($notBefore) : null;
-        $oneWay = array_filter(['not_before' => $time, 'replace' => $replace, 'supersede' => $supersede]) ?: true;
+        // An older gateway rejects `file` in `one_way`, but would ignore the field of that name.
+        $oneWay = ['not_before' => $time, 'replace' => $replace, 'supersede' => $supersede, 'file' => $file !== null];
+        $oneWay = array_filter($oneWay) ?: true;
         $fields = ['cmd' => $command, 'exp' => 0, 'keep' => $keep, 'one_way' => $oneWay, 'receipt' => 'accepted'];
         $fields += array_filter(['key' => $key, 'ordering_key' => $orderingKey], 'is_string');
         $fields += array_filter(['traceparent' => $traceparent]);
         $exchange = new Exchange($this->connection, $timeout);
-        $responses = $exchange->run([$site], $fields, $payload);
+        $responses = $file === null
+            ? $exchange->run([$site], $fields, $payload)
+            : $this->sendWithFile(new FileCopy($file, $exchange->outDirectory()), $site, $fields, $payload, $timeout);
         foreach ($responses as $response) {
             $error = Entry::error($response);
             if (in_array($error?->getMessage(), self::UNKNOWN_OPTION, true)) {
                 $reason = match (true) {
+                    $file !== null => 'the local gateway cannot send files; upgrade it to 0.11.0',
                     $supersede => 'the local gateway cannot supersede messages; upgrade it to 0.10.0',
                     $replace => 'the local gateway cannot replace messages; upgrade it to 0.9.0',
                     default => 'the local gateway cannot schedule messages; upgrade it to 0.8.0',
@@ -187,6 +197,19 @@ final class Client implements Superseder
     public function close(): void
     {
         $this->connection->close();
+    }
+
+    /** Delete the copy in the end, unless a gateway may still take it. */
+    private function sendWithFile(FileCopy $copy, string $site, array $fields, mixed $payload, float $timeout): array
+    {
+        $exchange = new Exchange($this->connection, $timeout + $copy->checkSeconds);
+        try {
+            return $exchange->run([$site], $fields + ['file' => $copy->name], $payload);
+        } finally {
+            if (!$exchange->mayBeTaken) {
+                $copy->delete();
+            }
+        }
     }
 
     private static function utcText(DateTimeInterface $time): string

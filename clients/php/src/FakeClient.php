@@ -7,12 +7,13 @@ namespace RmbPeer;
 use DateTimeInterface;
 use LogicException;
 use RmbPeer\Internal\Cancellation;
+use RmbPeer\Internal\FileCopy;
 use RmbPeer\Internal\SentMessage;
 use RmbPeer\Internal\SentMessages;
 use Throwable;
 
 /** Runs handlers without a network. A `ServiceError` becomes an `RmbError`; other exceptions pass through. */
-final class FakeClient implements Superseder
+final class FakeClient implements FileSender
 {
     /** @var list<array{site: string, command: string, payload: Payload, options: array}> */
     public array $requests = [];
@@ -30,8 +31,8 @@ final class FakeClient implements Superseder
     public function call(string $site, string $command, mixed $payload = null, mixed ...$options): Payload
     {
         $payload = $this->record($site, $command, $payload, $options);
-        $job = Job::fake(key: $options['key'] ?? null, traceparent: $options['traceparent'] ?? null);
-        return $this->run($command, $payload, $job);
+        $content = FileCopy::contentOf($options['file'] ?? null);
+        return $this->run($command, $payload, $options['key'] ?? null, $options['traceparent'] ?? null, $content);
     }
 
     /** A group counts as one site. */
@@ -56,6 +57,7 @@ final class FakeClient implements Superseder
     public function send(string $site, string $command, mixed $payload = null, mixed ...$options): Receipt
     {
         if (!$this->likeGateway && empty($options['replace']) && empty($options['supersede'])) {
+            FileCopy::contentOf($options['file'] ?? null); // `callMany` would hide its error
             $this->callMany($site, $command, $payload, ...$options);
             return new Receipt(bin2hex(random_bytes(16)), 'accepted');
         }
@@ -104,9 +106,9 @@ final class FakeClient implements Superseder
         if ($message->due > $now || !$this->sent->start($message)) {
             return;
         }
-        $job = Job::fake(key: $this->sent->workersKey($message), traceparent: $message->traceparent);
+        $key = $this->sent->workersKey($message);
         try {
-            $this->run($message->command, $message->payload, $job);
+            $this->run($message->command, $message->payload, $key, $message->traceparent, $message->content);
         } catch (Throwable $error) {
             $message->hasFailed = true;
             if (!$error instanceof RmbError) { // as with a gateway, a service's error does not change the receipt
@@ -115,13 +117,22 @@ final class FakeClient implements Superseder
         }
     }
 
-    private function run(string $command, Payload $payload, Job $job): Payload
+    /** Like a gateway, give the handler a file of its own, and delete that afterwards. */
+    private function run(string $command, Payload $payload, ?string $key, ?string $trace, ?string $content): Payload
     {
         $handler = $this->handlers[$command] ?? throw new RmbError(404, "no handler for '$command'", mayHaveRun: false);
+        $file = $content === null ? null : tempnam(sys_get_temp_dir(), 'rmb-fake-');
         try {
-            return Payload::of($handler($payload, $job));
+            if ($file) {
+                file_put_contents($file, $content);
+            }
+            return Payload::of($handler($payload, Job::fake(key: $key, traceparent: $trace, file: $file)));
         } catch (ServiceError $error) {
             throw new RmbError($error->getCode(), $error->getMessage(), mayHaveRun: true);
+        } finally {
+            if ($file) {
+                @unlink($file);
+            }
         }
     }
 }

@@ -19,6 +19,7 @@ final class Job
      * @param ?string $key the idempotency key of a durable message
      * @param DateTimeImmutable $deadline when the caller stops waiting, by this machine's clock
      * @param ?string $traceparent the caller's W3C trace context
+     * @param ?string $file the path of the message's verified file. It is deleted after the handler has succeeded
      */
     public function __construct(
         public readonly string $caller,
@@ -30,6 +31,7 @@ final class Job
         public readonly ?string $traceparent = null,
         private readonly ?Closure $cancellation = null,
         ?string $source = null,
+        public readonly ?string $file = null,
     ) {
         $this->source = $source ?? $caller;
     }
@@ -42,9 +44,10 @@ final class Job
         ?string $traceparent = null,
         bool $cancelled = false,
         ?string $source = null,
+        ?string $file = null,
     ): self {
         $options = ['traceparent' => $traceparent, 'cancellation' => fn () => $cancelled, 'source' => $source];
-        return new self($caller, bin2hex(random_bytes(16)), $attempt, $key, fn () => null, ...$options);
+        return new self($caller, bin2hex(random_bytes(16)), $attempt, $key, fn () => null, ...$options, file: $file);
     }
 
     /**

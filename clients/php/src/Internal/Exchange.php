@@ -16,7 +16,10 @@ final class Exchange
     private const CANCELLATIONS = 'msgbus.system.cancel';
     private const IN_FAILOVER = ['READONLY', 'MASTERDOWN', 'LOADING', 'NOREPLICAS'];
     private const REPORT_SECONDS_MAX = 10; // only the gateway's timeout errors name the cause, and silent members
+    private const FIRST_START_SECONDS = 3; // a new gateway names its directory just after its Redis has started
 
+    /** Whether Redis may have a request that has neither got its responses nor been withdrawn. */
+    public bool $mayBeTaken = false;
     private readonly ReplyList $replies;
     private Deadline $deadline;
     /** @var array<int, string> by `ref`, the requests that still lack a response */
@@ -58,6 +61,29 @@ final class Exchange
             return $this->collect(isCall: !isset($fields['keep']));
         } finally {
             $this->replies->delete();
+        }
+    }
+
+    /** Return the directory in which the gateway takes files. */
+    public function outDirectory(): string
+    {
+        while (true) {
+            $this->waitForGateway();
+            $firstStart ??= new Deadline(min(self::FIRST_START_SECONDS, $this->deadline->secondsLeft()));
+            try {
+                $directory = $this->connection->command('GET', FileCopy::KEY);
+            } catch (RedisFailure $failure) {
+                throw $failure->reply === 'NOPERM'
+                    ? FileCopy::notSent(403, FileCopy::NO_RIGHT)
+                    : self::unavailable('cannot reach the gateway', $failure, mayHaveRun: false);
+            }
+            if (is_string($directory)) {
+                return $directory;
+            }
+            if ($firstStart->hasPassed()) {
+                throw FileCopy::notSent(RmbError::GATEWAY_TOO_OLD, FileCopy::NO_FILES);
+            }
+            usleep(200_000);
         }
     }
 
@@ -105,9 +131,11 @@ final class Exchange
     private function push(string $list, array $entries): bool
     {
         try {
+            $this->mayBeTaken = true;
             $this->connection->command('LPUSH', $list, ...$entries);
             return true;
         } catch (RedisFailure $failure) {
+            $this->mayBeTaken = $failure->reply === null;
             if (in_array($failure->reply, self::IN_FAILOVER, true) && $this->deadline->secondsLeft() > 0.2) {
                 usleep(200_000);
                 return false;
@@ -161,6 +189,7 @@ final class Exchange
         if (count($uids) < count($taken) && $this->connection->isOpen()) {
             $this->receive(0); // the gateway's 504 may have come first, with the uid
         }
+        $this->mayBeTaken = (bool) array_diff_key($this->open, $withdrawn);
         foreach (array_keys($this->open) as $ref) {
             $cause = isset($withdrawn[$ref]) ? 'the gateway did not take the request' : 'no response';
             $error = ['code' => RmbError::TIMEOUT, 'message' => "$cause within $this->timeout s"];

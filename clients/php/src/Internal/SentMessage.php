@@ -8,7 +8,7 @@ use DateTimeInterface;
 use RmbPeer\Payload;
 use RmbPeer\RmbError;
 
-/** @internal A durable message of a fake client, made from the arguments of `send`. No I/O. */
+/** @internal A durable message of a fake client, made from the arguments of `send`. */
 final class SentMessage
 {
     private const KEEP_MAX = 30 * 86400;
@@ -17,6 +17,8 @@ final class SentMessage
     /** Its Unix time, or 0. */
     public readonly int $due;
     public readonly bool $isBeyondKeep;
+    /** The content of its file. */
+    public readonly ?string $content;
     public bool $hasFailed = false;
 
     /** @throws RmbError if it is malformed */
@@ -32,7 +34,9 @@ final class SentMessage
         ?DateTimeInterface $notBefore = null,
         public readonly bool $replace = false,
         public readonly bool $supersede = false,
+        ?string $file = null,
     ) {
+        $this->content = FileCopy::contentOf($file);
         $this->uid = bin2hex(random_bytes(16));
         $this->due = $notBefore?->getTimestamp() ?? 0;
         $this->isBeyondKeep = $this->due > microtime(true) + $keep;
@@ -59,7 +63,7 @@ final class SentMessage
 
     private function equals(self $other): bool
     {
-        $isSamePayload = $other->payload->bytes === $this->payload->bytes;
+        $isSamePayload = $other->payload->bytes === $this->payload->bytes && $other->content === $this->content;
         return $isSamePayload && $other->command === $this->command && $other->due === $this->due;
     }
 }

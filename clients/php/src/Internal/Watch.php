@@ -48,6 +48,7 @@ final class Watch
             $this->fields['traceparent'] ?? null,
             $this->isCancelled(...),
             $this->fields['src'],
+            $this->fields['file']['path'] ?? null,
         );
     }
 

@@ -1,6 +1,6 @@
 // Lets the conformance suite use the library: node driver.mjs call|serve
 import { once } from "node:events";
-import { existsSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client, FakeClient, Payload, RetryLater, RmbError, serve, ServiceError } from "rmb-peer";
@@ -19,8 +19,8 @@ class Flaky extends Error {}
 let client;
 const ran = [];
 
-function note(payload) {
-  ran.push(payload);
+function note(payload, { file }) {
+  ran.push(file ? readFileSync(file, "utf8") : payload);
   if (payload === "fails") throw new ServiceError(422, "failed");
 }
 
@@ -47,6 +47,7 @@ function optionsOf(order) {
     key: order.key,
     replace: order.replace,
     supersede: order.supersede,
+    file: order.file,
     inOrder: order.in_order,
     traceparent: order.traceparent,
     orderingKey: order.ordering_key,
@@ -96,7 +97,7 @@ async function carryOut(order) {
   }
 }
 
-async function work(job, { caller, source, attempt, deadline, signal, traceparent }) {
+async function work(job, { caller, source, attempt, deadline, signal, traceparent, file }) {
   console.log("job", job.id);
   if (job.until) await created(job.until);
   if (job.block) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1000 * job.block);
@@ -105,6 +106,8 @@ async function work(job, { caller, source, attempt, deadline, signal, traceparen
       return VALUES[job.value]();
     case "deadline":
       return deadline / 1000;
+    case "file":
+      return console.log("file", job.id, file ? readFileSync(file, "utf8") : "none");
     case "trace":
       return traceparent;
     case "signal":

@@ -4,7 +4,7 @@
 
 declare(strict_types=1);
 
-use RmbPeer\{Client, FakeClient, Interrupted, Job, Outcome, Payload, RetryLater, RmbError, ServiceError, Superseder, Worker};
+use RmbPeer\{Client, FakeClient, FileSender, Interrupted, Job, Outcome, Payload, RetryLater, RmbError, ServiceError, Superseder, Worker};
 
 require __DIR__ . '/vendor/autoload.php';
 
@@ -67,9 +67,9 @@ function many(Client $client, object $order): array
     return ['outcomes' => array_map($show, $outcomes)];
 }
 
-function send(Superseder $client, object $order): array
+function send(FileSender $client, object $order): array
 {
-    $options = array_intersect_key((array) $order, array_flip(['keep', 'key', 'replace', 'timeout', 'traceparent']));
+    $options = array_intersect_key((array) $order, array_flip(['keep', 'key', 'replace', 'timeout', 'traceparent', 'file']));
     $options['supersede'] = $order->supersede ?? false;
     $options['orderingKey'] = $order->ordering_key ?? null;
     $options['notBefore'] = isset($order->not_before) ? new DateTimeImmutable($order->not_before) : null;
@@ -86,8 +86,8 @@ function cancel(Superseder $client, object $order): array
 
 function open(#[SensitiveParameter] string $url, ArrayObject $ran): Superseder
 {
-    $handlers = ['manual' => function (Payload $payload) use ($ran): void {
-        $ran->append($payload->json());
+    $handlers = ['manual' => function (Payload $payload, Job $job) use ($ran): void {
+        $ran->append($job->file ? file_get_contents($job->file) : $payload->json());
         if ($payload->json() === 'fails') {
             throw new ServiceError(422, 'failed');
         }
@@ -135,6 +135,7 @@ function work(Payload $payload, Job $job): mixed
         'signal' => print("stopped $task->id\n"),
         'overrun' => overrun($task),
         'deadline' => $job->deadline->getTimestamp(),
+        'file' => print("file $task->id " . ($job->file ? file_get_contents($job->file) : 'none') . "\n"),
         'trace' => $job->traceparent,
         'flaky' => $job->attempt < $task->value ? throw new Flaky('not yet') : $job->attempt,
         'value' => value($task->value),

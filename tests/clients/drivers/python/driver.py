@@ -85,7 +85,7 @@ class Operations:
         return {"outcomes": outcomes}
 
     async def send(self, site, command, timeout, keep=3600, **fields):
-        options = {name: fields.get(name) for name in ("key", "ordering_key", "traceparent")}
+        options = {name: fields.get(name) for name in ("key", "ordering_key", "traceparent", "file")}
         options |= {name: fields.get(name, False) for name in ("replace", "supersede")}
         if "not_before" in fields:
             options["not_before"] = datetime.fromisoformat(fields["not_before"])
@@ -149,6 +149,8 @@ async def work(request):
             return request.ends_at_s
         case "trace":
             return request.traceparent
+        case "file":
+            return print("file", job["id"], request.file.read_text() if request.file else "none", flush=True)
         case "signal":
             return await await_signal(request, job)
         case "overrun":

@@ -5,6 +5,7 @@ import os
 import sys
 import time
 from base64 import b64decode
+from pathlib import Path
 
 job = json.load(sys.stdin)
 attempt = int(os.environ["RMB_ATTEMPT"])
@@ -44,6 +45,9 @@ def result():
             return os.environ["RMB_SRC"]
         case "deadline":
             return deadline_s
+        case "file":
+            path = os.environ["RMB_FILE"]
+            return os.write(log, f"file {job['id']} {Path(path).read_text() if path else 'none'}\n".encode())
         case "trace":
             return os.environ.get("TRACEPARENT")
         case "signal" | "hang" | "overrun":

@@ -16,7 +16,7 @@ type object = map[string]any
 
 type operation struct {
 	Op, URL, Site, Command, As, Key, Value, Traceparent string
-	UID                                                 string
+	UID, File                                           string
 	Replace, Supersede                                  bool
 	JSON, Sites                                         json.RawMessage
 	Values                                              []json.RawMessage
@@ -37,6 +37,9 @@ var (
 )
 
 func note(_ context.Context, request *rmb.Request) (any, error) {
+	if request.File != "" {
+		request.Data, _ = json.Marshal(textOfFile(request))
+	}
 	ran = append(ran, request.Data)
 	if string(request.Data) == `"fails"` {
 		return nil, &rmb.ServiceError{Code: 422, Message: "failed"}
@@ -99,7 +102,7 @@ func (o operation) run() object {
 	case "many":
 		return o.callMany(ctx)
 	case "send":
-		options := rmb.SendOptions{Timeout: duration(o.Timeout), Keep: duration(o.Keep), Key: o.Key, OrderingKey: o.OrderingKey, Traceparent: o.Traceparent, NotBefore: o.NotBefore, Replace: o.Replace, Supersede: o.Supersede}
+		options := rmb.SendOptions{Timeout: duration(o.Timeout), Keep: duration(o.Keep), Key: o.Key, OrderingKey: o.OrderingKey, Traceparent: o.Traceparent, NotBefore: o.NotBefore, Replace: o.Replace, Supersede: o.Supersede, File: o.File}
 		receipt, err := client.Send(ctx, o.Site, o.Command, o.payload(), &options)
 		return report(object{"uid": receipt.UID}, err)
 	}

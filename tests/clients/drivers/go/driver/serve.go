@@ -36,6 +36,14 @@ func setting(name string) time.Duration {
 	return seconds
 }
 
+func textOfFile(request *rmb.Request) string {
+	if request.File == "" {
+		return "none"
+	}
+	content, _ := os.ReadFile(request.File)
+	return string(content)
+}
+
 func work(ctx context.Context, request *rmb.Request) (any, error) {
 	var job struct {
 		ID, Value any
@@ -56,6 +64,9 @@ func work(ctx context.Context, request *rmb.Request) (any, error) {
 	switch job.Do {
 	case "deadline":
 		return request.Deadline.Unix(), nil
+	case "file":
+		fmt.Println("file", job.ID, textOfFile(request))
+		return nil, nil
 	case "trace":
 		if request.Traceparent == "" {
 			return nil, nil

@@ -37,7 +37,7 @@ public final class FakeGateway {
     if (!call.isDurable) {
       return FakeTransport.ask(sites, call);
     }
-    var message = Message.of(call);
+    var message = Message.of(call, FakeTransport.takeFile(call));
     sent.add(message);
     runIfDue(message, Instant.now());
     return null;
@@ -48,7 +48,8 @@ public final class FakeGateway {
       return;
     }
     try {
-      sites.respond(message.site(), message.command(), message.payload());
+      FakeTransport.ask(
+          sites, message.site(), message.command(), message.payload(), message.file());
     } catch (Throwable error) {
       if (error instanceof RmbException known && !known.mayHaveRun()) {
         sent.reject(message); // the function plays a gateway

@@ -1,10 +1,17 @@
 package rmbpeer;
 
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.nio.file.StandardCopyOption;
+import java.time.Duration;
 import java.util.List;
 import org.json.JSONObject;
 
 /** Gives each call to a test's function, in a thread of its own. */
 record FakeTransport(Responder responder, SentMessages sent) implements Transport {
+  private static final Path OUT = Path.of(System.getProperty("java.io.tmpdir"));
+
   interface Responder {
     Object respond(Call call) throws Exception;
   }
@@ -16,7 +23,43 @@ record FakeTransport(Responder responder, SentMessages sent) implements Transpor
 
   static Object ask(FakeSites sites, Call call) throws Exception {
     JSONObject fields = call.request;
-    return sites.respond(fields.getString("dst"), fields.getString("cmd"), call.payload);
+    String site = fields.getString("dst");
+    return ask(sites, site, fields.getString("cmd"), call.payload, takeFile(call));
+  }
+
+  /** {@code content} is that of the message's file, or null. */
+  static Object ask(FakeSites sites, String site, String command, Payload payload, byte[] content)
+      throws Exception {
+    if (content == null || !(sites instanceof FakeSites.WithFile withFile)) {
+      return sites.respond(site, command, payload);
+    }
+    Path file = Files.write(Files.createTempFile("rmb-fake-", ""), content);
+    try {
+      return withFile.respond(site, command, payload, file);
+    } finally {
+      Files.deleteIfExists(file);
+    }
+  }
+
+  /** Deletes the copy of a message's file, and returns its content; null without a file. */
+  static byte[] takeFile(Call call) throws IOException {
+    if (!call.request.has("file")) {
+      return null;
+    }
+    Path copy = OUT.resolve(call.request.getString("file"));
+    byte[] content = Files.readAllBytes(copy);
+    Files.delete(copy);
+    return content;
+  }
+
+  @Override
+  public FileCopy handOver(Path file, Duration timeout) {
+    try {
+      Path copy = Files.createTempFile(OUT, "rmb-fake-", "");
+      return new FileCopy(Files.copy(file, copy, StandardCopyOption.REPLACE_EXISTING));
+    } catch (IOException error) {
+      throw FileCopy.unreadable(error);
+    }
   }
 
   @Override

@@ -1,5 +1,6 @@
 package rmbpeer;
 
+import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
@@ -37,6 +38,7 @@ final class Job {
   }
 
   Request request() {
+    JSONObject file = message.optJSONObject("file");
     return new Request(
         Payload.from(message),
         message.optString("src_name", message.getString("src")),
@@ -46,7 +48,8 @@ final class Job {
         deadline,
         message.optString("traceparent", null),
         signal,
-        message.getString("src"));
+        message.getString("src"),
+        file == null ? null : Path.of(file.getString("path")));
   }
 
   /** This job's arguments of the step {@code watch}. */

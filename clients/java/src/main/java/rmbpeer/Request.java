@@ -1,5 +1,6 @@
 package rmbpeer;
 
+import java.nio.file.Path;
 import java.time.Instant;
 import java.util.Arrays;
 import java.util.List;
@@ -19,10 +20,19 @@ import java.util.concurrent.CompletableFuture;
  * @param signal completes when the caller cancels, a call's deadline passes or the timeout ends
  * @param source the caller's twin id, with ":session" if it has one. Unlike a name, it never
  *     passes to another site
+ * @param file the message's verified file, or null. It is deleted after the handler has succeeded
  */
 public record Request(
     Payload payload, String caller, String uid, int attempt, String key,
-    Instant deadline, String traceparent, CompletableFuture<Void> signal, String source) {
+    Instant deadline, String traceparent, CompletableFuture<Void> signal, String source,
+    Path file) {
+  /** A request without a file. */
+  public Request(
+      Payload payload, String caller, String uid, int attempt, String key,
+      Instant deadline, String traceparent, CompletableFuture<Void> signal, String source) {
+    this(payload, caller, uid, attempt, key, deadline, traceparent, signal, source, null);
+  }
+
   /** A request whose source is its caller. */
   public Request(
       Payload payload, String caller, String uid, int attempt, String key,
@@ -38,6 +48,12 @@ public record Request(
   /** A first attempt from the site "test", for testing a handler. */
   public static Request of(Object payload) {
     return new Request(Payload.of(payload), "test", UUID.randomUUID().toString(), 1, null);
+  }
+
+  /** The same request with a file, for testing a handler. */
+  public Request withFile(Path file) {
+    return new Request(
+        payload, caller, uid, attempt, key, deadline, traceparent, signal, source, file);
   }
 
   /** Whether the signal has fired. */
@@ -57,6 +73,6 @@ public record Request(
   }
 
   private List<Object> values() {
-    return Arrays.asList(payload, caller, uid, attempt, key, deadline, traceparent, source);
+    return Arrays.asList(payload, caller, uid, attempt, key, deadline, traceparent, source, file);
   }
 }

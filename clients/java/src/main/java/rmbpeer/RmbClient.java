@@ -30,12 +30,17 @@ public final class RmbClient implements AutoCloseable {
   /** Only the gateway's own timeout errors name the cause, and the silent members of a group. */
   private static final int REPORT_MS_MAX = 10_000;
 
-  /** How gateways of 0.7.0 to 0.9.0 reject an option of {@code send} that they lack. */
+  /** How gateways of 0.7.0 to 0.10.0 reject an option of {@code send} that they lack. */
   private static final List<String> UNKNOWN_OPTION = List.of(
       "malformed request: `one_way` must be true or false",
       "malformed request: as an object, `one_way` must have \"not_before\" and no other key",
       "malformed request: as an object, `one_way` must have \"not_before\", \"replace\" or both,"
-          + " and no other key");
+          + " and no other key",
+      "malformed request: as an object, `one_way` must have \"not_before\", \"replace\" or"
+          + " \"supersede\", and no other key");
+
+  /** The speed at which a slow gateway hashes and syncs a file. A timeout grows accordingly. */
+  private static final long CHECKED_BYTES_PER_SECOND = 10_000_000;
 
   private final Set<Call> open = ConcurrentHashMap.newKeySet();
   private final Set<Cancellation> cancellations = ConcurrentHashMap.newKeySet();
@@ -142,7 +147,9 @@ public final class RmbClient implements AutoCloseable {
 
   /** Sends a durable one-way message to a site or group. Returns once the gateway has stored it. */
   public Receipt send(String site, String command, Object payload, SendOptions options) {
-    var responses = await(start(site, command, payload, options.fields(), options.timeout, 0));
+    var responses = options.file == null
+        ? await(start(site, command, payload, options.fields(), options.timeout, 0))
+        : sendWithFile(site, command, Payload.of(payload), options);
     for (var response : responses) {
       RmbException error = Outcome.from(response).error();
       if (error != null && UNKNOWN_OPTION.contains(error.getMessage())) {
@@ -196,6 +203,26 @@ public final class RmbClient implements AutoCloseable {
       open.forEach(call -> transport.abandon(call, CANCELLED, "the client is closed"));
       cancellations.forEach(cancellation -> cancellation.abandon("the client is closed"));
       transport.close();
+    }
+  }
+
+  /** Deletes the copy in the end, unless a gateway may still take it. */
+  private List<JSONObject> sendWithFile(
+      String site, String command, Payload payload, SendOptions options) {
+    long checkSeconds = FileCopy.sizeOf(options.file) / CHECKED_BYTES_PER_SECOND;
+    FileCopy copy = transport.handOver(options.file, requirePositive(options.timeout));
+    boolean isOpen = false;
+    try {
+      JSONObject fields = options.fields().put("file", copy.path().getFileName().toString());
+      Duration timeout = options.timeout.plusSeconds(checkSeconds);
+      return await(start(site, command, payload, fields, timeout, 0));
+    } catch (RmbException error) {
+      isOpen = error.mayHaveRun();
+      throw error;
+    } finally {
+      if (!isOpen) {
+        copy.delete();
+      }
     }
   }
 
@@ -274,6 +301,9 @@ public final class RmbClient implements AutoCloseable {
   }
 
   private static String lackOfOldGateway(SendOptions options) {
+    if (options.file != null) {
+      return "send files; upgrade it to 0.11.0";
+    }
     if (options.supersede) {
       return "supersede messages; upgrade it to 0.10.0";
     }

@@ -4,11 +4,14 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static rmbpeer.RmbException.TIMEOUT;
 import static rmbpeer.RmbException.UNAVAILABLE;
 
+import java.nio.file.Path;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Deque;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentLinkedDeque;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
@@ -77,6 +80,14 @@ final class Sender implements Transport {
       }
     });
     enqueue(call);
+  }
+
+  @Override
+  public FileCopy handOver(Path file, Duration timeout) {
+    Path directory = new FilesOut(link, thread).directory(timeout);
+    var copy = new FileCopy(directory.resolve(UUID.randomUUID().toString()));
+    copy.write(file, () -> thread.isShutdown() || Thread.currentThread().isInterrupted());
+    return copy;
   }
 
   @Override

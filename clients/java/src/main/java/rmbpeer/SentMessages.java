@@ -19,12 +19,12 @@ final class SentMessages {
   private static final String STILL_SUPERSEDES =
       "Earlier messages with this key are cancelled, unless they equal this one";
 
-  /** {@code key} is empty if it has none. */
+  /** {@code key} is empty if it has none. {@code file} is the content of its file, or null. */
   record Message(
       String uid, String site, String command, Payload payload, String key, Instant due,
-      boolean replaces, boolean supersedes, boolean isBeyondKeep) {
+      boolean replaces, boolean supersedes, boolean isBeyondKeep, byte[] file) {
     /** Throws if the message is malformed. */
-    static Message of(Call call) {
+    static Message of(Call call, byte[] file) {
       JSONObject fields = call.request;
       JSONObject oneWay = fields.get("one_way") instanceof JSONObject map ? map : new JSONObject();
       final Instant due = Instant.parse(oneWay.optString("not_before", Instant.EPOCH.toString()));
@@ -41,7 +41,7 @@ final class SentMessages {
       return new Message(
           call.ref, fields.getString("dst"), fields.getString("cmd"), call.payload,
           fields.optString("key"), due, oneWay.has("replace"), oneWay.has("supersede"),
-          due.isAfter(Instant.now().plusSeconds(keep)));
+          due.isAfter(Instant.now().plusSeconds(keep)), file);
     }
 
     List<String> siteAndKey() {
@@ -54,7 +54,8 @@ final class SentMessages {
 
     boolean hasContentOf(Message other) {
       boolean isSamePayload = Arrays.equals(other.payload.bytes(), payload.bytes());
-      return isSamePayload && other.command.equals(command) && other.due.equals(due);
+      return isSamePayload && Arrays.equals(other.file, file)
+          && other.command.equals(command) && other.due.equals(due);
     }
   }
 

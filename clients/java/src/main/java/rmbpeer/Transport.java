@@ -1,10 +1,16 @@
 package rmbpeer;
 
+import java.nio.file.Path;
+import java.time.Duration;
+
 /** Where a client's calls go: to Redis, or in a test to a fake. */
 interface Transport {
   void add(Call call);
 
   void cancel(Cancellation cancellation);
+
+  /** Copies the file of a message to where it is taken from. */
+  FileCopy handOver(Path file, Duration timeout);
 
   default void expireIfUnsent(Call call) {}
 

@@ -9,7 +9,8 @@ import rmbpeer.*;
 public class Driver {
   static RmbClient client;
   static final List<Object> ran = new ArrayList<>();
-  static final FakeGateway fake = new FakeGateway((site, command, payload) -> note(payload.json()));
+  static final FakeGateway fake = new FakeGateway(
+      (FakeSites.WithFile) (site, command, payload, file) -> note(file == null ? payload.json() : Files.readString(file)));
 
   static class Flaky extends IOException {}
 
@@ -139,6 +140,7 @@ public class Driver {
         .withTraceparent(order.optString("traceparent", null))
         .withReplace(order.optBoolean("replace"))
         .withSupersede(order.optBoolean("supersede"))
+        .withFile(order.has("file") ? Path.of(order.getString("file")) : null)
         .withKey(order.optString("key", null))
         .withOrderingKey(order.optString("ordering_key", null));
     if (order.has("not_before")) {
@@ -217,6 +219,10 @@ public class Driver {
       case "source" -> request.source();
       case "fail" -> throw new ServiceException(job.optInt("code", 422), job.getString("value"));
       case "deadline" -> request.deadline().getEpochSecond();
+      case "file" -> {
+        System.out.println("file " + job.get("id") + " " + (request.file() == null ? "none" : Files.readString(request.file())));
+        yield null;
+      }
       case "trace" -> request.traceparent();
       case "value" -> value(job.getString("value"));
       case "hang" -> new java.util.concurrent.CompletableFuture<>().join();
