@@ -1,6 +1,17 @@
 """The table of behaviours that every library has. Those that end a program come late, which saves starts."""
 
-from tests.clients import calling, connecting, connection_rules, moving, serving, stopping, superseding, urls, values
+from tests.clients import (
+    calling,
+    connecting,
+    connection_rules,
+    files,
+    moving,
+    serving,
+    stopping,
+    superseding,
+    urls,
+    values,
+)
 
 BEHAVIOURS = (
     # call
@@ -29,6 +40,11 @@ BEHAVIOURS = (
     superseding.cancellation_keeps_its_place_among_unawaited_sends,
     superseding.older_gateway_gives_the_advice_to_upgrade,
     superseding.cancellation_in_order_stays_queued_once,
+    # files
+    files.handler_gets_a_copy_of_the_file,
+    files.copy_of_a_file_stays_only_while_a_gateway_may_take_it,
+    files.cancellation_does_not_overtake_the_copy_of_a_file,
+    files.fake_gives_its_handler_the_file_as_it_was_sent,
     # errors
     calling.unknown_site_has_not_run,
     calling.missing_worker_has_not_run,

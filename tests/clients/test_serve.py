@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.clients import serving, stopping, values
+from tests.clients import files, serving, stopping, values
 from tests.clients.behaviours import BEHAVIOURS
 from tests.clients.languages import Language
 from tests.support.processes import ROOT
@@ -28,6 +28,7 @@ _NOT_FOR_PROGRAMS = {
     serving.passed_on_error_may_have_run: "a program's error code is its exit code, which is below 256",
 }
 _OF_WORKERS = [one for one in BEHAVIOURS if sys.modules[one.__module__] in (serving, stopping, values)]
+_OF_WORKERS.append(files.handler_gets_a_copy_of_the_file)
 
 
 @pytest.mark.parametrize("behaviour", _OF_WORKERS)

@@ -88,7 +88,7 @@ async def test_the_program_sees_who_asks_but_not_our_secret(redis_url: str, redi
         made = await ask(redis, request(tag="t\0ä", shm="text/plain", now=2**32, exp=60))
         assert json.loads(data(made)) == {
             "RMB_SRC": "7:web", "RMB_CMD": "x", "RMB_REF": "u-1", "RMB_TAG": "tä", "RMB_SCHEMA": "text/plain",
-            "RMB_SRC_NAME": "", "RMB_ATTEMPT": "1", "RMB_DEADLINE": str(2**32 + 61),
+            "RMB_SRC_NAME": "", "RMB_FILE": "", "RMB_ATTEMPT": "1", "RMB_DEADLINE": str(2**32 + 61),
         }  # fmt: skip
         made = await ask(redis, request(src_name="lisbon"))
         assert json.loads(data(made))["RMB_SRC_NAME"] == "lisbon"

@@ -74,6 +74,13 @@ async def failure(redis: Redis, *request: Any) -> str:
     return "{code} {message}".format_map((await answered(redis))["err"])
 
 
+async def test_a_message_with_a_file_fails(redis_url: str, redis: Redis, server: ScriptedHttp) -> None:
+    async with offered(redis_url, server.url):
+        await push(redis, file={"path": "/files/in/7-a", "size": 1, "blake3": "0" * 64})
+        assert (await answered(redis))["err"]["code"] == 415
+    assert not server.requests
+
+
 @pytest.mark.parametrize("target", ["/a%2fb/%7E;x?b=%41+%2f&b=&&c=[|]%zz", "/?"])
 async def test_the_request_arrives_unchanged(redis_url: str, redis: Redis, server: ScriptedHttp, target: str) -> None:
     forged = ("Host", "X-Rmb-Source", "x_rmb_source_name", "X-Forwarded-Host", "X-Original-URL", "Content-Length")
