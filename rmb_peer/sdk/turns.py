@@ -4,17 +4,20 @@ import asyncio
 from collections.abc import Collection, Hashable
 from typing import Self
 
+Lines = dict[Hashable, dict["Turn", None]]
+"""By a name, such as a key: the turns that have it, the earliest first."""
+
 
 class Turn:
     """The place of one entry among those that are still to be pushed. Leaving its block gives the place up."""
 
-    def __init__(self, waiting: dict["Turn", None], names: Collection[Hashable], *, is_slow: bool) -> None:
-        """Join `waiting` behind the turns that share one of `names`, such as a key. Skip it if nothing has to wait."""
-        self._waiting = waiting
-        self._names = frozenset(names)
-        self._ended = asyncio.Event()
-        if is_slow or self._earlier():
-            waiting[self] = None
+    def __init__(self, lines: Lines, names: Collection[Hashable], *, is_slow: bool) -> None:
+        """Join the line of each name, unless this is not slow and nothing precedes it."""
+        self._lines = lines
+        self._names = names if is_slow or any(name in lines for name in names) else ()
+        self._has_moved = asyncio.Event()
+        for name in self._names:
+            lines.setdefault(name, {})[self] = None
 
     def __enter__(self) -> Self:
         return self
@@ -24,19 +27,17 @@ class Turn:
 
     async def wait(self) -> None:
         """Return once the earlier turns have ended; without any, at once and without a task switch."""
-        while self in self._waiting and (earlier := self._earlier()):
-            await earlier._ended.wait()
+        while any(next(iter(self._lines[name])) is not self for name in self._names):
+            self._has_moved.clear()
+            await self._has_moved.wait()
 
     def end(self) -> None:
         """Let the later turns go on."""
-        self._waiting.pop(self, None)
-        self._ended.set()
-
-    def _earlier(self) -> "Turn | None":
-        last = None
-        for turn in self._waiting:
-            if turn is self:
-                break
-            if turn._names & self._names:
-                last = turn
-        return last
+        for name in self._names:
+            line = self._lines[name]
+            del line[self]
+            if line:
+                next(iter(line))._has_moved.set()
+            else:
+                del self._lines[name]
+        self._names = ()
