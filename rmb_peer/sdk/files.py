@@ -30,6 +30,9 @@ CHECKED_BYTES_PER_S = 10_000_000
 RESERVE_BYTES_MAX = 4 * 2**30
 """The gateway keeps a tenth of its disk free of files, up to this size."""
 
+PAYLOAD_BYTES_MAX = 64 * 1024
+"""The gateway's limit for the payload of a message with a file."""
+
 _FIRST_START_S = 3.0  # a new gateway names its directory just after its Redis has started
 _STEP_BYTES = 4 * 2**20
 _FORBIDDEN = 403
@@ -75,10 +78,12 @@ async def handed_over(message: DurableMessage, directory: Path) -> AsyncIterator
     """Copy the message's file, and yield its size. Afterwards delete the copy, unless a gateway may still take it.
 
     Raises:
-        GatewayError: the directory cannot be used, or has no room.
+        GatewayError: the directory cannot be used or has no room, or the payload is too large.
         ValueError: the file cannot be read.
     """
     assert message.file is not None
+    if len(message._call.payload.data) > PAYLOAD_BYTES_MAX:
+        raise _not_sent(TOO_LARGE, "with a file, the payload has at most 64 KiB: put the rest into the file")
     copy = directory / message.reference
     try:
         yield await copy_file(message.file, copy, message.on_copied)

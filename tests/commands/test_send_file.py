@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from rmb_peer.cli import main
+from rmb_peer.durable import wire
 from rmb_peer.durable.files import folder
 from rmb_peer.queues import keys
 from rmb_peer.sdk import Call, Client, NotTaken, Service, SyncClient, files
@@ -65,7 +66,11 @@ async def test_no_copy_takes_the_reserve(redis_url, redis, out, scan, monkeypatc
     assert (ended.code, json.loads(ended.out)["err"]["code"]) == (1, code)
     assert not list(out.iterdir())
     assert not await redis.exists(keys.LOCAL_REQUESTS)
+
+
+def test_the_limits_are_the_gateways():
     assert files.RESERVE_BYTES_MAX == folder.RESERVE_BYTES_MAX
+    assert files.PAYLOAD_BYTES_MAX == wire.WHOLE_BYTES_MAX
 
 
 async def test_an_interrupted_or_withdrawn_message_leaves_no_copy(redis_url, out, scan):

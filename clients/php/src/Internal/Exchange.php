@@ -71,13 +71,13 @@ final class Exchange
             $this->waitForGateway();
             $firstStart ??= new Deadline(min(self::FIRST_START_SECONDS, $this->deadline->secondsLeft()));
             try {
-                $directory = $this->connection->command('GET', FileCopy::KEY);
+                $directory = $this->connection->command('GETRANGE', FileCopy::KEY, 0, -1);
             } catch (RedisFailure $failure) {
                 throw $failure->reply === 'NOPERM'
                     ? FileCopy::notSent(403, FileCopy::NO_RIGHT)
                     : self::unavailable('cannot reach the gateway', $failure, mayHaveRun: false);
             }
-            if (is_string($directory)) {
+            if ($directory !== '') {
                 return $directory;
             }
             if ($firstStart->hasPassed()) {
