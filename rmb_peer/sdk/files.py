@@ -86,21 +86,22 @@ async def handed_over(message: DurableMessage, directory: Path) -> AsyncIterator
         raise _not_sent(TOO_LARGE, "with a file, the payload has at most 64 KiB: put the rest into the file")
     copy = directory / message.reference
     try:
-        yield await copy_file(message.file, copy, message.on_copied)
+        yield await _copy(message.file, copy, message.on_copied)
     finally:
         if not message.is_open:
             with suppress(OSError):
                 await _in_thread(copy.unlink)
 
 
-async def copy_file(source: Path, copy: Path, on_copied: Callable[[int], None]) -> int:
+async def _copy(source: Path, copy: Path, on_copied: Callable[[int], None] | None) -> int:
     """Copy a file in steps, and return its size. `on_copied` gets the bytes of each step."""
     size_bytes = 0
     with closing(_steps(source, copy)) as steps:
         try:
             while count := await _in_thread(lambda: next(steps, 0)):
                 size_bytes += count
-                on_copied(count)
+                if on_copied is not None:
+                    on_copied(count)
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 raise _no_room(copy.parent) from None

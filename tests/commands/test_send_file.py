@@ -74,10 +74,10 @@ def test_the_limits_are_the_gateways():
 
 
 async def test_an_interrupted_or_withdrawn_message_leaves_no_copy(redis_url, out, scan):
-    message = DurableMessage(Call("lab", "scan"), keep_s=60, key=None, wait="accepted", file=scan)
+    options = {"file": scan, "on_copied": lambda _: sending.cancel()}
+    message = DurableMessage(Call("lab", "scan"), keep_s=60, key=None, wait="accepted", **options)
     async with Client(redis_url) as client:
         sending = asyncio.create_task(client.send_message(message))
-        message.on_copied = lambda _: sending.cancel()
         with pytest.raises(asyncio.CancelledError):
             await sending
         assert message.state() == "the message was not sent"
