@@ -11,11 +11,15 @@ from collections.abc import Callable
 from typing import Any
 
 from rmb_peer.runtime.concurrency.ticks import next_tick
+from rmb_peer.runtime.network.aborting import abort
 from rmb_peer.transport.stall import StallDetector, Verdict
 from rmb_peer.transport.tcp import probe_after, tcp_state
 
 LOOK_S = 0.25
 """Seconds between checks of whether a change of IP address has broken a connection. A check sends no packet."""
+
+ABANDONED_LOOKS = 4
+"""Checks for which a connection that its server has closed may end in order, which tells the server's reason."""
 
 PROBE_AFTER_TRANSFER_S = 2
 """Seconds of silence before a TCP keepalive probe if a large transfer has just stopped.
@@ -45,6 +49,7 @@ async def watch_address(transport: asyncio.Transport, probe_s: int, clock: Calla
 
     Raises:
         AddressChanged: the connection was aborted.
+        ConnectionError: it was aborted because the server has closed it, and reads no more.
     """
     own = transport.get_extra_info("sockname")
     server = transport.get_extra_info("peername")
@@ -58,6 +63,10 @@ async def watch_address(transport: asyncio.Transport, probe_s: int, clock: Calla
             raise AddressChanged(f"this host no longer has the address {own[0]}")
         if (state := tcp_state(transport)) is None:
             continue
+        if state.is_abandoned:  # asyncio reports the end only once its write buffer is empty
+            await asyncio.sleep(ABANDONED_LOOKS * LOOK_S)
+            abort(transport)
+            raise ConnectionError("the server has closed the connection")
         now_s = clock()
         verdict = detector.look(now_s, state)
         if verdict is Verdict.BROKEN:

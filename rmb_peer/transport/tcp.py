@@ -41,12 +41,14 @@ All the probes together take longer than the ping timeout. So the ping timeout a
 connection.
 """
 
-_TCP_INFO = struct.Struct("=2xBB48xII8xI48xQQ8xI")
+_TCP_INFO = struct.Struct("=BxBB48xII8xI48xQQ8xI")
 """The binary layout for reading a connection's statistics from Linux's `struct tcp_info`.
 
-It extracts retransmits, probes, last_data_recv and last_ack_recv (milliseconds), rtt (microseconds), bytes_acked,
-bytes_received and notsent_bytes.
+It extracts state, retransmits, probes, last_data_recv and last_ack_recv (milliseconds), rtt (microseconds),
+bytes_acked, bytes_received and notsent_bytes.
 """
+
+_CLOSE_WAIT = 8
 
 _MIN_RTT = struct.Struct("=148xI")
 """The place of `tcpi_min_rtt` (microseconds) in `struct tcp_info`."""
@@ -63,12 +65,14 @@ class TcpState(NamedTuple):
         silent_s: seconds since data or an acknowledgement last arrived.
         round_trip_s: the smoothed round-trip time.
         moved_bytes: all bytes received, plus those that the peer has acknowledged.
+        is_abandoned: the peer has closed its end, and bytes for it are still unsent.
     """
 
     retries: int
     silent_s: float
     round_trip_s: float
     moved_bytes: int
+    is_abandoned: bool = False
 
 
 async def answering_address(host: str, port: int) -> str:
@@ -146,15 +150,16 @@ def tcp_state(transport: asyncio.Transport) -> TcpState | None:
     """Return the kernel's state of the connection; `None` if the OS cannot tell or the socket is closed."""
     if (info := _tcp_info(transport)) is None:
         return None
-    retransmits, probes, data_ms, ack_ms, round_trip_us, acked_bytes, received_bytes, _ = info
+    state, retransmits, probes, data_ms, ack_ms, round_trip_us, acked_bytes, received_bytes, unsent_bytes = info
     silence_s = min(data_ms, ack_ms) / 1000
-    return TcpState(retransmits + probes, silence_s, round_trip_us / 1e6, acked_bytes + received_bytes)
+    is_abandoned = state == _CLOSE_WAIT and unsent_bytes > 0
+    return TcpState(retransmits + probes, silence_s, round_trip_us / 1e6, acked_bytes + received_bytes, is_abandoned)
 
 
 def silent_s(transport: asyncio.Transport) -> float | None:
     """Return the seconds since the last byte was received; `None` if the OS cannot tell or the socket is closed."""
     info = _tcp_info(transport)
-    return None if info is None else info[2] / 1000
+    return None if info is None else info[3] / 1000
 
 
 def shortest_round_trip_s(transport: asyncio.Transport) -> float:
@@ -170,7 +175,7 @@ def backlog_position(transport: asyncio.Transport) -> int:
     A write buffer shrinks in large steps, and that of a TLS transport omits what is already encrypted.
     """
     info = _tcp_info(transport)
-    return info[5] if info is not None and info[7] else 0
+    return info[6] if info is not None and info[8] else 0
 
 
 def read_tcp_info(transport: asyncio.Transport, size_bytes: int) -> bytes | None:

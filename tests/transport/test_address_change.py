@@ -61,3 +61,16 @@ async def test_silence_ends_the_connection_if_a_new_one_works(
     with pytest.raises(AddressChanged, match="NAT"):
         await asyncio.wait_for(watch_address(transport, 10, lambda: next(seconds)), PATIENCE_S)
     assert transport.is_closing()
+
+
+async def test_a_server_that_has_closed_without_reading_ends_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A proxy does that when its relay dies during a transfer. asyncio would wait for the write buffer to drain."""
+    monkeypatch.setattr(address_change, "LOOK_S", 0.001)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *server.getsockname())
+        with server.accept()[0] as accepted:
+            transport.write(bytes(2**24))
+            accepted.shutdown(socket.SHUT_WR)
+            with pytest.raises(ConnectionError, match="has closed"):
+                await asyncio.wait_for(watch_address(transport, 10, time.monotonic), PATIENCE_S)
+    assert not transport.get_write_buffer_size()
