@@ -39,7 +39,7 @@ def requests(sites: Sites) -> dict[str, float | None]:
     figures = {
         "lone_ms": None if None in lone_s else 1000 * median(lone_s),
         "lone_wire_bytes": (sites.wire_bytes() - before) / len(lone_s),
-        "batch_tcp_s": _tcp_s(sites, count * BATCH_BYTES),
+        "batch_tcp_s": tcp_s(sites, count * BATCH_BYTES),
         "batch_s": up.call([os.urandom(BATCH_BYTES) for _ in range(count)]),
         "large_mb": len(large) / 1e6,
         "large_raw_s": len(large) / rate,
@@ -107,7 +107,7 @@ def _serve(site: Site) -> None:
     threading.Thread(target=respond, daemon=True).start()
 
 
-def _tcp_s(sites: Sites, size: int) -> float:
+def tcp_s(sites: Sites, size: int) -> float:
     """Return the seconds that an open TCP connection needs to carry this many bytes from `b` to `a`."""
     sites.a.enter()
     with socket.create_server((sites.a.address, 0)) as server:
