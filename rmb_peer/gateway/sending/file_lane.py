@@ -15,6 +15,7 @@ from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, RmbError
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.database.rollbacks import Rollbacks
 from rmb_peer.queues.keys import FILES_OUT
+from rmb_peer.runtime.concurrency.loop_threads import DaemonThreads
 from rmb_peer.store.address import Command
 
 NO_FILES = "this gateway takes no files, because its Redis is not embedded: set `files` to a directory that lasts"
@@ -80,7 +81,9 @@ class FileLane:
         named = {one.uid: one.options.file for one in offers if one.options.file and not one.problem}
         if not named or (folder := self._local.files) is None:
             return list(offers)
-        results = dict(zip(named, await asyncio.to_thread(take_first, folder, list(named.items())), strict=False))
+        hashing = DaemonThreads().submit(take_first, folder, list(named.items()))  # a stop does not wait for it
+        taken = await asyncio.wrap_future(hashing)
+        results = dict(zip(named, taken, strict=False))
         first = []
         for offer in offers:
             if (result := results.get(offer.uid)) is None and offer.uid in named:

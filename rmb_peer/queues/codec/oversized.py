@@ -37,7 +37,8 @@ def oversized(raw: bytes) -> Oversized | None:
     # Text that is cut inside the payload has unbalanced brackets, so the payload's own fields are never found.
     first = _fields_in(head[:at] + "}" for at in _commas(head))
     last = _fields_in("{" + tail[at + 1 :] for at in reversed(_commas(tail)))
-    text = f"an entry of {int(line[1])} bytes is too large, and was discarded: send the payload in smaller parts"
+    advice = "send the payload in smaller parts, or as the `file` of a durable message"
+    text = f"an entry of {int(line[1])} bytes is too large, and was discarded: {advice}"
     return Oversized(text, first | last)
 
 

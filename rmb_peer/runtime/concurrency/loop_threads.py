@@ -19,12 +19,12 @@ def loop_in_thread(name: str) -> asyncio.AbstractEventLoop:
 @cache
 def _started(name: str, _pid: int) -> asyncio.AbstractEventLoop:
     loop = asyncio.new_event_loop()
-    loop.set_default_executor(_DaemonThreads())
+    loop.set_default_executor(DaemonThreads())
     threading.Thread(target=loop.run_forever, name=name, daemon=True).start()
     return loop
 
 
-class _DaemonThreads(ThreadPoolExecutor):
+class DaemonThreads(ThreadPoolExecutor):
     """Runs each call in a daemon thread. Python waits for a pool's threads at exit, even for a stuck name lookup."""
 
     def submit(self, function: Callable[..., _T], /, *arguments: Any, **named: Any) -> Future[_T]:
