@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from redis import Redis
 
-from rmb_peer.commands.shared.message_files import FILE_GONE, fail_without_files, left_out
+from rmb_peer.commands.shared.message_files import fail_without_files, left_out
 from rmb_peer.durable import keys
 from rmb_peer.durable.accepting.intake import Offer
 from rmb_peer.durable.base import MessageId, Outcome
@@ -247,7 +247,7 @@ async def test_a_restore_fails_the_requests_whose_files_are_gone(lab: Keeper, pl
     (warning,) = fail_without_files(lab.blocking)
     assert "therefore failed: 1." in warning
     response = parse_response(await lab.redis.rpop(LOCAL_REPLIES))
-    assert (response.uid, response.destination.twin, response.error[0]) == (UID, 7, FILE_GONE)
+    assert (response.uid, response.destination.twin, response.error[0]) == (UID, 7, 502)
     assert json.loads(await work(lab.site, "take", 60))["ref"] == "u2"
     assert not await lab.redis.exists("msgbus.x", LATER)
 

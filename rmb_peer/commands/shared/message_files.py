@@ -10,8 +10,7 @@ import orjson
 
 from rmb_peer.durable.keys import FILES
 from rmb_peer.queues import keys
-
-FILE_GONE = 410
+from rmb_peer.queues.leasing.leases import GIVEN_UP
 
 _GONE_TEXT = "the receiver was restored from a backup, without this message's file: a worker may have processed it"
 _HEAD = re.compile(rb'\{"ver":1,"ref":"([^"]*)","src":"(\d+)"')
@@ -79,7 +78,7 @@ def _fail(redis: Any, names: set[bytes]) -> int:
             redis.zrem(key, entry)
         else:
             redis.lrem(key, 1, entry)
-        error = {"code": FILE_GONE, "message": _GONE_TEXT}
+        error = {"code": GIVEN_UP, "message": _GONE_TEXT}  # with this code, the work counts as "may be done"
         response = {"ver": 1, "ref": head[1].decode(), "dst": head[2].decode(), "dat": "", "err": error}
         redis.lpush(keys.LOCAL_REPLIES, orjson.dumps(response))
     return len(found)
