@@ -118,7 +118,7 @@ class ExtensionSite:
             if chance.random() < 0.8:
                 self._send_durable(FILE, FILED, *chance.choice(_DURABLE_KINDS[:2]))
             else:  # only `left_over` judges it
-                self._cancelled_files.add(key := self._new_key())
+                self._cancelled_files.add(key := self._new_key(FILE))
                 self._send(Sent(FILE, key), UNSERVED, {"one_way": True, "keep": KEEP_S, "receipt": "accepted"})
                 del self._own.sent[key]
         if chance.random() < 0.3 and sum(not sent.ended for sent in self._stream_lists.values()) < OPEN_STREAMS_MAX:
@@ -132,14 +132,16 @@ class ExtensionSite:
             self._send(sent, command, {"keep": KEEP_S, "receipt": "accepted"} if chance.random() < 0.3 else {})
 
     def _send_durable(self, flow: str, command: str, fields: dict[str, Any], expected: tuple[str, ...]) -> None:
-        key, fields = self._new_key(), fields | {"keep": KEEP_S}
+        key, fields = self._new_key(flow), fields | {"keep": KEEP_S}
         if fields.get("receipt") == "delivered":
             fields["key"] = key
             step = self._step + self._chance.choice((0, 3, 50))
             self._repeats[key] = step, Sent(flow, key, expected), command, fields
         self._send(Sent(flow, key, expected), command, fields)
 
-    def _new_key(self) -> str:
+    def _new_key(self, flow: str = "") -> str:
+        if flow == FILE:
+            return f"{self.name}-file:{101 * next(self._numbers)}"  # its payload must be small
         return f"{self.name}:{next(self._numbers)}"
 
     def _send(self, sent: Sent, command: str, changes: dict[str, Any]) -> None:
