@@ -22,6 +22,11 @@ _UID_BYTES_MAX = 72
 _NAME = re.compile(r"(\d+)-(\d+)-([0-9a-f]{64})-((?:[0-9a-f]{2})+)")
 
 
+def cut_uid(uid: str) -> bytes:
+    """Return as much of a uid as fits into a file's name. Those that gateways choose fit whole."""
+    return uid.encode()[:_UID_BYTES_MAX]
+
+
 class PartId(NamedTuple):
     """The identity of a partial file. Its text form is the file's name, so a restart loses nothing."""
 
@@ -32,8 +37,8 @@ class PartId(NamedTuple):
 
     @classmethod
     def of(cls, source: int, message: Message) -> "PartId":
-        """Return that of a message. A uid that is longer than those of gateways is cut."""
-        return cls(source, message.file.size, message.file.blake3, message.uid.encode()[:_UID_BYTES_MAX])
+        """Return that of a message."""
+        return cls(source, message.file.size, message.file.blake3, cut_uid(message.uid))
 
     @classmethod
     def parse(cls, name: str) -> "PartId | None":
