@@ -3,7 +3,7 @@
     python -m tests.benchmarks.files
     python -m tests.benchmarks.files large --mb 10
 
-`large` sends one file, and then one of ten times its size. `small` compares the processor time of all processes for
+`large` sends files of one size, and then of ten times that. `small` compares the processor time of all processes for
 files and for messages of 100 kB. `mobile` compares a file with plain TCP on an emulated link, which needs root.
 The exit code is 1 if a figure exceeds its limit.
 """
@@ -72,6 +72,11 @@ class Sites:
         await asyncio.gather(self._push(requests), self._serve(len(requests)), self._until_finished(len(requests)))
         return time.monotonic() - began_s
 
+    async def carry_file(self, name: str, size_bytes: int) -> tuple[float, float]:
+        """Return the time for one file, and the processor time of all processes."""
+        entry, before_s = await self.file(name, size_bytes), sum(self.cpu_s().values())
+        return await self.carry([entry]), sum(self.cpu_s().values()) - before_s
+
     def cpu_s(self) -> Figures:
         return {name: sum(map(cpu_s, machine.pids)) for name, machine in self.machines.items()}
 
@@ -110,7 +115,8 @@ async def large(folder: Path, size_bytes: int) -> Figures:
         idle = {name: resident_bytes(pid) for name, pid in pids.items()}
         figures = {}
         for label, size in (("first", size_bytes), ("second", 10 * size_bytes)):
-            figures[f"{label}_s"] = await sites.carry([await sites.file(label, size)])
+            rounds = [await sites.carry_file(f"{label}-{number}", size) for number in range(ROUNDS)]
+            figures[f"{label}_s"], figures[f"{label}_cpu_s"] = map(median, zip(*rounds, strict=True))
             growth = {name: (peak_resident_bytes(pid) - idle[name]) / 2**20 for name, pid in pids.items()}
             figures |= {f"{label}_{name}_mib": mib for name, mib in growth.items()}
     return figures | {"growth_mib": max(growth.values()), "ten_times_ratio": figures["second_s"] / figures["first_s"]}
