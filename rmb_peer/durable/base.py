@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from rmb_peer.durable.lanes import site_of
 
 if TYPE_CHECKING:
-    from rmb_peer.durable.files.folder import Folder
     from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 
 IDLE_SWEEP_S = 10.0
@@ -95,10 +94,6 @@ STRAY = Push("", b"", is_stray=True)
 
 class LocalSide(Protocol):
     """The part of the gateway that faces local programs."""
-
-    @property
-    def files(self) -> "Folder | None":
-        """The directory of the messages' files; `None` if this gateway takes none."""
 
     async def conclude(self, outcomes: Sequence[Outcome]) -> None:
         """Remove each message from its queue with `durable_remove`, and atomically report its outcome.
