@@ -4,16 +4,16 @@ import argparse
 import sys
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.shared.amounts import bytes_text
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, make_parser, print_table
 from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
 from rmb_peer.runtime.configuration.quantities import read_integer
 from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.display.amounts import bytes_text
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.queue_summary import Queue
-    from rmb_peer.inspection.store_reader import StoreReader
+    from rmb_peer.inspection.store_reader import DurableQueue, StoreReader
 
 PROG = "rmb-peer queues"
 
@@ -31,7 +31,8 @@ that wait for a retry are listed by command, with the time and the last error of
 messages are listed with their times: by command, or by the site that has stored them. --limit ignores them.
 
 --json: one object per queue: name, what, entries, oldest_s, left_s (until the next deadline) and used_ratio (of a
-message's lifetime); null if unknown. If `what` is "durable", also site, twin, size_bytes, reason and has_error.
+message's lifetime); null if unknown. If `what` is "durable", also site, twin, size_bytes, reason, has_error,
+file_bytes and file_sent_bytes.
 If it is "retries", also next_at_s, reason and failing_s. If it is "scheduled", also next_at_s and last_at_s;
 if "scheduled at site", these and site and twin. oldest_uid is the id of a service's oldest request, or null.
 
@@ -105,6 +106,26 @@ def _summed_up(queues: list["Queue"]) -> list["Queue"]:
     return [*(queue for queue in queues if queue.what != "answers"), total]
 
 
+def _print_durable(queues: list["DurableQueue"]) -> None:
+    from rmb_peer.inspection.durable_messages import queue_label
+    from rmb_peer.inspection.store_reader import span_text
+
+    has_files = any(queue.file_bytes for queue in queues)
+    rows = [
+        (
+            printable(queue_label(queue.site, queue.twin)),
+            str(queue.entries),
+            bytes_text(queue.size_bytes),
+            span_text(queue.oldest_s),
+            *[queue.files] * has_files,
+            printable(queue.reason),
+        )
+        for queue in queues
+    ]
+    head = ("durable messages for", "entries", "size", "oldest", *["files"] * has_files, "reason")
+    print_table(head, rows, numbers={1, 2, 3})
+
+
 def _queues(store: "StoreReader", arguments: argparse.Namespace) -> int:
     from dataclasses import asdict
 
@@ -127,17 +148,7 @@ def _queues(store: "StoreReader", arguments: argparse.Namespace) -> int:
         print_table(("queue", "what", "entries", "oldest"), rows, numbers={2, 3})
         if durable:
             print()
-            sites = [
-                (
-                    printable(queue_label(q.site, q.twin)),
-                    str(q.entries),
-                    bytes_text(q.size_bytes),
-                    span_text(q.oldest_s),
-                    printable(q.reason),
-                )
-                for q in durable
-            ]
-            print_table(("durable messages for", "entries", "size", "oldest", "reason"), sites, numbers={1, 2, 3})
+            _print_durable(durable)
         if retries:
             print()
             commands = [

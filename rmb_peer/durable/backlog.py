@@ -13,9 +13,9 @@ Call = Callable[..., Awaitable[Any]]
 _PAGE = """
 local page, rows = redis.call("SSCAN", KEYS[1], ARGV[1], "COUNT", 500), {}
 for i, name in ipairs(page[2]) do
-  local state = redis.call("HMGET", ARGV[3] .. name, "bytes", "error", "key", "shared")
+  local state = redis.call("HMGET", ARGV[3] .. name, "bytes", "progress", "error", "key", "shared")
   local oldest = redis.call("ZRANGE", ARGV[2] .. name, 0, 0)[1]
-  rows[i] = { redis.call("ZCARD", ARGV[2] .. name), state[1] or 0, oldest or "", state[2], state[3], state[4] }
+  rows[i] = { redis.call("ZCARD", ARGV[2] .. name), state[1] or 0, oldest or "", unpack(state, 2, 5) }
 end
 return { page[1], rows }
 """
@@ -32,6 +32,22 @@ return { page[1], rows }
 """
 
 
+class Progress(NamedTuple):
+    """How much of a message's file the receiver has acknowledged."""
+
+    uid: str
+    sent_bytes: int
+    size_bytes: int
+
+    @classmethod
+    def parse(cls, stored: bytes | None) -> "Progress | None":
+        """Read the field `progress` of a queue's state."""
+        if not stored:
+            return None
+        uid, sent_bytes, size_bytes = stored.decode().split()
+        return cls(uid, int(sent_bytes), int(size_bytes))
+
+
 class Backlog(NamedTuple):
     """The messages that wait for one destination.
 
@@ -40,6 +56,8 @@ class Backlog(NamedTuple):
         oldest_s: the Unix time at which the oldest was accepted.
         error: why they wait, such as "the destination is offline"; `None` while they are being delivered. Of
             several queues, it is that of the oldest one that has an error.
+        file_bytes: the size of their files, which `size_bytes` does not include.
+        progress: of the files whose transfer has begun.
     """
 
     destination: int | str
@@ -47,6 +65,8 @@ class Backlog(NamedTuple):
     size_bytes: int
     oldest_s: int
     error: str | None
+    file_bytes: int = 0
+    progress: tuple[Progress, ...] = ()
 
 
 class WaitingMessage(NamedTuple):
@@ -57,6 +77,7 @@ class WaitingMessage(NamedTuple):
         ahead: the number of messages before it.
         sent: whether it has been sent without an acknowledgement, and so may have arrived.
         error: as in `Backlog`.
+        file: `None` if it has no file.
     """
 
     uid: str
@@ -66,6 +87,7 @@ class WaitingMessage(NamedTuple):
     ahead: int
     sent: bool
     error: str | None
+    file: Progress | None = None
 
 
 async def read_backlog(call: Call) -> list[Backlog]:
@@ -74,12 +96,13 @@ async def read_backlog(call: Call) -> list[Backlog]:
     cursor = 0
     while await call("EXISTS", keys.DESTINATIONS):
         cursor, rows = await call("EVAL", _PAGE, 1, keys.DESTINATIONS, cursor, keys.QUEUE_PREFIX, keys.STATE_PREFIX)
-        for messages, size_bytes, oldest, *state in rows:
+        for messages, size_bytes, oldest, progress, *state in rows:
             if oldest:
                 first = MessageId.parse(oldest)
                 error = _reason(first, *state)
+                begun = tuple(filter(None, [Progress.parse(progress)]))
                 found[first.destination] = Backlog(
-                    _destination(first), messages, int(size_bytes), first.accepted_s, error
+                    _destination(first), messages, int(size_bytes), first.accepted_s, error, progress=begun
                 )
         if not int(cursor):
             break
@@ -88,9 +111,11 @@ async def read_backlog(call: Call) -> list[Backlog]:
         if (older := merged.get(one.destination)) is not None:
             messages = older.messages + one.messages
             size_bytes = older.size_bytes + one.size_bytes
-            one = older._replace(messages=messages, size_bytes=size_bytes, error=older.error or one.error)
+            error, begun = older.error or one.error, older.progress + one.progress
+            one = older._replace(messages=messages, size_bytes=size_bytes, error=error, progress=begun)
         merged[one.destination] = one
-    return list(merged.values())
+    sizes = await call("HMGET", keys.FILE_BYTES, *merged) if merged else []
+    return [one._replace(file_bytes=int(size or 0)) for one, size in zip(merged.values(), sizes, strict=True)]
 
 
 async def read_lifetimes(call: Call) -> dict[int | str, list[tuple[float, float]]]:
@@ -136,10 +161,18 @@ async def find_message(call: Call, uid: str) -> list[WaitingMessage]:
         if deadline_s is not None and order is not None and ahead is not None:
             was_sent = float(order) <= int(sent or 0)
             error = _reason(one, *state)
+            file = await _file_of(call, one)
             waiting.append(
-                WaitingMessage(uid, _destination(one), one.accepted_s, float(deadline_s), ahead, was_sent, error)
+                WaitingMessage(uid, _destination(one), one.accepted_s, float(deadline_s), ahead, was_sent, error, file)
             )
     return waiting
+
+
+async def _file_of(call: Call, message: MessageId) -> Progress | None:
+    if (counted := await call("HGET", keys.FILE_SIZES, str(message))) is None:
+        return None
+    begun = Progress.parse(await call("HGET", keys.STATE_PREFIX + message.destination, "progress"))
+    return begun if begun and begun.uid == message.uid else Progress(message.uid, 0, int(counted.split()[0]))
 
 
 def _destination(message: MessageId) -> int | str:

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from rmb_peer.durable.backlog import WaitingMessage
 from rmb_peer.protocol.site_names import is_site_label, twin_label
+from rmb_peer.runtime.display.amounts import bytes_text
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 
@@ -31,7 +32,13 @@ def failure_text(message: Mapping[str, object], reason: str, names: Mapping[int,
     return f"{command[:200]} ({without_wire_prefix(reason)[:300]})"
 
 
+def files_text(size_bytes: int, sent_bytes: int) -> str:
+    """Describe waiting files by their size, and by how much of that has arrived."""
+    return f"{bytes_text(size_bytes)}, {100 * sent_bytes // size_bytes} % sent" if size_bytes else bytes_text(0)
+
+
 def position_text(message: WaitingMessage, names: Mapping[int, str]) -> str:
     """Describe where a message waits, and why."""
     behind = f", behind {message.ahead} earlier" if message.ahead else ""
-    return f"stored here for {site_text(message.destination, names)}{behind}: {reason_text(message.error)}"
+    file = f", with a file ({files_text(message.file.size_bytes, message.file.sent_bytes)})" if message.file else ""
+    return f"stored here for {site_text(message.destination, names)}{behind}{file}: {reason_text(message.error)}"

@@ -91,6 +91,8 @@ def timeline(trace: Trace, now_s: float) -> Timeline:
         verdict = "under way"
         summary = position_text(place, trace.names)
         facts = {"destination": place.destination, "ahead": place.ahead, "sent": place.sent}
+        if place.file:
+            facts |= {"file_bytes": place.file.size_bytes, "file_sent_bytes": place.file.sent_bytes}
         since_s = max([place.accepted_s, *(event.at_ms / 1000 for event in events[:1])])  # `accepted_s` is rounded down
         steps.append(TimelineStep(since_s, "waiting", summary, facts, "store", ""))
         steps.append(TimelineStep(place.deadline_s, "deadline", "its `keep` ends at this time", {}, "store", ""))

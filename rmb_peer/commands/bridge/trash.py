@@ -19,9 +19,9 @@ from rmb_peer.bridges.objects.restoring import ERASE, FAILED, KEEP, REPLACE, RES
 from rmb_peer.bridges.s3.store import S3Store, StoreError
 from rmb_peer.commands.bridge.buckets import print_rows
 from rmb_peer.commands.bridge.status import EXIT_TROUBLE
-from rmb_peer.commands.shared.amounts import bytes_text
 from rmb_peer.commands.shared.command_line import EXIT_OK, complain
 from rmb_peer.protocol.errors import BadRequest, OtherError
+from rmb_peer.runtime.display.amounts import bytes_text
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.display.progress import progress
 

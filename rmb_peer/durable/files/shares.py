@@ -3,15 +3,9 @@
 from collections import Counter
 from collections.abc import Mapping
 
-from rmb_peer.durable import keys, wire
+from rmb_peer.durable import wire
 from rmb_peer.durable.files.folder import Folder
 from rmb_peer.protocol.errors import RmbError
-
-FILE_BYTES = keys.PREFIX + "file-bytes"
-"""Hash. By a destination: the size of its queued files. By `<destination> delivered`: that of its awaited ones."""
-
-FILE_SIZES = keys.PREFIX + "file-sizes"
-"""Hash. By the id of a queued message with a file, or the name of an awaited one: `<size> <field of FILE_BYTES>`."""
 
 
 class NoRoom(RmbError):
@@ -30,7 +24,7 @@ class Shares:
     """The room for the files of one batch of messages."""
 
     def __init__(self, folder: Folder, counts: Mapping[bytes, bytes], new_bytes: int) -> None:
-        """`counts` is `FILE_BYTES`. `new_bytes` is the size of the batch's files, which are on the disk already."""
+        """`counts` is `keys.FILE_BYTES`. `new_bytes` is the size of the batch's files, which are already on disk."""
         self._used = Counter[str]()
         for field, size_bytes in counts.items():
             self._used[field.decode().partition(" ")[0]] += int(size_bytes)

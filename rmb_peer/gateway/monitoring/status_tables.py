@@ -56,13 +56,21 @@ def activity_tables(activity: Activity, queues: Sequence[Queue], twin: int | Non
 
 def durable_tables(queues: Sequence[Queue]) -> list[Table]:
     """Return the table of the sites for which durable messages wait; none if there are no such messages."""
+    durable = [one for one in queues if isinstance(one, DurableQueue)]
+    has_files = any(one.file_bytes for one in durable)
     rows = [
-        (Cell(queue_label(one.site, one.twin)), Cell(str(one.entries)), oldest_cell(one), Cell(_short(one.reason)))
-        for one in queues
-        if isinstance(one, DurableQueue)
+        (
+            Cell(queue_label(one.site, one.twin)),
+            Cell(str(one.entries)),
+            oldest_cell(one),
+            *[Cell(one.files)] * has_files,
+            Cell(_short(one.reason)),
+        )
+        for one in durable
     ]
     shown, note = shortened(rows, ROWS_MAX)
-    return [Table("Durable messages", ("for", "waiting", "oldest", "reason"), shown, "", note)] if rows else []
+    head = ("for", "waiting", "oldest", *["files"] * has_files, "reason")
+    return [Table("Durable messages", head, shown, "", note)] if rows else []
 
 
 def dead_group_tables(activity: Activity, queues: Sequence[Queue], now_s: float) -> list[Table]:
