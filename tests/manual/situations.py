@@ -83,6 +83,11 @@ async def the_configuration_is_here(reader, code):
     reader.write_config("gateway.toml", {})
 
 
+@before(r'"file":"photo-17')
+async def a_file_was_handed_over(reader, code):
+    reader.write(reader.world.site(HOME) / "rmb-gateway/store/files/out/photo-17.jpg", "a photo")
+
+
 @before(r"relay\.toml")
 async def a_relay_has_a_configuration(reader, code):
     text = f'domain = ["{RELAY}"]\ntls = "own"\nadmission = "ticket"\ndata = "{reader.world.relay_data}"\n'
