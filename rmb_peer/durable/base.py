@@ -53,6 +53,7 @@ class Outcome(NamedTuple):
         uncertain: the message failed, but may have been delivered. The error text says so too.
         payload_differs: it is a duplicate, and the first message with its key had another payload.
         is_last_copy: it is a report with `has_copy`, and the other gateway lacks that request.
+        has_part: it was not delivered, but the receiver may have the start of its file.
     """
 
     id: MessageId
@@ -63,6 +64,7 @@ class Outcome(NamedTuple):
     uncertain: bool = False
     payload_differs: bool = False
     is_last_copy: bool = False
+    has_part: bool = False
 
 
 class Push(NamedTuple):

@@ -6,6 +6,7 @@ import time
 import pytest
 
 from rmb_peer.durable import keys
+from rmb_peer.durable.backlog import find_ids
 from rmb_peer.queues.keys import TRIES_PREFIX
 from tests.durable.test_generations import DAY_S, cancel_in_order, run_one
 from tests.durable.test_keys import endings, jobs
@@ -106,3 +107,13 @@ async def test_a_failed_version_runs_once_more_if_it_is_sent_again(sites):
         await amend(shop, hub, "job")
     await settle(shop, hub)
     assert (await jobs(hub), await endings(shop)) == (["job"], [])
+
+
+async def test_a_message_whose_file_is_on_its_way_is_removed_and_its_site_is_told(sites):
+    shop, _ = sites
+    uid = await shop.send("scan", "k")
+    (message,) = await find_ids(shop.local.queue.call, uid)
+    await shop.local.queue.note(message.destination, "sent", 2**40)
+    await shop.local.queue.note(message.destination, "unfinished", str(message))
+    (result,) = await shop.cancel(uid=uid)
+    assert (result["outcome"], result["may_have_run"], len(shop.at_relay)) == ("removed", False, 1)
