@@ -1,7 +1,9 @@
 """A file stays as long as a message, retry or dead letter needs it, and no longer. On a real Redis and directory."""
 
 import asyncio
+import errno
 import json
+import os
 import shutil
 import time
 from collections.abc import Iterator
@@ -15,9 +17,10 @@ from rmb_peer.commands.shared.message_files import fail_without_files, left_out
 from rmb_peer.durable import keys
 from rmb_peer.durable.accepting.intake import Offer
 from rmb_peer.durable.base import MessageId, Outcome
-from rmb_peer.durable.files import problems, sweeping
+from rmb_peer.durable.files import folder, problems, sweeping, troubles
 from rmb_peer.durable.files.taking import take_first
 from rmb_peer.durable.local_messages import durable_uid
+from rmb_peer.gateway.sending.file_lane import check_directory
 from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.inspection.dead_stream import DeadStream
 from rmb_peer.protocol.ids import request_uid
@@ -227,9 +230,70 @@ async def test_a_file_that_waits_for_room_is_reported(lab: Keeper, monkeypatch) 
     lab.other_bytes = 900
     assert not list(watch.problems())
     assert await lab.send(message()) == "NO_DISK"
-    assert [one.code for one in watch.problems()] == ["files_without_room"]
-    monkeypatch.setattr(problems, "NO_ROOM_S", 0)
+    (problem,) = watch.problems()
+    assert (problem.code, problem.remedy.startswith("free 700 bytes")) == ("files_without_room", True)
+    lab.other_bytes -= 700
+    assert await lab.send(message()) == [0]
+    assert await lab.send(message(2)) == "NO_DISK"
+    assert next(watch.problems()).remedy.startswith("let the workers")
+    monkeypatch.setattr(troubles, "SHOWN_S", 0)
     assert not list(watch.problems())
+
+
+async def test_a_broken_directory_is_repaired_or_reported(lab: Keeper) -> None:
+    watch = problems.FileProblems(lab.folder, RetryingStore(lab.site.client))
+    lab.folder.out.rmdir()
+    await watch.check()
+    assert (lab.folder.out.is_dir(), list(watch.problems())) == (True, [])
+    shutil.rmtree(lab.folder.root)  # as if its disk were unmounted
+    await watch.check()
+    (problem,) = watch.problems()
+    assert (problem.code, problem.severity, "No such file" in problem.cause) == ("files_failing", "error", True)
+    lab.folder.root.mkdir()
+    await watch.check()
+    assert not list(watch.problems())
+
+
+async def test_an_error_of_the_disk_is_reported_while_it_lasts(lab: Keeper, monkeypatch) -> None:
+    def fail(*_: object) -> None:
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    watch = problems.FileProblems(lab.folder, RetryingStore(lab.site.client))
+    with monkeypatch.context() as patch:
+        patch.setattr(folder, "sync_file", fail)
+        assert await lab.send(message()) == "NO_DISK"
+        assert [(one.code, "Input/output" in one.cause) for one in watch.problems()] == [("files_failing", True)]
+        await watch.check()
+        lab.folder.troubles.end("receiving")
+        await watch.check()
+        assert [one.code for one in watch.problems()] == ["files_failing"]
+    await watch.check()
+    assert not list(watch.problems())
+
+
+@pytest.mark.parametrize("remedy", [shutil.move, shutil.copytree, lambda old, _: shutil.rmtree(old)])
+async def test_a_gateway_does_not_start_without_the_files_in_its_former_directory(lab: Keeper, remedy) -> None:
+    store, new = RetryingStore(lab.site.client), folder.Folder(lab.folder.root / "new")
+    await lab.redis.set(FILES_OUT, str(lab.folder.out))
+    await check_directory(new, store)
+    await lab.send_file()
+    await check_directory(lab.folder, store)
+    for other, advice in (new, "move the files"), (None, "set `files`"):
+        with pytest.raises(folder.UnusableFolder, match=advice):
+            await check_directory(other, store)
+    remedy(lab.folder.held, new.held)
+    await check_directory(new, store)
+
+
+async def test_a_file_that_has_grown_since_its_acceptance_stays_and_is_reported(lab: Keeper) -> None:
+    uid = await lab.send_file()
+    (lab.folder.held / uid).write_bytes(b"scan, and its rest")
+    await lab.finish(uid)
+    assert (await lab.kept(), await lab.redis.exists(keys.FILES, keys.ACCEPTED_SIZES)) == (1, 0)
+    watch = problems.FileProblems(lab.folder, RetryingStore(lab.site.client))
+    for now_s in time.time(), time.time() + problems.OLD_S + 1:
+        await watch.look(now_s)
+        assert ["only a part" in one.cause for one in watch.problems()] == [True]
 
 
 @pytest.mark.parametrize("place", ["list", "lease", "schedule"])

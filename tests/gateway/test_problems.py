@@ -123,6 +123,7 @@ ELSEWHERE = {
     "standby_missing": "gateway/test_lasting_checks.py::test_a_standby_that_has_gone",
     "durable_failed": "integration/test_waiting_work.py::test_a_stopped_a_slow_and_a_failing_service",
     "durable_waiting": "integration/test_waiting_work.py::test_a_closed_shop",
+    "files_failing": "durable/test_file_life.py::test_a_broken_directory_is_repaired_or_reported",
     "files_unclaimed": "durable/test_file_life.py::test_a_file_without_a_message_stays_and_is_reported",
     "files_without_room": "durable/test_file_life.py::test_a_file_that_waits_for_room_is_reported",
     "retries_ending": "integration/test_waiting_work.py::test_a_request_that_keeps_failing",

@@ -1,6 +1,7 @@
-"""The problems of a site's files: those that no message has, and a disk that makes files wait."""
+"""The problems of a site's files: those that no message has, and a disk that is full or fails."""
 
 import asyncio
+import math
 import os
 import time
 from collections.abc import Iterator
@@ -8,8 +9,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from rmb_peer.durable import keys
-from rmb_peer.durable.files.folder import Folder
+from rmb_peer.durable.files.folder import CHANGED, Folder
 from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.runtime.problems import Problem, Severity
 
 OLD_S = 3600
@@ -19,14 +21,16 @@ LOOK_S = 600
 LOOK_AGAIN_S = 15
 """Seconds between the looks at the directories, and the same while they have such files."""
 
-NO_ROOM_S = 120
-"""Seconds for which a file counts as waiting for room. Its sender tries again sooner."""
+CHECK_S = 10
+"""Seconds between the checks of the directories themselves."""
 
 NAMES_MAX = 3
 
+_SEND_AGAIN = "send them again, or delete them"
+
 
 class FileProblems:
-    """Looks for files that the gateway never deletes."""
+    """Looks for files that the gateway never deletes, and for broken directories."""
 
     def __init__(self, folder: Folder, store: RetryingStore) -> None:
         self._folder = folder
@@ -36,10 +40,22 @@ class FileProblems:
     def problems(self) -> Iterator[Problem]:
         """Yield the present problems."""
         yield from self._unclaimed
-        if time.monotonic() < self._folder.lacked_room_at_s + NO_ROOM_S:
-            cause = f"Files wait at their senders, because there is no room for them in {self._folder.root}"
-            remedy = "let the workers finish the received files, retry or purge dead letters, or enlarge the disk"
-            yield Problem("files_without_room", Severity.WARNING, cause, remedy)
+        yield from self._folder.troubles.problems()
+
+    async def keep_checking(self) -> None:
+        """Check until cancelled."""
+        while True:
+            await next_tick(CHECK_S)
+            await self.check()
+
+    async def check(self) -> None:
+        """Create missing directories again, and note whether files can be stored."""
+        try:
+            await asyncio.to_thread(self._folder.check)
+        except OSError as error:
+            self._folder.troubles.note_error("checking", error)
+        else:
+            self._folder.troubles.end("checking")
 
     async def run(self) -> None:
         """Look until cancelled."""
@@ -55,8 +71,11 @@ class FileProblems:
             unknown -= set(map(os.fsdecode, await self._store.call(("HVALS", keys.FILES))))
         if unknown:  # the sweeper may have deleted a file and its field since the listing
             unknown &= await asyncio.to_thread(_old_files, now_s, folder.held, folder.received)
+        changed = {one for one in await asyncio.to_thread(_old_files, math.inf, folder.held) if one.endswith(CHANGED)}
+        unknown -= changed
         cases = (
-            (unsent, "no accepted message has named them", "send them again, or delete them"),
+            (changed, "they changed after they were sent, so a worker may have got only a part", _SEND_AGAIN),
+            (unsent, "no accepted message has named them", _SEND_AGAIN),
             (unknown, "Redis does not know them, as after a restore", "save those that you need, and delete them"),
         )
         self._unclaimed = [

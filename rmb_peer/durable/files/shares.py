@@ -28,13 +28,18 @@ class Shares:
         self._used = Counter[str]()
         for field, size_bytes in counts.items():
             self._used[field.decode().partition(" ")[0]] += int(size_bytes)
-        self._share_bytes = folder.share_bytes(self._used.total() + new_bytes)
+        self._folder = folder
+        self._all_bytes = self._used.total() + new_bytes
+        self._share_bytes = folder.share_bytes(self._all_bytes)
 
     def lack(self, destination: str, size_bytes: int) -> str | None:
-        """Return why a destination has no room for a file."""
+        """Return why a destination has no room for a file, and what to do."""
         if (used_bytes := self._used[destination]) + size_bytes <= self._share_bytes:
             return None
-        return f"its files may take {self._share_bytes} bytes, half of the room on the disk, and have {used_bytes}"
+        advice = self._folder.advice_for(size_bytes, self._all_bytes)
+        self._folder.troubles.note_lack("sending", advice or "see in `rmb-peer queues` which files wait, or free space")
+        share = f"its files may take {self._share_bytes} bytes, half of the room on the disk, and have {used_bytes}"
+        return advice or f"{share}; retry later"
 
     def take(self, destination: str, size_bytes: int) -> None:
         """Count an accepted file."""

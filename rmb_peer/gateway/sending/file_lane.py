@@ -4,10 +4,12 @@ import asyncio
 import os
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from pathlib import Path
 
 from rmb_peer.durable.accepting.intake import Offer
-from rmb_peer.durable.files.folder import Folder
+from rmb_peer.durable.files.folder import Folder, UnusableFolder
 from rmb_peer.durable.files.taking import take_first
+from rmb_peer.durable.keys import FILES
 from rmb_peer.durable.local_side import LocalPrograms
 from rmb_peer.durable.wire import WHOLE_BYTES_MAX
 from rmb_peer.gateway.sending.group_lane import GroupLane
@@ -18,7 +20,36 @@ from rmb_peer.queues.keys import FILES_OUT
 from rmb_peer.runtime.concurrency.loop_threads import DaemonThreads
 from rmb_peer.store.address import Command
 
-NO_FILES = "this gateway takes no files, because its Redis is not embedded: set `files` to a directory that lasts"
+NO_FILES = (
+    "this gateway takes no files, because its Redis is not embedded: set `files` to a directory that lasts. "
+    "With a standby, use the S3 bridge instead"
+)
+
+
+async def check_directory(folder: Folder | None, store: RetryingStore) -> None:
+    """Raise `UnusableFolder` if files of messages are still in the former directory, and not in this one."""
+    out = await store.call(("GET", FILES_OUT))
+    if not out or (folder and os.fsencode(folder.out) == out):
+        return
+    former = Folder(Path(os.fsdecode(out)).parent)
+    places = set(map(os.fsdecode, await store.call(("HVALS", FILES))))
+    left = [former.root / place for place in places if _has(former, place) and not _has(folder, place)]
+    if not left:
+        return
+    text = (
+        f"files of messages are still in {former.root}: {len(left)}; set `files` to it until their messages have ended"
+    )
+    if folder is not None:
+        text += (
+            f". Or move the files in its held/ and in/ to those of {folder.root}; copy them if another gateway uses it"
+        )
+        if any(path.parent == former.received for path in left):
+            text += f". After a move, make {former.received} a link to {folder.received}: requests have the old path"
+    raise UnusableFolder(text)
+
+
+def _has(folder: Folder | None, place: str) -> bool:
+    return folder is not None and os.path.lexists(folder.root / place)
 
 
 async def publish_directory(folder: Folder | None, store: RetryingStore, rollbacks: Rollbacks) -> None:
