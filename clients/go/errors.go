@@ -13,13 +13,14 @@ const (
 	codeInvalid     = 400
 	codeForbidden   = 403
 	codeTimeout     = 408
-	codeTooLarge    = 413
+	codeNoFile      = 415
 	codeNoRoom      = 429
 	codeCancelled   = 499
 	codeFailed      = 500
 	codeOldGateway  = 501
 	codeUnavailable = 503
 	codeTooLong     = 504
+	codeNeverFits   = 507
 )
 
 // Error says why a request failed. Get it with errors.As.

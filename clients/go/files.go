@@ -152,7 +152,7 @@ func checkRoom(directory string, size int64) error {
 	case total == 0: // unknown
 	case size > sizeMax:
 		limit := fmt.Sprintf("the disk of %s takes files of at most %d bytes", directory, sizeMax)
-		return rejected(codeTooLarge, limit+": set the gateway's `files` to a directory on a larger disk")
+		return rejected(codeNeverFits, limit+": set the gateway's `files` to a directory on a larger disk")
 	case size > free-reserve:
 		return syscall.ENOSPC
 	}

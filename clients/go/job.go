@@ -9,8 +9,8 @@ import (
 // job is a request whose handler runs in a goroutine of its own, so that the slot can give up on it.
 type job struct {
 	Request
-	OneWay             bool                  `json:"one_way"`
-	Attached           struct{ Path string } `json:"file"`
+	OneWay             bool         `json:"one_way"`
+	Attached           receivedFile `json:"file"`
 	Now, Received, Exp int64
 	cancel             context.CancelFunc // fires the signal
 	signalled          time.Time          // when the watcher first saw the signal
@@ -50,6 +50,8 @@ func (w *worker) start(running context.Context, entry string) *job {
 		j.outcome = failed(codeFailed, failedText) // it stays if the handler calls runtime.Goexit
 		if err != nil {
 			j.outcome = w.unexpected(err, j.Request)
+		} else if err := j.Attached.check(); err != nil {
+			j.outcome = w.unusableFile(err, j.Request)
 		} else {
 			j.outcome = w.handle(ctx, j.Request, j.OneWay)
 		}

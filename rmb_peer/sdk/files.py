@@ -3,7 +3,6 @@
 import asyncio
 import errno
 import os
-import shutil
 import stat
 import time
 from collections.abc import AsyncIterator, Callable, Generator
@@ -12,6 +11,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from rmb_peer.queues import keys
+from rmb_peer.runtime.files.disk_room import file_bytes_max, room_bytes
 from rmb_peer.sdk.durable import NOT_SUPPORTED, DurableMessage
 from rmb_peer.sdk.errors import TOO_LARGE, GatewayError, StoreUnavailable
 from rmb_peer.sdk.gateway_wait import wait_for_start
@@ -27,9 +27,6 @@ T = TypeVar("T")
 CHECKED_BYTES_PER_S = 10_000_000
 """The speed at which a slow gateway hashes and syncs a file. A timeout grows by the time that this takes."""
 
-RESERVE_BYTES_MAX = 4 * 2**30
-"""The gateway keeps a tenth of its disk free of files, up to this size."""
-
 PAYLOAD_BYTES_MAX = 64 * 1024
 """The gateway's limit for the payload of a message with a file."""
 
@@ -37,6 +34,7 @@ _FIRST_START_S = 3.0  # a new gateway names its directory just after its Redis h
 _STEP_BYTES = 4 * 2**20
 _FORBIDDEN = 403
 _NO_ROOM = 429
+_NEVER_FITS = 507
 
 _NO_FILES = (
     "no gateway that takes files has run on this Redis: start it, or upgrade it to 0.11.0. "
@@ -147,12 +145,10 @@ def _chunks(source: Path) -> Generator[bytes, None, None]:
 
 def _check_room(directory: Path, size_bytes: int) -> None:
     """Reject what the gateway would reject, before the copy takes the room that Redis needs."""
-    disk = shutil.disk_usage(directory)
-    reserve_bytes = min(disk.total // 10, RESERVE_BYTES_MAX)
-    if size_bytes > (bytes_max := (disk.total - reserve_bytes) // 2):
+    if size_bytes > (bytes_max := file_bytes_max(directory)):
         limit = f"the disk of {directory} takes files of at most {bytes_max} bytes"
-        raise _not_sent(TOO_LARGE, f"{limit}: set the gateway's `files` to a directory on a larger disk")
-    if size_bytes > disk.free - reserve_bytes:
+        raise _not_sent(_NEVER_FITS, f"{limit}: set the gateway's `files` to a directory on a larger disk")
+    if size_bytes > room_bytes(directory):
         raise _no_room(directory)
 
 

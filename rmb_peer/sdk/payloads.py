@@ -60,7 +60,8 @@ def encode(value: object) -> Payload:
     else:
         payload = Payload(_json(value), JSON_SCHEMA)
     if len(payload.data) > PAYLOAD_BYTES_MAX:
-        raise PayloadTooLarge(f"a payload of {len(payload.data)} bytes is too large: the limit is {PAYLOAD_BYTES_MAX}")
+        limit = f"the limit is {PAYLOAD_BYTES_MAX}; `send` carries more with its option `file`"
+        raise PayloadTooLarge(f"a payload of {len(payload.data)} bytes is too large: {limit}")
     return payload
 
 

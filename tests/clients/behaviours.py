@@ -42,6 +42,8 @@ BEHAVIOURS = (
     superseding.cancellation_in_order_stays_queued_once,
     # files
     files.handler_gets_a_copy_of_the_file,
+    files.handler_does_not_run_without_its_whole_file,
+    files.error_for_a_large_payload_names_the_option_file,
     files.copy_of_a_file_stays_only_while_a_gateway_may_take_it,
     files.cancellation_does_not_overtake_the_copy_of_a_file,
     files.fake_gives_its_handler_the_file_as_it_was_sent,

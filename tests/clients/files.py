@@ -40,6 +40,41 @@ async def handler_gets_a_copy_of_the_file(bench):
     assert not list(Path((await bench.lisbon.redis.get(keys.FILES_OUT)).decode()).iterdir())
 
 
+async def handler_does_not_run_without_its_whole_file(bench):
+    async def letters():
+        found = [fields for _, fields in await bench.lisbon.redis.xrange(keys.DEAD)]
+        return [letter for letter in map(str, found) if any(uid in letter for uid in uids)]
+
+    async def count():
+        return len(await letters())
+
+    await bench.stop_worker()
+    uids = []
+    for name in ("lost", "cut"):
+        job = {"id": f"damaged-{name}", "do": "empty"}
+        uids.append((await bench.ask("send", command="work", json=job, file=_file(bench, "kept by the sender")))["uid"])
+    await until(lambda: bench.porto.redis.llen("msgbus.work"), equals=2)
+    cut, lost = (Path(json.loads(one)["file"]["path"]) for one in await bench.porto.redis.lrange("msgbus.work", 0, -1))
+    lost.unlink()
+    cut.chmod(0o600)
+    cut.write_text("kept")
+
+    await bench.serve()
+    await until(count, equals=2)
+    assert not bench.runs("damaged")
+    texts = await letters()
+    assert all("error 415" in text and "at the same path" in text for text in texts)
+    assert any(str(lost) in text for text in texts)
+    assert any("has 4 bytes instead of 18" in text for text in texts)
+    await until(lambda: str(lost) in bench.worker.output)
+    held = Path((await bench.lisbon.redis.get(keys.FILES_OUT)).decode()).with_name("held")
+    assert [path.read_text() for path in held.iterdir()].count("kept by the sender") == 2
+
+
+async def error_for_a_large_payload_names_the_option_file(bench):
+    assert "`file`" in (await bench.ask("send", json="x" * (2**24 + 1)))["error"]["message"]
+
+
 async def copy_of_a_file_stays_only_while_a_gateway_may_take_it(bench):
     """The test is the gateway. At first it is one of 0.10.0, after a rollback."""
 
@@ -70,7 +105,7 @@ async def copy_of_a_file_stays_only_while_a_gateway_may_take_it(bench):
 
         with (huge := bench.new_path()).open("wb") as sparse:
             sparse.truncate(2**43)
-        await expect_error(await bench.ask("send", json=1, file=str(huge)), 413, "a larger disk")
+        await expect_error(await bench.ask("send", json=1, file=str(huge)), 507, "a larger disk")
         huge.unlink()
 
         bench.begin("send", json=1, file=file, timeout=2)

@@ -124,6 +124,15 @@ async def test_an_unusable_time_is_not_ignored(bench, method, time):
     assert await terminal.end() == 0, str(terminal)
 
 
+async def test_only_sending_a_file_needs_statfs(bench):
+    """Node has it since 18.15."""
+    send = "new rmb.Client().send('porto', 'unserved', 1, { file: 'driver.mjs' })"
+    check = f"assert.rejects({send}, /Node 18.15/).then(() => process.exit())"
+    program = f"delete fs.promises.statfs; import('rmb-peer').then((rmb) => {check})"
+    terminal = await bench.start(f'node -e "{program}"')
+    assert await terminal.end() == 0, str(terminal)
+
+
 async def test_an_invalid_keep_is_named(bench):
     send = "new (require('rmb-peer').Client)().send('porto', 'unserved', 1, { keepSeconds: NaN })"
     terminal = await bench.start(f'node -e "assert.rejects({send}, /keepSeconds/)"')

@@ -28,7 +28,7 @@ _NOT_FOR_PROGRAMS = {
     serving.passed_on_error_may_have_run: "a program's error code is its exit code, which is below 256",
 }
 _OF_WORKERS = [one for one in BEHAVIOURS if sys.modules[one.__module__] in (serving, stopping, values)]
-_OF_WORKERS.append(files.handler_gets_a_copy_of_the_file)
+_OF_WORKERS += [files.handler_gets_a_copy_of_the_file, files.handler_does_not_run_without_its_whole_file]
 
 
 @pytest.mark.parametrize("behaviour", _OF_WORKERS)

@@ -10,7 +10,6 @@ import pytest
 
 from rmb_peer.cli import main
 from rmb_peer.durable import wire
-from rmb_peer.durable.files import folder
 from rmb_peer.queues import keys
 from rmb_peer.sdk import Call, Client, NotTaken, Service, SyncClient, files
 from rmb_peer.sdk.durable import DurableMessage
@@ -59,7 +58,13 @@ async def test_a_pipe_or_a_missing_file_is_wrong_usage(redis_url, tmp_path):
         assert (ended.code, text in ended.err) == (2, True)
 
 
-@pytest.mark.parametrize(("total", "free", "code"), [(1000, 199, 429), (200, 200, 413)])
+async def test_the_error_for_large_data_names_the_flag(redis_url, scan):
+    os.truncate(scan, 2**24 + 1)
+    ended = await run_here(main, "send", "lab", "scan", f"@{scan}", "-r", redis_url)
+    assert (ended.code, "--file" in ended.err) == (2, True)
+
+
+@pytest.mark.parametrize(("total", "free", "code"), [(1000, 199, 429), (200, 200, 507)])
 async def test_no_copy_takes_the_reserve(redis_url, redis, out, scan, monkeypatch, total, free, code):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=total, free=free))
     ended = await _send(redis_url, scan, "--json")
@@ -68,8 +73,7 @@ async def test_no_copy_takes_the_reserve(redis_url, redis, out, scan, monkeypatc
     assert not await redis.exists(keys.LOCAL_REQUESTS)
 
 
-def test_the_limits_are_the_gateways():
-    assert files.RESERVE_BYTES_MAX == folder.RESERVE_BYTES_MAX
+def test_the_payload_limit_is_the_gateways():
     assert files.PAYLOAD_BYTES_MAX == wire.WHOLE_BYTES_MAX
 
 

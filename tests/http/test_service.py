@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import gzip
+import os
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
@@ -76,8 +77,9 @@ async def failure(redis: Redis, *request: Any) -> str:
 
 async def test_a_message_with_a_file_fails(redis_url: str, redis: Redis, server: ScriptedHttp) -> None:
     async with offered(redis_url, server.url):
-        await push(redis, file={"path": "/files/in/7-a", "size": 1, "blake3": "0" * 64})
-        assert (await answered(redis))["err"]["code"] == 415
+        await push(redis, file={"path": os.devnull, "size": 0, "blake3": "0" * 64})
+        error = (await answered(redis))["err"]
+    assert (error["code"], "take no file" in error["message"]) == (415, True)
     assert not server.requests
 
 

@@ -1,6 +1,5 @@
 // Hands the file of a durable message over to the gateway, as a copy in the directory that the gateway names.
-import { createReadStream, statSync } from "node:fs";
-import { open, statfs } from "node:fs/promises";
+import { createReadStream, promises as fs, statSync } from "node:fs";
 import { dirname } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Connection } from "./connection.js";
@@ -52,10 +51,11 @@ export function sizeOf(file: string): number {
 }
 
 export async function copyFile(source: string, copy: string, size: number, check: Check): Promise<void> {
+  if (!fs.statfs) throw notSent(501, "sending a file needs Node 18.15 or later: upgrade Node");
   const directory = dirname(copy);
   try {
     await checkRoom(directory, size);
-    const target = await open(copy, "wx");
+    const target = await fs.open(copy, "wx");
     try {
       await target.chmod(0o644); // the gateway may be another user; the directory keeps the rest out
       for await (const chunk of chunksOf(source)) {
@@ -84,11 +84,11 @@ async function* chunksOf(source: string): AsyncGenerator<Buffer> {
 
 /** Rejects what the gateway would reject, before the copy takes the room that Redis needs. */
 async function checkRoom(directory: string, size: number): Promise<void> {
-  const { bsize, blocks, bavail } = await statfs(directory);
+  const { bsize, blocks, bavail } = await fs.statfs(directory);
   const reserve = Math.min((blocks * bsize) / 10, RESERVE_BYTES_MAX);
   const sizeMax = Math.floor((blocks * bsize - reserve) / 2);
   if (size > sizeMax) {
-    throw notSent(413, `the disk of ${directory} takes files of at most ${sizeMax} bytes: set the gateway's \`files\` to a directory on a larger disk`);
+    throw notSent(507, `the disk of ${directory} takes files of at most ${sizeMax} bytes: set the gateway's \`files\` to a directory on a larger disk`);
   }
   if (size > bavail * bsize - reserve) throw noRoom(directory);
 }

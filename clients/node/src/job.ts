@@ -40,7 +40,7 @@ export interface Fields extends PayloadFields {
   attempt?: number;
   key?: string;
   one_way?: boolean;
-  file?: { path: string };
+  file?: { path: string; size: number };
   traceparent?: string;
 }
 

@@ -48,8 +48,9 @@ def read_data(data: str | None) -> bytes:
         payload = data.encode(errors="surrogateescape")  # the bytes as the shell passed them
     if len(payload) > DATA_BYTES_MAX:
         raise ValueError(
-            f"it is longer than {DATA_BYTES_MAX} bytes, the maximum message size. Upload it to an HTTP service through "
-            "`rmb-peer proxy`, or let the receiver fetch it with `rmb-peer call --stream`"
+            f"it is longer than {DATA_BYTES_MAX} bytes, the maximum message size. Send it with `rmb-peer send --file`, "
+            "upload it to an HTTP service through `rmb-peer proxy`, or let the receiver fetch it with "
+            "`rmb-peer call --stream`"
         )
     return payload
 

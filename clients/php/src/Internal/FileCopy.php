@@ -104,7 +104,7 @@ final class FileCopy
         $sizeMax = (int) (($total - $reserve) / 2);
         if ($size > $sizeMax) {
             $limit = "the disk of $this->directory takes files of at most $sizeMax bytes";
-            throw self::notSent(413, "$limit: set the gateway's `files` to a directory on a larger disk");
+            throw self::notSent(507, "$limit: set the gateway's `files` to a directory on a larger disk");
         }
         if ($size > disk_free_space($this->directory) - $reserve) {
             throw $this->noRoom();

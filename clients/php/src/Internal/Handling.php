@@ -39,6 +39,11 @@ final class Handling
         try {
             $this->fields = Entry::decode($this->request);
             $this->address = ['ref' => $this->fields['ref'], 'dst' => $this->fields['src']];
+            $file = $this->fields['file'] ?? null;
+            if ($file && $unusable = ReceivedFile::error($file['path'], $file['size'])) {
+                ($this->report)($unusable, $unusable->getMessage());
+                return Entry::encodeError($this->address, $unusable->getCode(), $unusable->getMessage());
+            }
             return $this->run($watchOf($this->fields), $stopSignals);
         } catch (Throwable $error) {
             return Entry::encodeError($this->address, 500, $this->reported($error));

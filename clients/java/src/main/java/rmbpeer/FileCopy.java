@@ -86,7 +86,7 @@ record FileCopy(Path path) {
     String name = "the disk of " + path.getParent();
     if (size > sizeMax) {
       String advice = "set the gateway's `files` to a directory on a larger disk";
-      throw notSent(413, name + " takes files of at most " + sizeMax + " bytes: " + advice);
+      throw notSent(507, name + " takes files of at most " + sizeMax + " bytes: " + advice);
     }
     if (size > disk.getUsableSpace() - reserve) {
       throw notSent(429, name + " has no room for the file: free some, or send it again later");

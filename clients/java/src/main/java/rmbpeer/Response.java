@@ -54,6 +54,9 @@ record Response(String entry, RetryLaterException retry) {
 
   private static Object run(Handler handler, Job job, WorkerOptions options) throws Throwable {
     Request request = job.request();
+    if (request.file() != null) {
+      ReceivedFile.check(request.file(), job.message.getJSONObject("file").getLong("size"));
+    }
     try {
       return handler.handle(request);
     } catch (Throwable thrown) {
