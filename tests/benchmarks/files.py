@@ -4,8 +4,8 @@
     python -m tests.benchmarks.files large --mb 10
 
 `large` sends files of one size, and then of ten times that. `small` compares the processor time of all processes for
-files and for messages of 100 kB. `mobile` compares a file with plain TCP on an emulated link, which needs root.
-The exit code is 1 if a figure exceeds its limit.
+files and for messages of 100 kB. `mobile` compares a file with plain TCP on an emulated link, and `thin` times small
+messages beside a file on another; both need root. The exit code is 1 if a figure exceeds its limit.
 """
 
 import argparse
@@ -157,12 +157,34 @@ def mobile(folder: Path) -> Figures:
     return {"mobile_tcp_s": plain_s, "mobile_file_s": took_s, "mobile_ratio": took_s / plain_s}
 
 
+def thin(folder: Path) -> Figures:
+    """Time small messages without a file on the link, and beside one."""
+    with two_sites(folder, PROFILES["thin"], WAIT_S) as sites:
+        sites.start_named_network()
+        caller, receiver = sites.b.redis(), sites.a.redis()
+
+        def message_s() -> float:
+            began_s = time.monotonic()
+            caller.lpush(keys.LOCAL_REQUESTS, request(sites.a.name, cmd="small"))
+            if receiver.brpop(keys.command_list("small"), WAIT_S) is None:
+                raise BenchmarkFailed("a small message has not arrived")
+            return time.monotonic() - began_s
+
+        idle_s = min(message_s() for _ in range(ROUNDS))
+        caller.lpush(keys.LOCAL_REQUESTS, request(sites.a.name, file=write(caller.get(keys.FILES_OUT), "file", MB)))
+        beside_s = [message_s()]
+        while not receiver.exists(keys.command_list(COMMAND)):
+            beside_s.append(message_s())
+    return {"thin_idle_s": idle_s, "thin_median_s": median(beside_s), "thin_longest_s": max(beside_s)}
+
+
 def main() -> int:
     """Run as the arguments say, and print the figures as JSON."""
     parts = {
         "large": lambda folder: asyncio.run(large(folder, flags.mb * MB)),
         "small": lambda folder: asyncio.run(small(folder, flags.count)),
         "mobile": mobile,
+        "thin": thin,
     }
     parser = argparse.ArgumentParser(
         prog="python -m tests.benchmarks.files",
@@ -175,8 +197,8 @@ def main() -> int:
     flags = parser.parse_args()
     figures: Figures = {}
     for name in [flags.part] if flags.part else parts:
-        if name == "mobile" and obstacle():
-            print(f"mobile is skipped: {obstacle()}", file=sys.stderr)
+        if name in ("mobile", "thin") and obstacle():
+            print(f"{name} is skipped: {obstacle()}", file=sys.stderr)
             continue
         with tempfile.TemporaryDirectory(prefix="rmb-bench-") as folder:
             figures |= parts[name](Path(folder))
