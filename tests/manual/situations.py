@@ -85,7 +85,9 @@ async def the_configuration_is_here(reader, code):
 
 @before(r'"file":"photo-17')
 async def a_file_was_handed_over(reader, code):
-    reader.write(reader.world.site(HOME) / "rmb-gateway/store/files/out/photo-17.jpg", "a photo")
+    await reader.bring_up()
+    async with Redis(decode_responses=True) as redis:
+        reader.write(f"{await redis.get('rmb:files-out')}/photo-17.jpg", "a photo")
 
 
 @before(r"relay\.toml")
