@@ -21,7 +21,7 @@ const (
 
 	noFilesText  = "no gateway that takes files has run on this Redis: start it, or upgrade it to 0.11.0. With your own Redis, also set `files` in its configuration"
 	noRightText  = "this Redis user may not read " + filesOutKey + ": upgrade the gateway to 0.11.0, or allow the user that key"
-	noAccessText = "set the gateway's `files` to a directory with this user's group and mode 2750. A container must mount it at the same path"
+	noAccessText = "set the gateway's `files` to a directory with this user's group and mode 2750, and restart the gateway. A container must mount it at the same path"
 )
 
 // exchangeWithFile sends a message with a copy of a file. It deletes the copy, unless a gateway may still take it.

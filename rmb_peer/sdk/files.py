@@ -42,7 +42,7 @@ _NO_FILES = (
 )
 _NO_RIGHT = f"this Redis user may not read {keys.FILES_OUT}: upgrade the gateway to 0.11.0, or allow the user that key"
 _NO_ACCESS = (
-    "set the gateway's `files` to a directory with this user's group and mode 2750. "
+    "set the gateway's `files` to a directory with this user's group and mode 2750, and restart the gateway. "
     "A container must mount it at the same path"
 )
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shlex
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from pathlib import Path
@@ -44,7 +45,8 @@ async def check_directory(folder: Folder | None, store: RetryingStore) -> None:
             f". Or move the files in its held/ and in/ to those of {folder.root}; copy them if another gateway uses it"
         )
         if any(path.parent == former.received for path in left):
-            text += f". After a move, make {former.received} a link to {folder.received}: requests have the old path"
+            old, new = shlex.quote(str(former.received)), shlex.quote(str(folder.received))
+            text += f". Requests have the old path, so after a move, run `rmdir {old} && ln -s {new} {old}`"
     raise UnusableFolder(text)
 
 

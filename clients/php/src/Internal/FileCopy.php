@@ -15,8 +15,8 @@ final class FileCopy
     public const NO_RIGHT = 'this Redis user may not read ' . self::KEY
         . ': upgrade the gateway to 0.11.0, or allow the user that key';
 
-    private const NO_ACCESS = "set the gateway's `files` to a directory with this user's group and mode 2750. "
-        . 'A container must mount it at the same path';
+    private const NO_ACCESS = "set the gateway's `files` to a directory with this user's group and mode 2750, "
+        . 'and restart the gateway. A container must mount it at the same path';
     private const CHECKED_BYTES_PER_SECOND = 10_000_000;
     private const STEP_BYTES = 1 << 20;
     private const RESERVE_BYTES_MAX = 4 * 2 ** 30;

@@ -16,8 +16,8 @@ record FileCopy(Path path) {
   private static final int STEP_BYTES = 1 << 20;
   private static final long RESERVE_BYTES_MAX = 4L << 30;
   private static final String NO_ACCESS =
-      "set the gateway's `files` to a directory with this user's group and mode 2750."
-          + " A container must mount it at the same path";
+      "set the gateway's `files` to a directory with this user's group and mode 2750,"
+          + " and restart the gateway. A container must mount it at the same path";
 
   /** Returns the size of a file that is to be sent. */
   static long sizeOf(Path file) {
