@@ -115,6 +115,7 @@ async def test_unread_lines_in_standard_output_do_not_count(members, start, coun
 
 
 async def test_a_reader_that_exits_during_the_stop_loses_no_line(members, start, monkeypatch) -> None:
+    monkeypatch.setattr("rmb_peer.px.node.DRAIN_S", NEVER_S)  # or the member could take the lines back before the read
     monkeypatch.setattr(pipes, "READER_EXIT_S", NEVER_S)
     with await start("pipe", SHORT[:10]) as reader:
         node = members["a"]
