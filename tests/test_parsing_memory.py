@@ -236,6 +236,7 @@ def stream_frames():
 def batches():
     values = {FieldDescriptor.TYPE_STRING: "text", FieldDescriptor.TYPE_BYTES: bytes(30_000)}
     full = {field.name: values.get(field.type, 1) for field in durable_pb2.Message.DESCRIPTOR.fields}
+    full["file"] = {"size": 1, "blake3": bytes(32), "id": "text"}
     messages = [full | {"number": number + 1} for number in range(durable.BATCH_MESSAGES_MAX)]
     yield durable_pb2.Batch(version=durable.VERSION, messages=messages)
 
