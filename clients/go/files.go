@@ -19,7 +19,7 @@ const (
 	stepBytes             = 1 << 20
 	reserveBytesMax       = 4 << 30
 
-	noFilesText  = "no gateway that takes files has run on this Redis: start it, or upgrade it to 0.11.0. With your own Redis, also set `files` in its configuration"
+	noFilesText  = "no gateway that takes files has run on this Redis: start it, or upgrade it to 0.11.0. With your own Redis, or as root in a home directory, also set `files`"
 	noRightText  = "this Redis user may not read " + filesOutKey + ": upgrade the gateway to 0.11.0, or allow the user that key"
 	noAccessText = "set the gateway's `files` to a directory with this user's group and mode 2750, and restart the gateway. A container must mount it at the same path"
 )

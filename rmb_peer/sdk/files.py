@@ -38,7 +38,7 @@ _NEVER_FITS = 507
 
 _NO_FILES = (
     "no gateway that takes files has run on this Redis: start it, or upgrade it to 0.11.0. "
-    "With your own Redis, also set `files` in its configuration"
+    "With your own Redis, or as root in a home directory, also set `files`"
 )
 _NO_RIGHT = f"this Redis user may not read {keys.FILES_OUT}: upgrade the gateway to 0.11.0, or allow the user that key"
 _NO_ACCESS = (

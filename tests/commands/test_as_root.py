@@ -12,6 +12,7 @@ import tempfile
 from contextlib import chdir, closing, contextmanager
 from importlib.metadata import distribution
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -25,7 +26,9 @@ from rmb_peer.bridges.objects import publisher_db, subscriber_db
 from rmb_peer.bridges.state.positions import STATUS, open_positions
 from rmb_peer.commands import COMMANDS
 from rmb_peer.commands.join import prepare
+from rmb_peer.durable.files.folder import UnusableFolder
 from rmb_peer.gateway.configuration.config import load_site
+from rmb_peer.gateway.features.durable_setup import files_folder
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.px import cli as px
 from rmb_peer.remaphore.replay_cache import ReplayCache
@@ -339,6 +342,16 @@ def test_a_relay_with_an_external_redis_ignores_the_directory_that_a_user_names(
     for writes_a_key in ("--tls=own", "--network=acme"):
         with pytest.raises(WrongSetting, match="names root's directory"):
             parse_arguments([*words, writes_a_key], raises=True)
+
+
+@needs_root
+def test_root_keeps_no_files_in_a_users_directory(home):
+    (home / "files").symlink_to(Path("victim").absolute())
+    settings = {"redis": "embedded", "data": home}
+    assert files_folder(SimpleNamespace(**settings, files=None)) is None
+    with pytest.raises(UnusableFolder, match="run the gateway as that user"):
+        files_folder(SimpleNamespace(**settings, files=home / "files"))
+    assert files_folder(SimpleNamespace(**settings, files=Path("own/files"))).out.is_dir()
 
 
 @needs_root

@@ -14,7 +14,7 @@ const PAUSE_MS = 200;
 const STEP_BYTES = 2 ** 20;
 const RESERVE_BYTES_MAX = 4 * 2 ** 30;
 
-const NO_FILES = "no gateway that takes files has run on this Redis: start it, or upgrade it to 0.11.0. With your own Redis, also set `files` in its configuration";
+const NO_FILES = "no gateway that takes files has run on this Redis: start it, or upgrade it to 0.11.0. With your own Redis, or as root in a home directory, also set `files`";
 const NO_RIGHT = `this Redis user may not read ${FILES_OUT}: upgrade the gateway to 0.11.0, or allow the user that key`;
 const NO_ACCESS = "set the gateway's `files` to a directory with this user's group and mode 2750, and restart the gateway. A container must mount it at the same path";
 

@@ -22,8 +22,8 @@ from rmb_peer.runtime.concurrency.loop_threads import DaemonThreads
 from rmb_peer.store.address import Command
 
 NO_FILES = (
-    "this gateway takes no files, because its Redis is not embedded: set `files` to a directory that lasts. "
-    "With a standby, use the S3 bridge instead"
+    "this gateway takes no files, because its Redis is not embedded, or it runs as root in another user's directory: "
+    "set `files` to a directory that lasts. With a standby, use the S3 bridge instead"
 )
 
 

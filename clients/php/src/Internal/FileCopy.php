@@ -11,7 +11,7 @@ final class FileCopy
 {
     public const KEY = 'rmb:files-out';
     public const NO_FILES = 'no gateway that takes files has run on this Redis: start it, or upgrade it to 0.11.0. '
-        . 'With your own Redis, also set `files` in its configuration';
+        . 'With your own Redis, or as root in a home directory, also set `files`';
     public const NO_RIGHT = 'this Redis user may not read ' . self::KEY
         . ': upgrade the gateway to 0.11.0, or allow the user that key';
 

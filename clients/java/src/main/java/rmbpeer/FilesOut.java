@@ -20,7 +20,7 @@ record FilesOut(Link link, ExecutorService thread) {
   private static final int FIRST_START_MS = 3000;
   private static final String NO_FILES =
       "no gateway that takes files has run on this Redis: start it, or upgrade it to 0.11.0."
-          + " With your own Redis, also set `files` in its configuration";
+          + " With your own Redis, or as root in a home directory, also set `files`";
   private static final String NO_RIGHT = "this Redis user may not read " + KEY
       + ": upgrade the gateway to 0.11.0, or allow the user that key";
 
