@@ -57,7 +57,7 @@ class Backlog(NamedTuple):
         error: why they wait, such as "the destination is offline"; `None` while they are being delivered. Of
             several queues, it is that of the oldest one that has an error.
         file_bytes: the size of their files, which `size_bytes` does not include.
-        progress: of the files whose transfer has begun.
+        file_sent_bytes: how much of those files the destination has.
     """
 
     destination: int | str
@@ -66,7 +66,7 @@ class Backlog(NamedTuple):
     oldest_s: int
     error: str | None
     file_bytes: int = 0
-    progress: tuple[Progress, ...] = ()
+    file_sent_bytes: int = 0
 
 
 class WaitingMessage(NamedTuple):
@@ -100,9 +100,9 @@ async def read_backlog(call: Call) -> list[Backlog]:
             if oldest:
                 first = MessageId.parse(oldest)
                 error = _reason(first, *state)
-                begun = tuple(filter(None, [Progress.parse(progress)]))
+                sent_bytes = begun.sent_bytes if (begun := Progress.parse(progress)) else 0
                 found[first.destination] = Backlog(
-                    _destination(first), messages, int(size_bytes), first.accepted_s, error, progress=begun
+                    _destination(first), messages, int(size_bytes), first.accepted_s, error, file_sent_bytes=sent_bytes
                 )
         if not int(cursor):
             break
@@ -111,8 +111,9 @@ async def read_backlog(call: Call) -> list[Backlog]:
         if (older := merged.get(one.destination)) is not None:
             messages = older.messages + one.messages
             size_bytes = older.size_bytes + one.size_bytes
-            error, begun = older.error or one.error, older.progress + one.progress
-            one = older._replace(messages=messages, size_bytes=size_bytes, error=error, progress=begun)
+            sent_bytes = older.file_sent_bytes + one.file_sent_bytes
+            error = older.error or one.error
+            one = older._replace(messages=messages, size_bytes=size_bytes, error=error, file_sent_bytes=sent_bytes)
         merged[one.destination] = one
     sizes = await call("HMGET", keys.FILE_BYTES, *merged) if merged else []
     return [one._replace(file_bytes=int(size or 0)) for one, size in zip(merged.values(), sizes, strict=True)]
