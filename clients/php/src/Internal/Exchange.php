@@ -22,9 +22,9 @@ final class Exchange
     public bool $mayBeTaken = false;
     private readonly ReplyList $replies;
     private Deadline $deadline;
-    /** @var array<int, string> by `ref`, the requests that still lack a response */
+    /** @var array<string, string> by `ref`, the requests that still lack a response */
     private array $open = [];
-    /** @var array<int, array<string, array>> by `ref` and member */
+    /** @var array<string, array<string, array>> by `ref` and member */
     private array $responses = [];
 
     public function __construct(
@@ -46,13 +46,14 @@ final class Exchange
      */
     public function run(array $destinations, array $fields, mixed $payload): array
     {
+        $refs = array_map(fn () => bin2hex(random_bytes(16)), $destinations);
         do {
             $timing = ['now' => $this->waitForGateway(), 'exp' => max(1, (int) ceil($this->deadline->secondsLeft()))];
-            foreach ($destinations as $ref => $destination) {
-                $address = ['ref' => (string) $ref, 'dst' => $destination, 'ret' => $this->replies->key];
+            foreach (array_combine($refs, $destinations) as $ref => $destination) {
+                $address = ['ref' => $ref, 'dst' => $destination, 'ret' => $this->replies->key];
                 $this->open[$ref] = Entry::encode($fields + $timing + $address, $payload);
             }
-        } while (!$this->push(self::REQUESTS, $this->open));
+        } while (!$this->push(self::REQUESTS, array_values($this->open)));
         if ($this->waitsForReport) {
             $this->endIn($this->deadline->secondsLeft() + self::REPORT_SECONDS_MAX);
         }
@@ -157,7 +158,7 @@ final class Exchange
 
     private function collect(bool $isCall): array
     {
-        $this->responses = array_fill(0, count($this->open), []);
+        $this->responses = array_fill_keys(array_keys($this->open), []);
         while ($this->open && !$this->deadline->hasPassed()) {
             if ($this->isCancelled()) {
                 $mayHaveRun = count($this->withdraw(cancel: true)) < count($this->responses);
@@ -166,7 +167,7 @@ final class Exchange
             $this->receive(min($this->cancelled ? 0.1 : 2, $this->deadline->secondsLeft()));
         }
         $this->timeOut($isCall);
-        return array_merge(...array_map('array_values', $this->responses));
+        return array_merge(...array_map('array_values', array_values($this->responses)));
     }
 
     private function receive(float $seconds): void
@@ -208,7 +209,7 @@ final class Exchange
                 if ($this->connection->command('LREM', self::REQUESTS, -1, $entry) === 1) {
                     $withdrawn[$ref] = $entry;
                 } elseif ($cancel) {
-                    $cancellation = json_encode(['ref' => (string) $ref, 'ret' => $this->replies->key]);
+                    $cancellation = json_encode(['ref' => $ref, 'ret' => $this->replies->key]);
                     $this->connection->command('LPUSH', self::CANCELLATIONS, $cancellation);
                 }
             }
