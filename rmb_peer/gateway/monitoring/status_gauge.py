@@ -21,7 +21,11 @@ PAUSE_S_MIN = 5.0
 """Minimum seconds between two scans, because scrapes need no token."""
 
 PAUSE_FACTOR = 50
-"""A successful scan is followed by a pause of at least this many times its duration."""
+PAUSE_S_MAX = 20.0
+"""A successful scan is followed by a pause of this many times its duration, but of at most these seconds.
+
+A longer pause would let a problem that has ended still raise an alert.
+"""
 
 ANSWER_S_MAX = 5.0
 """Timeout of each Redis command. It is short, because the process cannot exit during a scan."""
@@ -56,7 +60,7 @@ class ProblemsGauge:
             with open_synchronous_redis(self._redis_url, answer_s_max=ANSWER_S_MAX) as redis:
                 store = StoreReader(redis)
                 self._stored = store.site_facts(), store.problem(), store.waiting_queues()
-            pause_s = max(pause_s, PAUSE_FACTOR * (time.monotonic() - began_s))
+            pause_s = max(pause_s, min(PAUSE_S_MAX, PAUSE_FACTOR * (time.monotonic() - began_s)))
         except RedisError as error:
             self._stored = {"store_trouble": reason_of(error)}, None, []
         self._next_scan_s = time.monotonic() + pause_s
