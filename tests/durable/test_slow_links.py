@@ -4,10 +4,11 @@ import asyncio
 
 import pytest
 
+from rmb_peer.durable.backlog import read_backlog
 from rmb_peer.durable.sending.transfer import LARGE_MAX, PROBE, WINDOW_BYTES
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.pb.durable_pb2 import Batch
-from tests.durable.test_transfer import always, waits_because
+from tests.durable.test_transfer import always, call_of, waits_because
 from tests.durable.test_transfer import pair as pair
 from tests.support.durable_pair import FAST, OFFLINE, TWIN
 
@@ -28,6 +29,21 @@ async def test_a_destination_is_probed_before_its_message_expires(pair, long_bac
     pair.route = pair.deliver
     await pair.drained()
     assert await pair.delivered() == ["a"]
+
+
+async def test_only_a_site_that_is_heard_while_it_seems_offline_may_lack_a_federation_setting(pair, long_backoff):
+    async def dies_after_its_last_request(*_):
+        pair.route = always(OFFLINE)
+        pair.sender.heard_from(TWIN)
+        return OFFLINE
+
+    pair.route = dies_after_its_last_request
+    await pair.add("a")
+    await pair.start_sender()
+    await waits_because(pair, "offline")
+    assert "--federation-from" not in str(await read_backlog(call_of(pair)))
+    pair.sender.heard_from(TWIN)
+    await waits_because(pair, "--federation-from")
 
 
 async def test_a_full_list_is_tried_with_one_message_when_its_site_is_heard(pair, long_backoff):
