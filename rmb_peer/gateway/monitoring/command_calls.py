@@ -70,6 +70,10 @@ class CommandCalls:
         if self._served.get(command) is None:
             self._served.put(command, _Figures())
 
+    def served(self) -> list[str]:
+        """Return the commands that are known to have or have had a worker."""
+        return list(self._served)
+
     def may_have_served(self, command: str) -> bool:
         """Return whether a command has had a worker, or may have been forgotten to make room."""
         return len(self._served) >= COMMANDS_MAX or command in self._served

@@ -1,4 +1,4 @@
-"""Recognizes a mistyped command by its edit distance to a command that has a worker. No I/O."""
+"""Recognizes a mistyped command by its edit distance to a command that has or had a worker. No I/O."""
 
 from collections.abc import Iterable, Sequence
 from itertools import takewhile
@@ -7,11 +7,11 @@ from operator import eq
 EDITS_MAX = 2
 
 
-def intended_commands(names: Iterable[str], working: Sequence[str]) -> dict[str, str]:
-    """Return, for each name that looks mistyped, the first of the `working` commands that it resembles."""
+def intended_commands(names: Iterable[str], known: Sequence[str]) -> dict[str, str]:
+    """Return, for each name that looks mistyped, the first of the `known` commands that it resembles."""
     found = {}
     for name in names:
-        if similar := next((command for command in working if _is_within(name, command, EDITS_MAX)), None):
+        if similar := next((command for command in known if _is_within(name, command, EDITS_MAX)), None):
             found[name] = similar
     return found
 
