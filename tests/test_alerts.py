@@ -97,6 +97,16 @@ def test_a_closed_shop_wakes_nobody_and_is_reported_after_three_days(check):
     check("1h", inputs, {"12h": [], "71h": [], "75h": away, "81h": []})
 
 
+def test_the_problem_of_a_closed_shop_is_mailed_and_wakes_nobody(check):
+    left = "relay_site_left_problem_timestamp_seconds"
+    inputs = {series(LAST_CONTACT, site=site, instance="a"): "0x70" for site in ("porto", "moved")}
+    inputs[series(LAST_CONTACT, site="moved", instance="b")] = "0+60x70"
+    for site, code in (("porto", "durable_failed"), ("porto", "partner_call_denied"), ("moved", "durable_failed")):
+        inputs[series(left, site=site, code=code, instance="a")] = "0x65 stale"
+    look = series(alertname="RmbSiteLeftWithProblem", level="look", site="porto", code="durable_failed")
+    check("1m", inputs, {"59m": [], "60m": [look], "67m": []})
+
+
 def test_sites_without_series_are_reported(check):
     check("1h", {"relay_sites_omitted": "3 3 0"}, {"1h": [series(alertname="RmbSitesOmitted", level="look")], "2h": []})
 

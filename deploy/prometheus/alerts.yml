@@ -20,7 +20,7 @@ groups:
       # A weekend or a partner's typo causes these.
       - record: rmb:harmless_at_first_codes
         expr: >-
-          count by (code) ({__name__=~"rmb_problems|relay_site_problems",
+          count by (code) ({__name__=~"rmb_problems|relay_site_problems|relay_site_left_problem_timestamp_seconds",
           code=~"partner_call_denied|publisher_absent|reader_absent"})
       # A stopped program exports no gauge. In a crash loop, it responds now and then, or starts five times in ten minutes.
       - record: rmb:down
@@ -137,6 +137,16 @@ groups:
         annotations:
           summary: "{{ $labels.site }} has the problem {{ $labels.code }}"
           description: The program's status command shows the cause and the remedy.
+      # A site that closes ends its other alerts, although nothing was repaired. Only its last relay knows its last report.
+      - alert: RmbSiteLeftWithProblem
+        expr: >-
+          max without (instance) (relay_site_left_problem_timestamp_seconds)
+          > ignoring (code) group_left () (max without (instance) (relay_site_last_contact_timestamp_seconds) - 120)
+          unless on (code) rmb:harmless_at_first_codes
+        for: 1h
+        labels: {level: look}
+        annotations:
+          summary: "{{ $labels.site }} had the problem {{ $labels.code }} when it went offline"
       - alert: RmbSiteAway
         expr: time() - max without (instance) (relay_site_last_contact_timestamp_seconds) > 3 * 86400
         for: 1h

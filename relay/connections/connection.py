@@ -123,6 +123,11 @@ class WebSocketConnection:
         """Whether the connection is closing or closed."""
         return self._ended.done()
 
+    @property
+    def is_lost(self) -> bool:
+        """Whether the connection has ended although neither side closed it."""
+        return self._ended.done() and not self._ended.cancelled() and self._ended.result() in (LOST, SILENT, STUCK)
+
     def enter(self) -> None:
         """Register the connected client or relay, and close any older connection of the same session.
 

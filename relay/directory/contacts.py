@@ -14,6 +14,7 @@ import orjson
 from relay.directory.site_reports import SiteReports
 from relay.directory.store import PAGE
 from relay.directory.takeovers import note_takeover
+from relay.directory.vanished import GatewayLosses
 from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store, is_available
@@ -71,6 +72,7 @@ class ContactBook:
     def __init__(self, store: Store, now_s: Callable[[], float]) -> None:
         """Write to `store`, which the caller owns; `now_s` returns Unix seconds."""
         self.reports = SiteReports()
+        self.losses = GatewayLosses()
         self._redis: Any = store
         self._now_s = now_s
         self._connected: dict[int, str] = {}
@@ -111,6 +113,7 @@ class ContactBook:
         if abs(self._now_s() - self._renewed_s) >= RENEW_S:
             self._renewed_s = self._now_s()
             self.reports.renew()
+            self.losses.renew()
             for twin, version in self._connected.items():
                 self._note(twin, version)
         twins = list(self._unwritten)
@@ -125,6 +128,9 @@ class ContactBook:
                 await note_takeover(self._redis, twin, self._displaced.pop(twin), self._now_s())
         with suppress(RegistryUnavailable):  # on a cluster, their shards may still work
             await self._write_reports()
+        if is_available(self._redis, keys.VANISHED):
+            with suppress(RegistryUnavailable):
+                await self.losses.write(self._redis)
 
     async def _write_reports(self) -> None:
         if reports := dict(self.reports.unwritten):

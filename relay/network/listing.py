@@ -62,6 +62,11 @@ class ListedSite(NamedTuple):
     since: Mapping[str, int] = {}
 
     @property
+    def is_expected(self) -> bool:
+        """Whether it is a member that stays connected to this relay while it runs."""
+        return self.state == "member" and not (self.elsewhere and self.elsewhere == self.relays)
+
+    @property
     def condition(self) -> str:
         """`problems`, `offline`, `unreported`, `elsewhere` or `healthy`; for a site that is no member, its state."""
         if self.state != "member":
@@ -70,7 +75,7 @@ class ListedSite(NamedTuple):
             return "problems"
         if self.contact and self.contact.is_connected:
             return "unreported" if self.problems is None else "healthy"
-        return "elsewhere" if self.elsewhere and self.elsewhere == self.relays else "offline"
+        return "offline" if self.is_expected else "elsewhere"
 
     def cells(self, now_s: float) -> tuple[str, ...]:
         """Return the columns `HEADS`, all of which are safe to print."""

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import NamedTuple
 
-from relay.directory.contacts import Contact, read_contacts, read_reports
+from relay.directory.contacts import Contact, read_contacts, read_reports, read_since
 from relay.directory.store import DirectoryStore
 from relay.network.listing import facts_in
 from relay.store import keys
@@ -23,6 +23,7 @@ class _Reading(NamedTuple):
     twin: int
     contact: Contact | None
     problems: Sequence[Reported]
+    left_codes: Sequence[str]
     is_complete: bool
 
 
@@ -46,23 +47,26 @@ class SiteMetrics:
         names = self._names
         contacts: list[Sample] = []
         problems: list[Sample] = []
+        left: list[Sample] = []
         omitted = unread = 0
         async for reading in self._readings(sorted(names, key=names.__getitem__)):
             unread += not reading.is_complete
             if reading.is_complete:
                 self._last[reading.twin] = reading
-            twin, contact, reported, _ = self._last.get(reading.twin, reading)
+            twin, contact, reported, left_codes, _ = self._last.get(reading.twin, reading)
             if contact is None:
                 continue
-            if len(contacts) + len(problems) >= SERIES_MAX:
+            if len(contacts) + len(problems) + len(left) >= SERIES_MAX:
                 omitted += 1
                 continue
             labels = {"site": names[twin]}
             contacts.append((labels, int(self._now_s()) if contact.is_connected else contact.at_s))
             problems += [(labels | problem._asdict(), 1) for problem in reported]
+            left += [(labels | {"code": code}, contact.at_s) for code in left_codes]
         lines = [
             *family("relay_site_last_contact_timestamp_seconds", "gauge", "When a site was last connected.", contacts),
             *family("relay_site_problems", "gauge", "1 for each problem that a connected site reports.", problems),
+            *family("relay_site_left_problem_timestamp_seconds", "gauge", "When a site left with a problem.", left),
             *family("relay_sites_omitted", "gauge", "Sites that are beyond the limit on series.", [({}, omitted)]),
             *family("relay_sites_unread", "gauge", "Sites with data on an unavailable shard.", [({}, unread)]),
         ]
@@ -88,9 +92,11 @@ class SiteMetrics:
             connected = {twin for twin, contact in contacts.items() if contact.is_connected}
             reporting = [twin for twin in connected if is_available(store, f"{keys.SITE_PROBLEMS}{twin}")]
             reports = await read_reports(store, reporting)
-            complete = {*reporting, *(twin for twin in readable if has_earlier and twin not in connected)}
+            knows_absent = has_earlier and is_available(store, keys.PROBLEMS_SINCE)
+            left = await read_since(store, [twin for twin in readable if knows_absent and twin not in connected])
+            complete = {*reporting, *left}
             for twin in twins:
-                yield _Reading(twin, contacts.get(twin), reports.get(twin, ()), twin in complete)
+                yield _Reading(twin, contacts.get(twin), reports.get(twin, ()), [*left.get(twin, ())], twin in complete)
 
 
 def _pages(twins: list[int]) -> list[list[int]]:

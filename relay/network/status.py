@@ -8,17 +8,19 @@ from typing import Any, NamedTuple
 from relay.directory.alarm import read_alarm
 from relay.directory.store import DirectoryStore
 from relay.directory.takeovers import ADVICE, read_clones
+from relay.directory.vanished import AFTER_S, read_vanished
 from relay.monitoring.problems import Notice, notice
 from relay.network.foreign_entries import foreign_advice
 from relay.network.listing import ListedSite, SiteListing
 from relay.network.partners.status import PartnerStatus, read_partners
 from relay.network.peer_state import CONTACT_S_MAX, RETIRED, PeerReport, PeerState, PeerStates
 from relay.store.answers import answer_of
-from relay.store.client import Store
-from relay.store.keys import REUSABLE
+from relay.store.client import Store, is_available
+from relay.store.keys import REUSABLE, VANISHED
 from rmb_peer.protocol.directory.facts import Site, fact_of
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE, Keys
 from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.runtime.problems import Severity
 
 _PARTNER_RANKS = {"partner_one_way": 0, "partner_outbox_stuck": 0, "partner_down": 1}
 """The order of the list. The first two wake somebody, so other problems must not push them off it."""
@@ -28,6 +30,10 @@ DROPPED_SHOWN = 3
 
 CLONED_SHOWN = 10
 """Number of sites with clones that the status has. `rmb-relay sites` shows all."""
+
+VANISHED_READ = 50
+VANISHED_SHOWN = 10
+"""Number of the latest vanished sites that are examined, and that the warning names."""
 
 PARTNER_PROBLEMS_SHOWN = 10
 """Number of problems of partnerships that the status has. `rmb-relay partner list` has all."""
@@ -101,6 +107,7 @@ class NetworkStatus:
     now_s: float
     partners: list[PartnerStatus] = field(default_factory=list, kw_only=True)
     cloned: list[ListedSite] = field(default_factory=list, kw_only=True)
+    vanished: list[ListedSite] = field(default_factory=list, kw_only=True)
     keys: Keys | None = field(default=None, kw_only=True)
     is_shared: bool = field(default=False, kw_only=True)
     has_safe_defaults: bool = field(default=False, kw_only=True)
@@ -143,6 +150,8 @@ class NetworkStatus:
         for site in self.cloned:
             cause = f"Two gateways take turns as the site {site.name or site.twin}, from {', '.join(site.clones)}"
             yield notice("network_site_cloned", cause, ADVICE, joint=": ")
+        if self.vanished:
+            yield _vanished_notice(self.vanished)
         for unnamed in self.displaced:
             yield notice(
                 "network_name_lost",
@@ -204,6 +213,8 @@ async def read_status(
     listing = SiteListing(store, lambda: now_s)
     flagged = (await read_clones(store, now_s)).keys() - common.removed
     cloned = await listing.described(sorted(flagged)[:CLONED_SHOWN]) if flagged else []
+    lost = await read_vanished(store, now_s, VANISHED_READ) if is_available(store, VANISHED) else []
+    vanished = [site for site in await listing.described(lost) if site.is_expected] if lost else []
     pages = listing.current(limit=sites_max)
     while len(sites) < min(count, sites_max) and (page := await anext(pages, None)) is not None:
         sites += page
@@ -221,11 +232,25 @@ async def read_status(
         now_s,
         partners=partners,
         cloned=cloned,
+        vanished=vanished,
         keys=keys,
         is_shared=common.is_shared,
         has_safe_defaults=not await answer_of(store.exists(REUSABLE)),
         alarm_ms=alarm.raised_ms,
         alarm_count=alarm.raised_count,
+    )
+
+
+def _vanished_notice(sites: list[ListedSite]) -> Notice:
+    names = ", ".join(site.name or str(site.twin) for site in sites[:VANISHED_SHOWN])
+    more = " and more" if len(sites) > VANISHED_SHOWN else ""
+    return notice(
+        "network_site_vanished",
+        f"Sites have vanished from this relay without closing their connection, over {AFTER_S // 60} minutes ago: "
+        f"{names}{more}",
+        "This ends by itself when they are back. Ask their operators to check the gateway, its power and its link. "
+        "Only if a site is gone for good, see `rmb-relay remove --help`",
+        severity=Severity.WARNING,
     )
 
 

@@ -38,8 +38,9 @@ async def get(address, path="/metrics/sites", headers=BEARER):
 
 
 async def series(relay):
-    """Return the site and the code, if any, of each series."""
-    return re.findall(r'\{site="(\w+)"(?:,code="(\w+)")?', (await get(relay.app.admin_address))[1])
+    """Return the site and the code, if any, of each series of a contact or a present problem."""
+    text = (await get(relay.app.admin_address))[1]
+    return re.findall(r'relay_site_(?:last_contact\w+|problems)\{site="(\w+)"(?:,code="(\w+)")?', text)
 
 
 async def listed(relay):
@@ -84,6 +85,8 @@ async def test_an_invited_site_reports_the_outage_of_one_relay_to_the_other(tmp_
                 await until(lambda: series(first), equals=[("porto", "")])
         await until(lambda: listed(first), equals=[None])
         assert await series(first) == [("porto", "")]
+        await first.app.network.monitor.contacts.write()
+        assert not await first.redis.exists(keys.VANISHED)
     assert all(before != after for reports in sent.values() for before, after in pairwise(reports))
     file = tmp_path / "p" / "gateway.toml"
     file.write_text("report-problems = false\n" + file.read_text())
@@ -107,6 +110,26 @@ async def test_series_follow_the_directory_and_are_bounded(tmp_path, monkeypatch
             await relay.command("remove", "braga")
             assert await series(relay) == [("faro", "")]
             assert (await get(relay.app.admin_address, headers={}))[0] == 401
+
+
+@pytest.mark.slow
+async def test_the_problems_of_a_closed_site_stay_until_it_reports_again(tmp_path):
+    async with named_relay(tmp_path, *ADMIN) as relay:
+
+        async def metrics_with_code():
+            return re.findall(r'(\w+)\{site="porto",code="disk_low"', (await get(relay.app.admin_address))[1])
+
+        porto = await relay.join("porto")
+        async with relay.client(porto) as client:
+            await client.pong(b"problem disk_low warning")
+            await client.pong(END)
+            await until(metrics_with_code, equals=["relay_site_problems"])
+        await until(metrics_with_code, equals=["relay_site_left_problem_timestamp_seconds"])
+        async with relay.client(porto) as client:
+            await client.pong(END)
+            await until(lambda: listed(relay), equals=[[]])
+        await until(lambda: listed(relay), equals=[None])
+        assert await metrics_with_code() == []
 
 
 @pytest.mark.slow
