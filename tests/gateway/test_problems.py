@@ -15,7 +15,7 @@ from rmb_peer.connections.listener import Listener
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.monitoring import status_gauge, status_source
-from rmb_peer.inspection.store_reader import StoreReader
+from rmb_peer.inspection.store_reader import Queue, StoreReader
 from rmb_peer.monitoring.status_page import routes
 from rmb_peer.runtime.problems import Problem, Severity
 from tests.gateway.stories.outputs import SEVERITIES, checked, gauge, outputs_without, page
@@ -223,6 +223,16 @@ async def test_scrapes_neither_wait_for_a_slow_scan_nor_repeat_it(site):
     await first
     await source.text()
     assert (scans, source._scanning) == ([True], first)
+
+
+async def test_a_slow_scan_does_not_keep_an_ended_problem_in_the_gauge(site):
+    site.patch(status_gauge, "WAIT_S", PATIENCE_S)
+    site.patch(status_gauge, "PAUSE_FACTOR", 1e9)
+    site.patch(status_gauge, "PAUSE_S_MAX", 0)
+    scans = [[], [Queue("msgbus.price", "service", 1, 60)]]
+    site.patch(StoreReader, "waiting_queues", lambda _: scans.pop() if scans else [])
+    source = status_gauge.ProblemsGauge(site.collector, site.config.redis)
+    assert [b"service_stuck" in await source.text() for _ in range(2)] == [True, False]
 
 
 async def test_a_failed_scan_is_a_problem(site, tmp_path):

@@ -93,7 +93,7 @@ async def test_only_a_mistyped_call_wakes_nobody(network):
         await hq.send("shop", command, exp=900)
     await hq.send("shop", "prize", keep=900, one_way=True)
     unknown = await comes(shop, "command_unknown")
-    assert "but 'price' has one" in unknown.cause
+    assert "unlike 'price'" in unknown.cause
     assert (await comes(shop, "service_stuck", "warning")).remedy == unknown.remedy
     stuck = {(command, "service_stuck", True) for command in ("price", "prices", "audit", "prize")}
     assert waking(shop) == {("pirce", "command_unknown", False), ("pirce", "service_stuck", False), *stuck}
@@ -101,6 +101,24 @@ async def test_only_a_mistyped_call_wakes_nobody(network):
     await serve(shop, "pirce")
     await asyncio.sleep(60)
     assert waking(shop) == {("pirce", "service_stuck", True), *stuck}
+
+
+@story
+async def test_a_stopped_worker_wakes_for_its_own_command_and_is_to_be_started(network):
+    hq, shop = await sites(network, "hq", "shop")
+    await shop.redis.sadd(keys.COMMANDS, "export")
+    await shop.redis.hset(keys.RETRIES, "export", 3)  # what a library's worker leaves behind
+    await hq.send("shop", "exprot", exp=900)
+    await hq.send("shop", "export", exp=900)
+    await hq.send("shop", "order", keep=900, one_way=True)
+    await serve(shop, "order")
+    await hq.send("shop", "order", keep=900, one_way=True)
+    expected = {("exprot", "command_unknown", False), ("exprot", "service_stuck", False)}
+    expected |= {(command, "service_stuck", True) for command in ("export", "order")}
+    await eventually(lambda: waking(shop), equals=expected)
+    for problem in shop.listed():
+        assert "cancel" not in problem.remedy
+        assert problem.remedy.startswith("start") == (problem.subject != "exprot")
 
 
 @story

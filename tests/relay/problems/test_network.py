@@ -6,6 +6,7 @@ import re
 import pytest
 
 from relay.directory.takeovers import QUIET_S, REPEATS
+from relay.directory.vanished import AFTER_S
 from relay.network.peer_state import DROPPED_KEEP_S
 from rmb_peer.protocol.directory.facts import Membership
 from tests.relay.network.test_returned_entries import give_back, lost
@@ -115,6 +116,28 @@ async def test_a_site_is_removed_while_a_restore_has_lost_it(network):
         await first.shows(*["network_removal_unconfirmed"] * left)
         await first.paste(start)
     await first.is_healthy()
+
+
+@story
+async def test_only_a_gateway_that_stays_away_without_closing_has_vanished(network):
+    relay = await machine(network, "acme", "--network=acme")
+    killed, gone, closed, script, back, cut = [await relay.now.join(f"site{number}") for number in range(6)]
+    for site, session in ((killed, None), (gone, None), (script, "once"), (back, None)):
+        (await relay.now.client(site, session)).transport.abort()
+    for site, session in ((closed, None), (back, None), (killed, "standby")):
+        async with relay.now.client(site, session):
+            pass
+    async with relay.now.client(cut):
+        await asyncio.sleep(10)
+        await relay.stop()
+    await relay.start()
+    await relay.is_healthy()
+    clock().leap(AFTER_S)
+    await relay.shows("network_site_vanished")
+    assert sorted(re.findall(r"site\d", relay.now.app.network.monitor.notices[0].text)) == ["site0", "site1"]
+    await relay.run("remove site1")
+    async with relay.now.client(killed):
+        await relay.is_healthy()
 
 
 @story
