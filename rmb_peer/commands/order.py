@@ -24,7 +24,7 @@ from rmb_peer.commands.shared.command_line import (
     print_table,
     redis_unreachable,
 )
-from rmb_peer.commands.shared.input_pipe import read_available
+from rmb_peer.commands.shared.input_pipe import read_lines
 from rmb_peer.commands.shared.output_pipe import until_output_is_read, write_output
 from rmb_peer.commands.shared.payload_text import json_field, one_line, printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
@@ -161,15 +161,11 @@ async def _send_lines(order: "Order", lines: list[bytes], first: int, arguments:
 
 async def _lines() -> AsyncIterator[list[bytes]]:
     """Yield the lines of standard input in batches of up to `LINES_AT_ONCE`, as they arrive."""
-    unread = bytearray()
-    while piece := await read_available(sys.stdin.fileno()):
-        unread += piece
-        if b"\n" in piece:
-            *lines, unread = unread.split(b"\n")
-            for at in range(0, len(lines), LINES_AT_ONCE):
-                yield [bytes(line).removesuffix(b"\r") for line in lines[at : at + LINES_AT_ONCE]]
-    if unread:
-        yield [bytes(unread)]
+    from rmb_peer.sdk.payloads import PAYLOAD_BYTES_MAX
+
+    async for lines in read_lines(sys.stdin.fileno(), PAYLOAD_BYTES_MAX):
+        for at in range(0, len(lines), LINES_AT_ONCE):
+            yield lines[at : at + LINES_AT_ONCE]
 
 
 async def _peek(order: "Order", arguments: argparse.Namespace) -> int:

@@ -25,6 +25,11 @@ def test_lines_do_not_depend_on_how_they_arrive(chunks: list[bytes]) -> None:
     assert [line[:4] for line in lines] == [line[:4] for line in b"".join(chunks).splitlines()]
 
 
+def test_a_line_that_is_too_long_is_reported_before_its_end() -> None:
+    splitter = LineSplitter(3)
+    assert [splitter.feed(chunk) for chunk in (b"end", b"less", b"ly", b"\na\n")] == [[], [b"endless"], [], [b"a"]]
+
+
 async def test_every_line_on_the_socket_is_answered(members) -> None:
     """Wrong ones cost nothing else, and a program may close its side before the answers have come."""
     members.make("a", message_bytes_max=10)

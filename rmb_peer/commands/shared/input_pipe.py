@@ -2,6 +2,9 @@
 
 import asyncio
 import os
+from collections.abc import AsyncIterator
+
+from rmb_peer.runtime.files.line_splitter import LineSplitter
 
 READ_BYTES = 64 * 1024
 
@@ -22,3 +25,17 @@ async def read_available(descriptor: int) -> bytes:
     finally:
         loop.remove_reader(descriptor)
     return os.read(descriptor, READ_BYTES)
+
+
+async def read_lines(descriptor: int, bytes_max: int) -> AsyncIterator[list[bytes]]:
+    """Yield a file descriptor's lines in batches, as they arrive, without their LF or CRLF.
+
+    Of a line that is longer than `bytes_max`, only a start above that limit is yielded, without waiting for its end.
+    """
+    with_return = bytes_max + 1
+    splitter = LineSplitter(with_return)
+    chunk = b"begin"
+    while chunk:
+        chunk = await read_available(descriptor)
+        if lines := splitter.feed(chunk):
+            yield [line.removesuffix(b"\r") for line in lines]

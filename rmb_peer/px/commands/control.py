@@ -14,12 +14,13 @@ from typing import Any
 
 import orjson
 
-from rmb_peer.px.api.lines import LineSplitter, json_line
+from rmb_peer.px.api.lines import json_line
 from rmb_peer.px.api.removal import REMOVED, is_removed
 from rmb_peer.px.commands.member_change import MemberChange
 from rmb_peer.px.problems import listed_problems, sentence
 from rmb_peer.px.settings import Settings
 from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.files.line_splitter import LineSplitter
 from rmb_peer.runtime.network.unix_socket import socket_address
 from rmb_peer.runtime.problems import is_healthy
 
