@@ -99,6 +99,8 @@ def test_every_key_of_rhio(tmp_path, encoding, line_end):
         ('readers: "*"', "", r"readers: nobody may read plant.\*.energy: list the twins"),
         ('stream: "PLANT"}]', 'stream: "PLANT", durable: true}]', "durable.*needs a list of `readers`"),
         ("bind_port: 9102\n", "bind_port: [\n", "not valid YAML"),
+        pytest.param("bind_port: 9102", "bind_port: " + "[" * 600, "nested too deeply", id="brackets"),
+        ("bind_port: 9102", "bind_port: &loop [*loop]", "nested too deeply"),
     ],
 )
 def test_what_is_wrong_is_named_with_key_and_line(tmp_path, old, new, words):
