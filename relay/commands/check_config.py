@@ -9,6 +9,7 @@ from relay.commands.common import EXIT_OK, EXIT_USAGE, complain
 from relay.entrance.certificates import CertificateBad, Certificates
 from relay.federation.identity import identity_in_file
 from relay.limit_reload import admission_of
+from relay.network_start import BLANK
 from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, REGISTRY_PX, RelayConfig
 from relay.settings.flags import build_parser as relay_parser
 from relay.settings.flags import config_of, settings_of
@@ -50,13 +51,28 @@ def main(argv: list[str]) -> int:
     parser.raises = True
     try:
         settings = settings_of(parser, argv)
-        check_files(config_of(parser, settings.values))
+        config = config_of(parser, settings.values)
+        check_files(config)
+        if config.network.is_blank:
+            if _is_new(config):
+                raise BadRequest(BLANK)
+            complain(NAME, f"warning: unless this relay's data belongs to a network, it will report: {BLANK}")
     except LocalError as error:
         complain(NAME, str(error))
         return EXIT_USAGE
     for line in lines_of(parser, settings):
         print(line)
     return EXIT_OK
+
+
+def _is_new(config: RelayConfig) -> bool:
+    """Return whether the relay certainly has no data, which could place it in a network."""
+    if config.redis_url or config.redis_cluster or config.registry.startswith(REGISTRY_PX):
+        return False
+    try:
+        return not any(config.data_folder.iterdir())
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
 
 
 def check_files(config: RelayConfig) -> None:

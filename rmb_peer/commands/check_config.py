@@ -75,6 +75,9 @@ def main(argv: list[str]) -> int:
     if note := retired_note(flags.get("config")):
         complain(PROG, note)
     values = argparse.Namespace(**{name: getattr(config, name) for name in origins})
+    for name, origin in origins.items():
+        if getattr(values, name) is None and origin != DEFAULT:
+            setattr(values, name, "")  # a gateway would take "none" for a name or a path
     if origins["allow"] == DEFAULT:
         values.allow = None  # not shown as an empty list, which would close the gateway
     for line in lines_of(parser, Settings(values, origins)):

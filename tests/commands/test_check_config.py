@@ -47,6 +47,14 @@ def test_a_gateway_starts_with_an_empty_own_sites_but_warns(line, warns, folder,
     assert ("empty own-sites" in capsys.readouterr().err) is warns
 
 
+@pytest.mark.parametrize("key", ["name", "registry", "ca-file", "http", "direct-listen", "redis-replicas"])
+def test_an_empty_setting_is_shown_as_empty(key, folder, capsys) -> None:
+    (folder / "gateway.toml").write_text(f'mnemonic-file = "me"\n{key} = ""')
+    assert main(["check-config", "--config", "gateway.toml"]) == 0
+    again = config_of([("file", tomllib.loads(capsys.readouterr().out))])
+    assert again == GatewayConfig(mnemonic_file=folder / "me")
+
+
 def test_what_it_shows_is_a_file(capsys: pytest.CaptureFixture[str]) -> None:
     """Read again, it means the same."""
     words = ["--mnemonic-file", "me", "--relay", "ws://a", "--relay", "ws://b", "--http", "9100", "-s", "wss://n", "-d"]

@@ -81,4 +81,4 @@ def _toml(name: str, value: Any) -> str:
     if isinstance(value, (list, tuple)):
         return f"[{', '.join(_toml(name, item) for item in value)}]"
     secret = name.endswith(_SECRET_ENDINGS) or name == "join"
-    return json.dumps(MASK if secret else masked(str(value)), ensure_ascii=False)
+    return json.dumps(MASK if secret and value else masked(str(value)), ensure_ascii=False)

@@ -27,6 +27,16 @@ def test_it_shows_what_holds(tmp_path: Path, capsys: pytest.CaptureFixture[str])
     assert "# registry =" in lines
 
 
+@pytest.mark.parametrize("key", ["network", "join", "join-file"])
+def test_an_empty_way_into_a_network_passes_only_with_data(key, tmp_path, capsys) -> None:
+    (file := tmp_path / "relay.toml").write_text(f'{key} = ""')
+    assert main(["check-config", "--config", str(file), "--data", str(tmp_path / "new")]) == 2
+    assert "--join is empty" in capsys.readouterr().err
+    assert main(["check-config", "--config", str(file), "--data", str(tmp_path)]) == 0
+    shown = capsys.readouterr()
+    assert "warning" in shown.err and "***" not in shown.out
+
+
 def test_what_it_shows_is_a_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Read again, it means the same."""
     words = ["-m", "a.test", "b.test", "--limit", "5", "6", "-dd", "--drain-s", "1.5", "-s", "wss://a", "-l", "[::1]:0"]
