@@ -6,7 +6,7 @@ import orjson
 import pytest
 
 from rmb_peer.queues.codec.durable_fields import KEEP_S_MAX, Durability
-from rmb_peer.queues.codec.messages import MalformedMessage, parse_request
+from rmb_peer.queues.codec.messages import MalformedMessage, parse_request, parse_response
 
 SHORT = {"cmd": "order.new", "dst": "lisbon", "json": {}}
 LONG = {"ver": 1, "cmd": "order.new", "dst": [7], "dat": "", "exp": 300, "now": 0}
@@ -66,6 +66,16 @@ def test_valid_fields(form: dict[str, Any], fields: dict[str, Any], expected: Du
 def test_invalid_fields(fields: dict[str, Any], text: str) -> None:
     with pytest.raises(MalformedMessage, match=text):
         parse_request(orjson.dumps(SHORT | fields))
+
+
+@pytest.mark.parametrize("payload", ["aGk=", "hello", {"sku": 17}])
+def test_dat_in_the_short_form_is_named(payload: object) -> None:
+    with pytest.raises(MalformedMessage, match="give the payload in `json`") as caught:
+        parse_request(orjson.dumps({"cmd": "echo", "dst": "lisbon", "ret": "r", "dat": payload}))
+    assert caught.value.reply_to == "r"
+    with pytest.raises(MalformedMessage, match="give the payload in `json`") as caught:
+        parse_response(orjson.dumps({"ref": "u", "dst": "7", "dat": payload}))
+    assert caught.value.responds_to is not None
 
 
 def test_a_short_request_without_a_payload_is_told_so() -> None:
