@@ -135,7 +135,7 @@ async def send_returns_the_receipt(bench):
     assert request["traceparent"] == TRACEPARENT
     pushed = b"".join(bench.lisbon.line.sent.values())
     assert b'"keep":7200' in pushed
-    assert min(map(len, re.findall(rb'"ref":"([^"]*)"', pushed))) >= 16, "`where 12` would find a counter"
+    assert min(map(len, re.findall(rb'"ref":"([\w-]+)"', pushed))) >= 16, "`where 12` would find a counter"
     assert b'"ordering_key":"customer-1"' in pushed
     await bench.respond(request)
     assert "uid" in await bench.ask("send", site="faro", json="for an offline site")
