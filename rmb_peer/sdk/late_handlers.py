@@ -36,6 +36,9 @@ class _Request(Protocol):
     @property
     def should_stop(self) -> bool: ...
 
+    @property
+    def _interrupted(self) -> list[bool]: ...
+
 
 class HandlerWatch:
     """Decides how long one slot waits for its handler. Call `check` several times a second.
@@ -95,6 +98,11 @@ class HandlerWatch:
         """Note that the handler should stop."""
         self._signal_at_s = min(self._signal_at_s, time.monotonic())
 
+    def interrupt(self) -> None:
+        """Make the request `cancelled`, even if its handler swallows `CancelledError`."""
+        if self._running is not None:
+            self._running[0]._interrupted.append(True)
+
     def check(self) -> None:
         """End `wait` if the handler ignores its timeout, or a stop's grace has passed."""
         if self._release is None:
@@ -108,9 +116,12 @@ class HandlerWatch:
                 self._timeout_at_s = now_s
                 if not self._keeps_request:
                     self._answer_at_s = now_s + CLEANUP_S
+                elif not request.stream:  # a stream that ended now would look complete
+                    self.interrupt()
         if self.is_leaving:
             self.signal()
         if now_s >= min(self._answer_at_s, self.grace_ends_s):
+            self.interrupt()
             self._release()
 
     def follow_thread(self) -> None:

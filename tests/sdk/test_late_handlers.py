@@ -6,6 +6,7 @@ import sys
 import threading
 import time
 from asyncio.subprocess import PIPE
+from contextlib import suppress
 
 import pytest
 
@@ -198,6 +199,26 @@ async def test_a_deadline_cancels_nothing_until_a_stops_grace_has_passed(redis_u
     async with serving(service):
         answer = await ask(redis)
     assert answer["err"]["code"] == 504 if stops else value(answer) == [True, False]
+
+
+@pytest.mark.parametrize("cause", ["loss", "timeout", "retried timeout"])
+async def test_a_handler_that_swallows_its_cancellation_sees_it_in_the_request(redis_url, redis, cause, monkeypatch):
+    monkeypatch.setattr("rmb_peer.sdk.late_handlers.CLEANUP_S", 0)
+    service = Service(redis_url)
+    seen = []
+
+    @service.command("x", timeout_s=None if cause == "loss" else 0.01, retry_timeouts=cause == "retried timeout")
+    async def work(request):
+        if cause == "loss":
+            service._slots[0].lost()
+        while not request.cancelled:
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(0.01)
+        seen.append(True)
+
+    async with serving(service):
+        await redis.lpush("msgbus.x", entry())
+        await until(lambda: seen)
 
 
 async def test_a_stop_finishes_a_one_way_message_that_outlasts_its_keep(redis_url, redis):
