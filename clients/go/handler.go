@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
+	"strings"
 	"time"
+	"unicode"
 )
 
 const (
@@ -128,4 +130,20 @@ func (w *worker) retried(code int64, retry *RetryLater, request Request) outcome
 func (w *worker) unexpected(err error, request Request) outcome {
 	w.OnError(fmt.Errorf("request %s failed: %w", request.UID, err))
 	return failed(codeFailed, failedText)
+}
+
+// logText indents further lines and escapes control characters, because an error may quote a caller's text.
+func logText(err error) string {
+	var text strings.Builder
+	for _, char := range fmt.Sprint(err) {
+		switch {
+		case char == '\n':
+			text.WriteString("\n  ")
+		case char == '\t' || unicode.IsGraphic(char):
+			text.WriteRune(char)
+		default:
+			fmt.Fprintf(&text, `\u%04x`, char)
+		}
+	}
+	return text.String()
 }

@@ -96,7 +96,7 @@ func (w *worker) configure(options *ServeOptions) error {
 		w.Lease = 30 * time.Second
 	}
 	if w.OnError == nil {
-		w.OnError = func(err error) { log.Printf("rmb: serving %s: %v", w.command, err) }
+		w.OnError = func(err error) { log.Printf("rmb: serving %s: %s", w.command, logText(err)) }
 	}
 	switch {
 	case w.command == "" || w.handler == nil:

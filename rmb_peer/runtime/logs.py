@@ -9,7 +9,7 @@ import os
 import sys
 import time
 from datetime import UTC, datetime
-from traceback import walk_tb
+from traceback import format_exception, walk_tb
 from typing import Any, Literal, TextIO
 
 import orjson
@@ -64,7 +64,22 @@ def _is_about_an_ended_connection(record: logging.LogRecord) -> bool:
 
 def get_logger(name: str) -> logging.Logger:
     """Return the logger `rmb.<name>`."""
-    return logging.getLogger(f"rmb.{name}")
+    log = logging.getLogger(f"rmb.{name}")
+    log.addFilter(_escape_trace)
+    return log
+
+
+def _escape_trace(record: logging.LogRecord) -> bool:
+    """Prepare the traceback for an application's formatter, which would print an exception's text raw."""
+    if record.exc_info:
+        record.exc_text = _trace(record.exc_info[1], indent="  ")
+    return True
+
+
+def _trace(error: BaseException | None, indent: str) -> str:
+    """Return a traceback with control characters escaped. With `indent`, none of its lines can pass for a log line."""
+    lines = "".join(format_exception(error)).removesuffix("\n").split("\n")
+    return "\n".join(indent + printable(line) for line in lines)
 
 
 def event(log: logging.Logger, level: int, text: str, **fields: Any) -> None:
@@ -100,7 +115,7 @@ class _JsonFormatter(logging.Formatter):
             **_fields(record),
         }
         if record.exc_info:
-            line["trace"] = self.formatException(record.exc_info)
+            line["trace"] = _trace(record.exc_info[1], indent="")
         return orjson.dumps(line, default=str).decode()
 
 
@@ -119,6 +134,5 @@ class _TextFormatter(logging.Formatter):
         if self._colours and record.levelname in _COLOURS:
             line = f"\x1b[{_COLOURS[record.levelname]}m{line}\x1b[0m"
         if record.exc_info:
-            trace = self.formatException(record.exc_info).split("\n")
-            line += "".join(f"\n  {printable(part)}" for part in trace)
+            line += "\n" + _trace(record.exc_info[1], indent="  ")
         return line

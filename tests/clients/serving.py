@@ -1,6 +1,7 @@
 """Behaviours of `serve`. tests/workers has the faults of a worker's connection."""
 
 import json
+import re
 import time
 
 from tests.clients.calling import BINARY, NOT_RUN, TRACEPARENT, VALUES, failure
@@ -76,7 +77,9 @@ async def named_error_is_retried_up_to_the_limit(bench):
 
 
 async def errors_of_a_handler_reach_the_caller(bench):
-    assert failure(await bench.work("crash")) == (500, True)
+    assert failure(await bench.work("crash", "bad\x1b[2J\u202e\rinput\nforged line")) == (500, True)
+    await until(lambda: "forged line" in bench.logs())
+    assert not re.search("bad\x1b|\u202e|\rinput|\nforged line", bench.logs())
     outcome = await bench.work("fail", "no such item")
     assert failure(outcome) == (422, True)
     assert "no such item" in outcome["error"]["message"]

@@ -69,6 +69,19 @@ def test_text_of_others_is_escaped() -> None:
     assert all(c.isprintable() or c == "\n" for c in stream.getvalue())
 
 
+def test_an_exception_forges_nothing_in_the_log_of_an_application(caplog: pytest.LogCaptureFixture) -> None:
+    words = "\x1b[2J\r\ud800\nforged"
+    cause = KeyError("sku")
+    cause.add_note(words)
+    try:
+        raise ExceptionGroup(words, [ValueError(words)]) from cause
+    except ExceptionGroup:
+        get_logger("service").exception("failed")
+    _, *trace = caplog.text.removesuffix("\n").split("\n")
+    assert all(line.isprintable() and line.startswith("  ") for line in trace)
+    assert "  KeyError: 'sku'" in trace and f'File "{__file__}"' in caplog.text
+
+
 @pytest.mark.parametrize(
     ("log_format", "expected"),
     [("json", '"reason":"no relay","ref":"other: mine"'), ("text", "reason=no relay ref=other: mine")],

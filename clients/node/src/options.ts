@@ -1,4 +1,5 @@
 // The options of `serve`.
+import { format } from "node:util";
 import { inRange, RmbError } from "./errors.js";
 import type { RetryOn, Service } from "./handling.js";
 
@@ -38,6 +39,13 @@ export function serviceOf(command: string, handler: Service["handler"], options:
     retryOn,
     retryTimeouts: options.retryTimeouts ?? false,
     maxAttempts: inRange("maxAttempts", options.maxAttempts ?? Infinity, 1, Infinity),
-    onError: options.onError ?? ((error) => console.error(`${command}:`, error instanceof RmbError ? error.message : error)),
+    onError: options.onError ?? ((error) => console.error(`${command}:`, logText(error))),
   };
+}
+
+/** An error may quote a caller's text, so further lines are indented, and control characters are escaped. */
+function logText(error: unknown): string {
+  return format(error instanceof RmbError ? error.message : error)
+    .replace(/(?![\n\t])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, (control) => `\\u{${control.codePointAt(0)?.toString(16)}}`)
+    .replaceAll("\n", "\n  ");
 }

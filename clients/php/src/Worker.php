@@ -203,6 +203,14 @@ final class Worker
 
     private function report(Throwable $error, string $line): void
     {
-        $this->onError ? ($this->onError)($error) : error_log("rmb-peer: $line");
+        $this->onError ? ($this->onError)($error) : error_log('rmb-peer: ' . self::logText($line));
+    }
+
+    /** An error may quote a caller's text, so further lines are indented, and control characters are escaped. */
+    private static function logText(string $text): string
+    {
+        $controls = '/[\x00-\x08\x0b-\x1f\x7f]|\xc2[\x80-\x9f]|\xe2\x80[\xa8-\xae]|\xe2\x81[\xa6-\xa9]/'; // as UTF-8
+        $escaped = preg_replace_callback($controls, fn (array $found) => addcslashes($found[0], "\0..\377"), $text);
+        return str_replace("\n", "\n  ", $escaped);
     }
 }

@@ -148,7 +148,7 @@ function work(Payload $payload, Job $job): mixed
         'caller' => $job->caller,
         'source' => $job->source,
         'fail' => throw new ServiceError($task->code ?? 422, $task->value),
-        'crash' => throw new LogicException('crashed'),
+        'crash' => throw new LogicException('crashed', 0, new Exception($task->value ?? '')),
         'retry' => $job->attempt > 1 ? $job->attempt : throw new RetryLater('not yet', $task->value),
     };
 }

@@ -179,7 +179,7 @@ async def work(request):
             raise RetryLater("not yet", delay_s=job["value"])
         case "retry" | "flaky":
             return request.attempt
-    raise RuntimeError("crash")
+    raise RuntimeError("crash") from ValueError(job.get("value"))
 
 
 def serve():

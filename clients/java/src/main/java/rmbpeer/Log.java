@@ -18,7 +18,7 @@ record Log(String name) {
   }
 
   void error(String message, Throwable cause) {
-    write(Level.ERROR, message, cause);
+    write(Level.ERROR, message, cause == null ? null : EscapedError.of(cause));
   }
 
   private void write(Level level, String message, Throwable cause) {

@@ -252,7 +252,7 @@ public class Driver {
         }
         yield request.attempt();
       }
-      default -> throw new IOException("crashed");
+      default -> throw new IOException("crashed", new Exception(job.optString("value")));
     };
   }
 
