@@ -51,8 +51,10 @@ LAYERS = {
         bridges gossip sdk
         direct
         endpoint
-        inspection transport registry monitoring bao.files
-        durable.backlog durable.endings bao
+        inspection
+        durable.generations durable.key_lookup
+        transport registry monitoring bao.files
+        durable.backlog durable.endings durable.wire bao
         queues embedded durable.base durable.keys
         durable.lanes
         store bao.core

@@ -6,6 +6,7 @@ from typing import Literal
 from rmb_peer.inspection.search import Trace, in_order
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.inspection.timeline import Verdict, timeline
+from rmb_peer.inspection.wanted import plain_key
 from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.queues.keys import COMMAND_PREFIX
 from rmb_peer.queues.records.journal_chunks import Event
@@ -29,6 +30,7 @@ class RecentMessage:
             gateway has not resolved, `twins` is empty and this holds that name.
         command: the command; empty if the request was rejected before that was recorded.
         verdict, summary: its outcome, as in `Timeline`.
+        key: its idempotency key as its program wrote it; empty for none.
     """
 
     uid: str
@@ -39,6 +41,7 @@ class RecentMessage:
     command: str
     verdict: Verdict
     summary: str
+    key: str = ""
 
 
 def recent_messages(store: StoreReader, count: int = COUNT_DEFAULT) -> list[RecentMessage]:
@@ -93,6 +96,7 @@ def _message(trace: Trace, names: dict[int, str], now_s: float) -> RecentMessage
     peers = tuple(names.get(twin, str(twin)) for twin in twins) or tuple(filter(names_a_site, addresses))
     outcome = timeline(trace, now_s)
     direction: Literal["out", "in"] = "in" if incoming else "out"
+    key = next((plain_key(str(one.fields["key"])) for one in trace.events if "key" in one.fields), "")
     return RecentMessage(
-        trace.uid, first.at_ms / 1000, direction, twins, peers, command, outcome.verdict, outcome.summary
+        trace.uid, first.at_ms / 1000, direction, twins, peers, command, outcome.verdict, outcome.summary, key
     )

@@ -73,33 +73,39 @@ class ScheduledQueue(Queue):
 def waiting_retries(store: _Store, count_max: int | None = None) -> Iterator[WaitingRetry]:
     """Yield the requests that wait for their time: all, or at most `count_max` that are due first."""
     for member, due_s in members(store) if count_max is None else _first_members(store, count_max):
-        if (pause := parse_pause(member)) is None or not 0 <= due_s < 2**35:
-            continue
-        try:
-            request = read_request(member[pause.entry_at :])
-        except UnreadableRequest:
-            continue
-        reason = request.last_error if pause.is_given_back else "its worker ended without finishing it"
-        expires_s = request.timestamp_s + request.expiration_s
-        is_parked = member.startswith(keys.SCHEDULED_MARK) and due_s == expires_s + keys.PARKED_SPARE_S
-        if is_parked and request.is_scheduled and request.timestamp_s > store.now_s():
-            is_parked, due_s = False, request.timestamp_s
-        elif is_parked:
-            reason, due_s = "the handler of an earlier version with its key has not ended", expires_s
-        uid = request.return_to.reference
-        yield WaitingRetry(
-            uid,
-            request.command,
-            request.attempt,
-            request.timestamp_s,
-            due_s,
-            reason or "no reason",
-            expires_s,
-            pause.is_given_back and request.is_scheduled and not is_parked,
-            request.return_to.source,
-            request.key,
-            is_parked,
-        )
+        if retry := parse_retry(store, member, due_s):
+            yield retry
+
+
+def parse_retry(store: _Store, member: bytes, due_s: float) -> WaitingRetry | None:
+    """Read a member of the retry set and its score; return `None` if it is invalid."""
+    if (pause := parse_pause(member)) is None or not 0 <= due_s < 2**35:
+        return None
+    try:
+        request = read_request(member[pause.entry_at :])
+    except UnreadableRequest:
+        return None
+    reason = request.last_error if pause.is_given_back else "its worker ended without finishing it"
+    expires_s = request.timestamp_s + request.expiration_s
+    is_parked = member.startswith(keys.SCHEDULED_MARK) and due_s == expires_s + keys.PARKED_SPARE_S
+    if is_parked and request.is_scheduled and request.timestamp_s > store.now_s():
+        is_parked, due_s = False, request.timestamp_s
+    elif is_parked:
+        reason, due_s = "the handler of an earlier version with its key has not ended", expires_s
+    uid = request.return_to.reference
+    return WaitingRetry(
+        uid,
+        request.command,
+        request.attempt,
+        request.timestamp_s,
+        due_s,
+        reason or "no reason",
+        expires_s,
+        pause.is_given_back and request.is_scheduled and not is_parked,
+        request.return_to.source,
+        request.key,
+        is_parked,
+    )
 
 
 def with_later(queues: Iterable[Queue], store: _Store, count_max: int | None = None) -> list[Queue]:

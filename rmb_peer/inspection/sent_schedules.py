@@ -50,6 +50,14 @@ def sent_schedules(store: StoreReader) -> Iterator[SentSchedule]:
                 yield SentSchedule(record.message.uid, record.reference, int(name.split()[0]), due_s)
 
 
+def awaited_messages(store: StoreReader, uid: str, sites: Iterable[str]) -> Iterator[SentSchedule]:
+    """Yield a message for each of `sites` that has it and has not reported on it. `due_s` is 0 for no schedule."""
+    for site in filter(str.isdecimal, sites):
+        if value := store.call("GET", f"{keys.AWAITED_PREFIX}{site} {uid}"):
+            record = _parse(value)
+            yield SentSchedule(uid, record.reference, int(site), 0 if record.duplicate else record.message.not_before_s)
+
+
 def sent_queues(schedules: Iterable[SentSchedule], names: dict[int, str]) -> list[SentQueue]:
     """Return a summary for each site at which scheduled messages wait."""
     times = defaultdict(list)

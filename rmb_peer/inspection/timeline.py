@@ -49,13 +49,14 @@ class Timeline:
     """The history of one message in a gateway, oldest step first.
 
     `verdict` says whether it was answered, was delivered (a one-way message), has failed, is in progress or has an
-    unknown state; `summary` says so in words.
+    unknown state; `summary` says so in words. `may_have_run` is set if it was cancelled, perhaps too late.
     """
 
     uid: str
     steps: tuple[TimelineStep, ...]
     verdict: Verdict
     summary: str
+    may_have_run: bool = False
 
 
 def timeline(trace: Trace, now_s: float) -> Timeline:
@@ -87,6 +88,12 @@ def timeline(trace: Trace, now_s: float) -> Timeline:
         text = f"the request to {_twins(silent)} times out at this time"
         steps.append(TimelineStep(pending.deadline_s, "deadline", text, {"twins": silent}, "store", ""))
     verdict, summary = _verdict(events, bool(trace.outbox), pending, letters)
+    if trace.awaited and verdict == "unknown":
+        verdict, summary = "under way", f"delivered; waiting for the service of {_twins(trace.awaited)}"
+    if trace.listed:
+        verdict, summary = "under way", summary if verdict == "under way" else CODES["queued"]
+        details = {"command": trace.listed.command}
+        steps.append(TimelineStep(now_s, "in-list", "it waits in the service's list", details, "store", ""))
     for place in trace.waiting:
         verdict = "under way"
         summary = position_text(place, trace.names)
@@ -112,7 +119,8 @@ def timeline(trace: Trace, now_s: float) -> Timeline:
     if holds and verdict in ("under way", "unknown"):
         verdict = "under way"
         summary = "a service is processing it"
-    return Timeline(trace.uid, tuple(sorted(steps, key=lambda step: step.at_s)), verdict, summary)
+    steps.sort(key=lambda step: step.at_s)
+    return Timeline(trace.uid, tuple(steps), verdict, summary, bool(_cancellation_caveat(events)))
 
 
 def _scheduled_s(trace: Trace, verdict: Verdict, now_s: float) -> float:

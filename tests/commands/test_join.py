@@ -76,7 +76,7 @@ async def test_a_guest_joins(tmp_path: Path) -> None:
                 assert view["title"] in ("Gateway of twin 1", "Gateway workshop (twin 1)")  # the name comes later
                 assert (view["tone"], view["problems"]) == ("good", [])
                 async with http.get("/page/where?name=nothing") as found:
-                    assert await found.json() == []
+                    assert (await found.json())["orders"] == []
         revoked = await run_here(relay_main, "invite", "--revoke", "workshop", *data)
         assert revoked.code == 0
         refused = await run_here(join.main, *joining[1:])

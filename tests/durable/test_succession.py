@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from rmb_peer.inspection.search import traces_of
+from rmb_peer.inspection.search import trace_of
 from rmb_peer.inspection.timeline import timeline
 from rmb_peer.queues import keys
 from rmb_peer.queues.leasing import leases
@@ -166,7 +166,7 @@ async def test_the_policy_of_an_older_janitor_does_not_retry_the_cancelled_versi
 
 async def test_behind_a_hung_handler_it_is_shown_and_expires(lab):
     uid = await lab.send("new")
-    (trace,) = lab.hub._inspect(lambda store: traces_of(store, [uid]))
+    trace = lab.hub._inspect(lambda store: trace_of(store, uid))
     assert "the handler of an earlier version" in timeline(trace, time.time()).summary
     for after_s, late in ((keys.PARKED_LATE_S - 10, []), (keys.PARKED_LATE_S, ["work"])):
         assert await lab.queued(after_s) == []

@@ -1,74 +1,154 @@
-"""Finding single messages among many."""
+"""One search finds a message by its uid, `ref`, key or the beginning of its key, wherever it is."""
 
-from collections.abc import Iterator, Sequence
-from typing import Any
+import asyncio
+import time
 
-from rmb_peer.inspection.search import in_order, traces_of, uids_of
-from rmb_peer.inspection.store_reader import Letter, OutboxEntry, PendingState
-from rmb_peer.queues.base import PendingRequest
-from rmb_peer.queues.keys import LATER
-from rmb_peer.queues.records.journal_chunks import Event
+import orjson
+import pytest
+from redis import Redis
 
+from rmb_peer.cli import main
+from rmb_peer.durable import keys as durable_keys
+from rmb_peer.durable.base import MessageId
+from rmb_peer.durable.generations import journal_hash
+from rmb_peer.durable.queues import queue_script
+from rmb_peer.inspection.answer import SHOWN_MAX, search
+from rmb_peer.inspection.search import in_order
+from rmb_peer.inspection.sentences import moment_text
+from rmb_peer.inspection.store_reader import StoreReader
+from rmb_peer.protocol.causes import OFFLINE
+from rmb_peer.protocol.pb.durable_pb2 import Message, Record
+from rmb_peer.queues import keys
+from rmb_peer.queues.records.journal_chunks import Event, pack
+from tests.support.processes import run_here
 
-class Store:
-    """Counts how often each part is read."""
-
-    def __init__(self) -> None:
-        self.read: list[str] = []
-
-    def journal(self, names: Sequence[str]) -> Iterator[Event]:
-        self.read.append("journal")
-        events = [Event(at_ms, f"u{at_ms % 2}", "taken", {"ref": "mine"}) for at_ms in range(4)]
-        return reversed([event for event in events if event.uid in names or "mine" in names])
-
-    def outbox(self) -> Iterator[OutboxEntry]:
-        self.read.append("outbox")
-        yield OutboxEntry("1-0", 1.0, "request", "u1", "mine", 10)
-
-    def letters(self) -> Iterator[Letter]:
-        self.read.append("letters")
-        yield Letter("2-0", 2.0, "request", "full", b"x", "u2", "")
-
-    def leased(self) -> Iterator[Any]:
-        self.read.append("leased")
-        return iter(())
-
-    def call(self, *words: object) -> tuple[int, list[object]]:
-        self.read.append("retries" if words[1] == LATER else "awaited")
-        return 0, []
-
-    def now_s(self) -> float:
-        return 0
-
-    def waiting(self, uid: str) -> list[object]:
-        return []
-
-    def pending(self, uid: str) -> PendingState:
-        return PendingState(None, None, ())
-
-    def all_pending(self) -> Iterator[PendingRequest]:
-        yield PendingRequest("u3", "quiet", "ret", 60, (7,))
+SUFFIX = "#0123456789abcdef"
+NOW_S = int(time.time())
+THEN_S = NOW_S - 3 * 86_400
+THEN = moment_text(THEN_S, NOW_S)
 
 
-def test_each_part_is_read_once() -> None:
-    """However many messages have the reference."""
-    store: Any = Store()
-    uids = uids_of(store, "mine")
-    assert uids == ["u1", "u0"]
-    store.read.clear()
-    first, second = traces_of(store, uids)
-    assert [event.at_ms for event in first.events] == [1, 3]
-    assert [event.at_ms for event in second.events] == [0, 2]
-    assert [entry.id for entry in first.outbox] == ["1-0"]
-    assert sorted(store.read) == ["awaited", "journal", "leased", "letters", "outbox", "retries"]
+class Site:
+    """A gateway's Redis, which a test fills."""
+
+    def __init__(self, redis):
+        self.redis = redis
+        self.number = 0
+
+    def search(self, text, sites=None):
+        return search(StoreReader(self.redis), text, sites)
+
+    def queue(self, uid, key, reference=None, payload=b"x" * 9000):
+        self.number += 1
+        record = Record(message=Message(uid=uid, payload=payload, key=key.encode()), reference=reference)
+        name = str(MessageId(uid, "7", 1, self.number, THEN_S))
+        self.redis.eval(queue_script("durable_add(unpack(ARGV))").load[-1], 0, name, record.SerializeToString(), NOW_S)
+        self.redis.hset(durable_keys.STATE_PREFIX + "7", "error", OFFLINE)
+
+    def finish(self, uid, key, twin=7, at_s=THEN_S, ref=None, *, has_clear_key=True):
+        names = {"key_hash": journal_hash(key.encode())} | ({"key": key} if has_clear_key else {})
+        events = [
+            ("taken", {"ref": ref, "cmd": "order", "dst": [twin]}),
+            ("accepted", {"twin": twin, **names}),
+            ("delivered", {"twin": twin, "awaited": True}),
+            ("finished", {"source": str(twin)}),
+        ]
+        for event in events:
+            self.redis.xadd(keys.JOURNAL, {"c": pack([(at_s * 1000, uid, *event)])})
 
 
-def test_what_only_one_part_knows() -> None:
-    """A dead letter, and a request of which the journal has nothing."""
-    store: Any = Store()
-    assert uids_of(store, "u2") == ["u2"]
-    assert uids_of(store, "quiet") == ["u3"]
-    assert uids_of(store, "never") == uids_of(store, "\udcff") == []
+@pytest.fixture
+def site(store_of_worker):
+    with Redis.from_url(store_of_worker) as redis:
+        redis.flushdb()
+        redis.hset(keys.NAMES, mapping={"7": "lab", "8": "north"})
+        yield Site(redis)
+        redis.flushdb()
+
+
+def request(uid, key, **more):
+    fields = {"ver": 1, "ref": uid, "src": "8", "cmd": "order", "exp": 600, "dat": "eHh4" * 3000, "ret": "r"}
+    return orjson.dumps({**fields, "now": NOW_S, "one_way": True, "key": key, **more})
+
+
+@pytest.mark.parametrize("key", ["order-1", 'Müller "1"', "k" * 200])
+def test_a_waiting_message_is_found_without_the_journal(site, key):
+    site.queue("other", "other", payload=key.encode())
+    site.queue("u", key + SUFFIX, "mine")
+    for text in (key, key[:-1], "mine", "u"):
+        (order,) = site.search(text).orders
+        assert order.present.uid == "u"
+        assert order.sentence.endswith(f" has waited here since {THEN}, because lab is offline")
+    assert site.search(key[:-1]).headline.startswith(f"{key} has")
+    assert (len(site.search(key, ["7"]).orders), site.search(key, ["8"]).orders) == (1, ())
+
+
+def test_every_place_is_searched_without_the_journal(site):
+    record = Record(message=Message(uid="sent", key=b"k-sent"))
+    site.redis.set(f"{durable_keys.AWAITED_PREFIX}7 sent", record.SerializeToString())
+    site.redis.zadd(durable_keys.AWAITED_DEADLINES, {"7 sent": NOW_S})
+    site.redis.lpush("msgbus.order", request("listed", "k-listed"), *(request(str(n), "x") for n in range(150)))
+    site.redis.set("msgbus.foreign", "k-")
+    site.redis.sadd(keys.LEASES, lease := keys.lease_list("w1", "0", "order"))
+    site.redis.lpush(lease, request("leased", "k-leased"))
+    site.redis.set(keys.ALIVE_PREFIX + "w1", 1)
+    letter = b'{"dst": "lab", "key": "k-dead"}'
+    site.redis.xadd(keys.DEAD, {"kind": "request", "reason": "a bug", "uid": "dead", "raw": letter}, f"{THEN_S}000-0")
+    expected = {
+        "sent": "k-sent has reached lab, which has not reported it as handled yet",
+        "listed": "k-listed from north waits here for a worker of the command order",
+        "leased": "k-leased from north is being handled here",
+        "dead": f"k-dead for lab failed at {THEN}: a bug",
+    }
+    assert {order.sentence for order in site.search("k-").orders} == set(expected.values())
+    for uid, sentence in expected.items():
+        assert site.search(uid).headline == site.search(f"k-{uid}").headline == sentence
+    parked = b"001:5:order" + request("parked", "k-leased" + SUFFIX)
+    site.redis.zadd(keys.LATER, {parked: NOW_S + 600 + keys.PARKED_SPARE_S})
+    assert site.search("k-leased").headline.endswith("earlier version ends; if that hangs, restart the worker w1")
+
+
+def test_an_exact_key_beats_those_that_begin_with_it(site):
+    site.finish("a", "order-47")
+    for number in range(30):
+        site.queue(f"u{number}", f"order-47{number}", payload=b"")
+    answer = site.search("order-47")
+    assert answer.headline == f"order-47 was handled by lab at {THEN}"
+    assert answer.notes[0].startswith("Other keys begin with order-47: order-47")
+    assert site.search("order-4729").orders[0].present.uid == "u29"
+    many = site.search("order")
+    assert (many.orders, many.notes[0].endswith(" and more.")) == ((), True)
+
+
+def test_versions_are_one_order_and_sites_are_not(site):
+    site.finish("first", "k", has_clear_key=False)
+    site.finish("second", "k" + SUFFIX, at_s=THEN_S + 60)
+    (order,) = site.search("k").orders
+    assert ([one.uid for one in order.messages], order.present.uid) == (["second", "first"], "second")
+    site.finish("elsewhere", "k", twin=8)
+    assert (site.search("k").headline, len(site.search("k").orders)) == ("Several messages match k", 2)
+
+
+def test_a_common_ref_gives_the_newest(site):
+    for number in range(50):
+        site.finish(f"u{number}", f"k{number}", at_s=THEN_S + number, ref="mine")
+    assert [order.key for order in site.search("mine").orders] == [f"k{49 - back}" for back in range(SHOWN_MAX)]
+
+
+def test_nothing_found_says_how_far_back_it_has_looked(site):
+    assert "The journal is empty" in site.search("\udcff").notes[0]
+    site.redis.xadd(keys.JOURNAL, {"c": b"damaged"}, f"{THEN_S}000-0")
+    assert site.search("k").notes[0].endswith(f"since {THEN}.")
+    assert (len(moment_text(NOW_S, NOW_S)), len(THEN)) == (len("14:02"), len("14:02 on 2027-01-09"))
+
+
+async def test_the_command_begins_with_the_sentence(site, store_of_worker):
+    await asyncio.to_thread(site.finish, "u", "order-1\x1b[2J")
+    for text, code in (("order-1\x1b[2J", 0), ("order-", 4)):
+        ended = await run_here(main, "where", text, "--redis", store_of_worker)
+        first = ended.out.decode().splitlines()[0]
+        assert (ended.code, first) == (code, f"order-1\\x1b[2J was handled by lab at {THEN}")
+        assert b"\x1b" not in ended.out
 
 
 def test_order_and_repeats() -> None:

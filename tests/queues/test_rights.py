@@ -16,7 +16,7 @@ from redis.exceptions import NoPermissionError
 from relay.app import RelayApp
 from relay.settings.config import RelayConfig
 from rmb_peer.durable.keys import OWED_PREFIX
-from rmb_peer.inspection.search import uids_of
+from rmb_peer.inspection.answer import search
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.address import Address
 from rmb_peer.queues import keys
@@ -95,7 +95,7 @@ async def test_a_gateway(store: tuple[str, Any]) -> None:
     await Janitor(redis).sweep()
     reader = open_synchronous_redis(url_for("gateway", url), answer_s_max=10)
     look = StoreReader(reader)
-    for step in (look.status, look.queues, lambda: uids_of(look, "x")):
+    for step in (look.status, look.queues, lambda: search(look, "x")):
         await asyncio.to_thread(step)
     reader.close()
     await queues.close()

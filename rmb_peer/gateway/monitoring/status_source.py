@@ -8,25 +8,21 @@ from typing import Any
 
 from redis.exceptions import RedisError
 
-from rmb_peer.durable.key_lookup import uids_with_key
 from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
 from rmb_peer.gateway.monitoring.status import StatusProvider
 from rmb_peer.gateway.monitoring.status_tables import Activity
 from rmb_peer.gateway.monitoring.status_view import SERIES, numbers_of, view_of
+from rmb_peer.inspection.answer import search
 from rmb_peer.inspection.dead_groups import letter_groups
 from rmb_peer.inspection.recent_messages import recent_messages
 from rmb_peer.inspection.retries import SAMPLE_MAX, with_later
-from rmb_peer.inspection.search import traces_of, uids_of
 from rmb_peer.inspection.store_reader import Queue, StoreReader
-from rmb_peer.inspection.timeline import as_json, timeline
+from rmb_peer.inspection.timeline import as_json
 from rmb_peer.monitoring.status_page.routes import Source, SourceUnavailable
 from rmb_peer.monitoring.status_page.view import View
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import reason_of
 from rmb_peer.store.library import open_synchronous_redis
-
-FOUND_MAX = 20
-"""Maximum number of messages that a search on the status page shows, newest first."""
 
 LISTED_MAX = 10
 """Number of recent messages, and of dead letters, that the status page lists."""
@@ -87,7 +83,7 @@ class GatewaySource:
         live = self._collector.live() | facts
         return view_of(live, twin, (readiness.ready, readiness.facts), queues, problem, activity)
 
-    async def _find(self, name: str) -> list[dict[str, Any]]:
+    async def _find(self, name: str) -> dict[str, Any]:
         async with self._one_at_a_time:
             try:
                 return await asyncio.to_thread(self._read_messages, name)
@@ -114,8 +110,17 @@ class GatewaySource:
             except RedisError as error:
                 return facts, queues, problem or f"did not return the services and messages: {reason_of(error)}", None
 
-    def _read_messages(self, name: str) -> list[dict[str, Any]]:
+    def _read_messages(self, name: str) -> dict[str, Any]:
         with open_synchronous_redis(self._redis_url, answer_s_max=ANSWER_S_MAX) as redis:
-            store = StoreReader(redis)
-            uids = (uids_of(store, name) or uids_with_key(store, None, name))[:FOUND_MAX]
-            return [as_json(timeline(trace, store.now_s())) for trace in traces_of(store, uids)] if uids else []
+            answer = search(StoreReader(redis), name)
+        orders = [
+            {
+                "sentence": one.sentence,
+                "verdict": one.present.verdict,
+                "uid": one.present.uid,
+                "messages": [as_json(message) for message in one.messages],
+            }
+            for one in answer.orders
+        ]
+        zone = f"Sentences have the gateway's time ({time.strftime('%Z')})."
+        return {"headline": answer.headline, "orders": orders, "notes": [*answer.notes, zone]}

@@ -112,6 +112,7 @@ def _recent(messages: Sequence[RecentMessage], names: Mapping[int, str], now_s: 
         (
             Cell(_short(one.command or "(unknown)"), find=one.uid),
             Cell(f"{'to' if one.direction == 'out' else 'from'} {', '.join(one.peers)}" if one.peers else "-"),
+            Cell(_short(one.key) or "-"),
             _ago(one.at_s, now_s),
             Cell(
                 one.verdict if _OUTCOME_TONES.get(one.verdict) == "good" else with_names(_short(one.summary), names),
@@ -120,7 +121,7 @@ def _recent(messages: Sequence[RecentMessage], names: Mapping[int, str], now_s: 
         )
         for one in messages
     )
-    return Table("Recent messages", ("command", "peer", "when", "outcome"), rows, "No recent requests.")
+    return Table("Recent messages", ("command", "peer", "key", "when", "outcome"), rows, "No recent requests.")
 
 
 def _services(workers: Mapping[str, int | None], queues: Sequence[Queue]) -> Table:

@@ -214,10 +214,12 @@ function show(view) {
   if (appears) followLink();
 }
 
+const toneOf = (verdict) => ({ answered: "good", delivered: "good", failed: "bad" })[verdict] || "wait";
+
 function message({ uid, verdict, summary, steps }) {
   const began = steps.length ? steps[0].at_s : 0;
   const step = ({ at_s: at, text, details, tone }) => {
-    const more = Object.entries(details).filter(([, value]) => value !== null);
+    const more = Object.entries(details).filter(([key, value]) => value !== null && key !== "key_hash");
     const item = make("li", { className: tone },
       make("time", { datetime: new Date(at * 1000).toISOString() },
         `${new Date(at * 1000).toLocaleTimeString()}  +${(at - began).toFixed(3)} s`),
@@ -225,10 +227,21 @@ function message({ uid, verdict, summary, steps }) {
     if (more.length) item.append(make("small", {}, more.map(([key, value]) => `${key}: ${value}`).join(", ")));
     return item;
   };
-  const tone = { answered: "good", delivered: "good", failed: "bad" }[verdict] || "wait";
   return make("article", { className: "message" }, make("h3", {}, uid),
-    make("p", { className: `state ${tone}` }, `${verdict}: ${summary}`),
+    make("p", { className: "note" }, `${verdict}: ${summary}`),
     make("ol", { className: "steps" }, ...steps.map(step)));
+}
+
+// One order is shown with its steps, and several as a list of links.
+function result({ headline, orders, notes }) {
+  const [only] = orders.length === 1 ? orders : [];
+  const link = ({ sentence, uid }) => make("li", {}, timelineLink([sentence], uid, `found-${uid}`));
+  return [
+    make("p", { className: `state ${toneOf(only?.verdict)}` }, headline),
+    ...(orders.length > 1 ? [make("ul", {}, ...orders.map(link))] : []),
+    make("p", { className: "note" }, notes.join(" ")),
+    ...(only ? only.messages.map(message) : []),
+  ];
 }
 
 async function find(name) {
@@ -237,9 +250,7 @@ async function find(name) {
   try {
     const answer = await fetch(`page/where?name=${encodeURIComponent(name)}`);
     if (!answer.ok) throw new Error(await answer.text());
-    const messages = await answer.json();
-    const nothing = `Nothing is known of ${name} here. Ask on the side that sent it.`;
-    found.replaceChildren(...(messages.length ? messages.map(message) : [make("p", { className: "note" }, nothing)]));
+    found.replaceChildren(...result(await answer.json()));
   } catch (error) {
     found.replaceChildren(make("p", { className: "state bad" }, `The search failed: ${error.message}`));
   }

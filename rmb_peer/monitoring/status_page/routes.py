@@ -60,7 +60,7 @@ class Source:
         view: returns the current content, without the charts.
         numbers: returns the current values for the charts.
         series: the chart definitions.
-        find: returns the messages that match a name, as JSON, or raises `SourceUnavailable`; `None` disables search.
+        find: returns the answer to a search as JSON, or raises `SourceUnavailable`; `None` disables search.
         retry: handles a table cell's "retry now" button: retries the named item immediately and returns whether it was
             waiting, or raises `SourceUnavailable`.
         sites: returns the sites that match a filter, given as the untrusted parameters of a query.
@@ -69,7 +69,7 @@ class Source:
     view: Callable[[], Awaitable[View]]
     numbers: Callable[[], Awaitable[Mapping[str, float]]]
     series: tuple[Series, ...]
-    find: Callable[[str], Awaitable[list[dict[str, Any]]]] | None = None
+    find: Callable[[str], Awaitable[dict[str, Any]]] | None = None
     retry: Callable[[str], Awaitable[bool]] | None = None
     sites: Callable[[Mapping[str, str]], Awaitable[Table]] | None = None
 
@@ -126,7 +126,7 @@ class StatusPage:
     async def _where(self, request: web.Request) -> web.StreamResponse:
         name = request.query.get("name", "").strip()
         if self._source.find is None or not 0 < len(name) <= NAME_CHARS_MAX:
-            return web.json_response([], headers=_HEADERS)
+            return web.Response(status=400, text="this cannot be searched for", headers=_HEADERS)
         try:
             body = orjson.dumps(await self._source.find(name), default=str)
         except SourceUnavailable as error:

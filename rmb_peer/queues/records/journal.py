@@ -25,7 +25,7 @@ from rmb_peer.runtime.logs import event, get_logger
 
 CODES = {
     "taken": "taken from the program's list",
-    "resumed": "found in the outbox by a new run",
+    "resumed": "taken from the outbox",
     "refused": "refused before sending",
     "sealed": "sealed and signed",
     "postponed": "deferred by a relay",
@@ -87,10 +87,10 @@ BYTES_DEFAULT = 32 * 1024 * 1024
 It holds one to three million events: those of a busy gateway compress to about 10 bytes each.
 """
 
-AGE_S_DEFAULT = 24 * 3600
+AGE_S_DEFAULT = 7 * 24 * 3600
 """Default seconds for which the journal, the Redis log of what happened to each message, keeps an event.
 
-It is one day, since failures are often investigated the day after.
+It is a week, since people ask for an order days later.
 """
 
 _NOTED_MAX = 64

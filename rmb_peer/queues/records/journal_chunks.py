@@ -4,7 +4,7 @@ Events are stored in chunks, each a zlib-compressed JSON array. Decoding tolerat
 """
 
 import zlib
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -59,20 +59,31 @@ def unpack(chunk: bytes) -> list[Event] | None:
 def events_about(chunk: bytes, names: Sequence[str]) -> list[Event]:
     """Return the events in a compressed journal batch that concern the messages `names`; empty if the batch is corrupt.
 
-    A name is a message's uid, the `ref` that the calling program gave its request, or the hash of its key.
+    A name is a message's uid, or the `ref` that the calling program gave its request.
     """
     text = _inflated(chunk)
     if not any(orjson.dumps(name) in text for name in names):
         return []  # the common case; parsing the JSON takes several times as long
     try:
-        found = [
-            row
-            for row in _rows(text) or ()
-            if row[1] in names or row[3].get("ref") in names or row[3].get("key_hash") in names
-        ]
+        found = [row for row in _rows(text) or () if row[1] in names or row[3].get("ref") in names]
     except (AttributeError, LookupError, TypeError):
         return []  # JSON of another shape
     return [Event(*row) for row in found if _is_event(row)]
+
+
+def events_containing(chunks: Iterable[bytes], texts: Callable[[], Sequence[bytes]]) -> Iterator[Event]:
+    """Yield the events whose JSON contains one of `texts`, the last of each batch first.
+
+    `texts` is asked again after each batch that has such an event, and ends the search by returning nothing.
+    """
+    wanted = texts()
+    for text in map(_inflated, chunks if wanted else ()):
+        if present := [one for one in wanted if one in text]:  # parsing takes several times as long
+            for row in reversed(_rows(text) or ()):
+                if any(map(orjson.dumps(row).__contains__, present)) and _is_event(row):
+                    yield Event(*row)
+            if not (wanted := texts()):
+                return
 
 
 def _inflated(chunk: bytes) -> bytes:

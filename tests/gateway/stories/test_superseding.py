@@ -115,6 +115,7 @@ async def test_where_finds_every_generation_by_the_plain_key(network):
 async def test_the_status_page_finds_a_message_by_its_key(network):
     for site in await schedule_old(network):
         source = GatewaySource(None, site.config.redis).source()
-        (found,) = await source.find("k")
-        assert (await source.find(found["uid"]))[0]["uid"] == found["uid"]
-        assert await source.find("other") == []
+        (found,) = (await source.find("k"))["orders"]
+        assert "is scheduled to run" in found["sentence"]
+        assert (await source.find(found["uid"]))["orders"] == [found]
+        assert (await source.find("other"))["orders"] == []

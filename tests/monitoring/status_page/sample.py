@@ -68,9 +68,11 @@ def sample_view(trick: str = "") -> View:
     live = {**LIVE, "last_error": {"at_s": NOW_S - 1, "text": trick}} if trick else LIVE
     uid, late = str(MESSAGE["uid"]), "no answer in time (twin 12)"
     recent = [
-        RecentMessage(uid, NOW_S - 2, "out", (9,), ("lisbon",), "stock.count", "answered", ""),
+        RecentMessage(uid, NOW_S - 2, "out", (9,), ("lisbon",), "stock.count", "answered", "", "count-4711"),
         RecentMessage("u2", NOW_S - 9, "in", (9,), ("lisbon",), "calc.add", "under way", "queued for a service"),
-        RecentMessage(trick or "u3", NOW_S - 80, "out", (12,), ("oslo",), trick or "report", "failed", trick or late),
+        RecentMessage(
+            trick or "u3", NOW_S - 80, "out", (12,), ("oslo",), trick or "report", "failed", trick or late, trick
+        ),
     ]
     raw = b'{"dst": [9], "cmd": "stock.order"}'
     reason = trick or "its worker died 3 times"
@@ -130,5 +132,9 @@ async def _no_numbers() -> Mapping[str, float]:
     return {}
 
 
-async def _find(name: str) -> list[dict[str, Any]]:
-    return [MESSAGE] if name in ("my-ref", MESSAGE["uid"]) else []
+async def _find(name: str) -> dict[str, Any]:
+    if name not in ("my-ref", MESSAGE["uid"]):
+        return {"headline": f"This gateway has no record of {name}", "orders": [], "notes": []}
+    sentence = "my-ref was handled by oslo at 08:00"
+    order = {"sentence": sentence, "verdict": "answered", "uid": MESSAGE["uid"], "messages": [MESSAGE]}
+    return {"headline": sentence, "orders": [order], "notes": []}

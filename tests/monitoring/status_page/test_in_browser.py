@@ -45,9 +45,10 @@ async def test_mouse_and_keyboard(tab: Tab) -> None:
         await tab.type("my-ref")
         await tab.press("Enter", "\r")
         await tab.until("document.querySelectorAll('.steps li').length === 2")
+        assert await tab.run("byId('found').firstChild.textContent") == "my-ref was handled by oslo at 08:00"
         await tab.run("document.getElementById('name').value = 'nothing'")
         await tab.click("#ask button")
-        await tab.until("document.getElementById('found').textContent.startsWith('Nothing is known of nothing')")
+        await tab.until("document.getElementById('found').textContent.startsWith('This gateway has no record of')")
     await tab.until("document.getElementById('state').textContent.startsWith('The program does not answer')")
 
 
@@ -133,7 +134,7 @@ async def test_texts_of_strangers(tab: Tab) -> None:
         await tab.until("document.querySelector('table') !== null")
         assert await tab.run("document.querySelectorAll('img').length") == 0
         text = await tab.run("document.body.textContent")
-        assert text.count(TRICK.replace("\u202e", "\\u{202e}")) == 8 and "\u202e" not in text
+        assert text.count(TRICK.replace("\u202e", "\\u{202e}")) == 9 and "\u202e" not in text
 
 
 async def test_the_picture_in_the_manual(tab: Tab) -> None:

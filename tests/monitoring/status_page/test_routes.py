@@ -26,10 +26,10 @@ async def test_the_page_and_its_events() -> None:
             view = orjson.loads((await answer.content.readline()).removeprefix(b"data: "))
             assert view["title"] == "Gateway porto (twin 7)" and len(view["charts"]) == 4
         async with http.get("/page/where", params={"name": " my-ref "}) as answer:
-            assert await answer.json() == [MESSAGE]
-        for name in ("", "x" * 301, "other"):
+            assert (await answer.json())["orders"][0]["messages"] == [MESSAGE]
+        for name in ("", "x" * 301):
             async with http.get("/page/where", params={"name": name}) as answer:
-                assert await answer.json() == []
+                assert answer.status == 400
 
 
 async def test_who_may_not_see_it() -> None:

@@ -1,0 +1,113 @@
+"""The one search behind `rmb-peer where` and the status page."""
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+
+from rmb_peer.inspection.search import Found, Trace, find
+from rmb_peer.inspection.sentences import is_repeat, moment_text, sites_text, state_text
+from rmb_peer.inspection.store_reader import StoreReader
+from rmb_peer.inspection.timeline import Timeline, timeline
+from rmb_peer.inspection.wanted import SIMILAR_MAX, Match
+
+SHOWN_MAX = 20
+"""Maximum number of messages in an answer. It has the newest."""
+
+_Version = tuple[Match, Trace, Timeline]
+
+
+@dataclass(frozen=True, slots=True)
+class Order:
+    """The messages with one key to or from the same sites, or one message without a key.
+
+    Attributes:
+        sentence: its present state.
+        present: the message that the sentence describes.
+        messages: all of them, the newest first.
+    """
+
+    key: str
+    sentence: str
+    present: Timeline
+    messages: tuple[Timeline, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """The result of a search. Its strings contain users' text.
+
+    Attributes:
+        headline: the sentence of the only order, or else what was found.
+        orders: the newest first.
+        is_exact: whether they have the text as their uid, `ref` or whole key.
+        notes: sentences on other keys that begin with the text, and on how far back the search has looked.
+    """
+
+    headline: str
+    orders: tuple[Order, ...]
+    is_exact: bool
+    notes: tuple[str, ...]
+
+
+def search(store: StoreReader, text: str, sites: Collection[str] | None = None) -> Answer:
+    """Search for a uid, a `ref`, a key or the beginning of a key.
+
+    With `sites`, which has their names and twin ids, search only for a whole key of messages to or from them.
+    """
+    found = find(store, text, sites)
+    now_s = store.now_s()
+    versions = [(match, trace, timeline(trace, now_s)) for match, trace in found.traces]
+    versions.sort(key=_began_s, reverse=True)
+    is_exact = any(match.is_exact for match, _ in found.traces)
+    grouped = defaultdict[object, list[_Version]](list)
+    for version in versions[:SHOWN_MAX] if is_exact else versions:
+        match = version[0]
+        grouped[(match.key, match.is_incoming, *sorted(match.sites)) if match.key else match.uid].append(version)
+    orders = tuple(_order(group, text, now_s) for group in grouped.values())
+    notes = []
+    if is_exact and len(versions) > SHOWN_MAX:
+        notes.append(f"More messages match; the newest {SHOWN_MAX} are shown.")
+    if found.similar and (is_exact or not orders):
+        notes.append(f"{'Other keys' if is_exact else 'These keys'} begin with {text}: {_similar_text(found)}.")
+    if found.since_s is None:
+        notes.append("Searched all waiting and failed messages. The journal is empty, so no finished one is known.")
+    else:
+        since = moment_text(found.since_s, now_s)
+        notes.append(f"Searched all waiting and failed messages, and the finished ones since {since}.")
+    return Answer(_headline(text, orders, is_exact, found, sites is not None), orders, is_exact, tuple(notes))
+
+
+def _headline(text: str, orders: Sequence[Order], is_exact: bool, found: Found, has_sites: bool) -> str:
+    if len(orders) == 1:
+        return orders[0].sentence
+    if orders:
+        return f"Several messages {'match' if is_exact else 'have a key that begins with'} {text}"
+    if found.similar:
+        return f"Many keys begin with {text}; give more of the key"
+    return f"This gateway has no record of {f'the key {text} for that site' if has_sites else text}"
+
+
+def _similar_text(found: Found) -> str:
+    keys = sorted({match.key for match in found.similar})[:SIMILAR_MAX]
+    return ", ".join(keys) + ("" if found.has_all_similar else " and more")
+
+
+def _began_s(version: _Version) -> float:
+    """Return when a message was first seen. Without the journal, one that is under way counts as the newest."""
+    _, trace, story = version
+    if trace.events:
+        return trace.events[0].at_ms / 1000
+    times = [*(one.accepted_s for one in trace.waiting), *(one.at_s for one in trace.letters)]
+    return min(times, default=float("inf") if story.verdict == "under way" else 0)
+
+
+def _order(versions: Sequence[_Version], text: str, now_s: float) -> Order:
+    match, trace, story = next((one for one in versions if not is_repeat(one[1])), versions[0])
+    others = [one for one in versions if one[1] is not trace]
+    subject = match.key or text
+    if match.is_incoming and match.sites:
+        subject += f" from {sites_text(sorted(match.sites))}"
+    state = state_text(match, trace, story, [hold for one in others for hold in one[1].holds], now_s)
+    if story.verdict == "failed" and any(one[2].verdict == "under way" for one in others):
+        state += "; another version is still under way"
+    return Order(match.key, f"{subject} {state}", story, tuple(one[2] for one in versions))

@@ -1,0 +1,100 @@
+"""One plain sentence on the present state of a message, for somebody who does not know the gateway. No I/O."""
+
+import time
+from collections.abc import Sequence
+
+from rmb_peer.inspection.durable_messages import reason_text, site_text
+from rmb_peer.inspection.search import Trace
+from rmb_peer.inspection.store_reader import LeasedRequest
+from rmb_peer.inspection.timeline import Timeline, TimelineStep
+from rmb_peer.inspection.wanted import Match
+from rmb_peer.protocol.cancellation import REPLACED_TEXT
+from rmb_peer.protocol.causes import OFFLINE
+from rmb_peer.runtime.display.error_text import without_wire_prefix
+
+_NAMED_MAX = 3
+
+
+def moment_text(at_s: float, now_s: float) -> str:
+    """Format a Unix time as local time, with its date unless that is today."""
+    at = time.localtime(at_s)
+    return time.strftime("%H:%M" if at[:3] == time.localtime(now_s)[:3] else "%H:%M on %Y-%m-%d", at)
+
+
+def sites_text(sites: Sequence[str]) -> str:
+    """List the first of some sites."""
+    more = f" and {len(sites) - _NAMED_MAX} more" if len(sites) > _NAMED_MAX else ""
+    return ", ".join(sites[:_NAMED_MAX]) + more
+
+
+def state_text(match: Match, trace: Trace, story: Timeline, earlier: Sequence[LeasedRequest], now_s: float) -> str:
+    """Return the sentence without its subject. `earlier` has the workers that handle other versions of the message."""
+    site = sites_text(sorted(match.sites)) or "its destination"
+    if story.verdict == "under way":
+        if due := _last(story, "scheduled"):
+            where = "here" if match.is_incoming else f"at {site}"
+            return f"is scheduled to run {where} at {moment_text(due.at_s, now_s)}"
+        return _at_receiver(trace, earlier, now_s) if match.is_incoming else _at_sender(trace, story, site, now_s)
+    if story.verdict == "unknown":
+        return "has ended, but this gateway does not know how"
+    if story.verdict == "failed":
+        return _failure(match, story, site, now_s)
+    if end := _last(story, "finished", "answered", "reply-taken"):
+        return f"was handled {'here' if match.is_incoming else f'by {site}'} at {moment_text(end.at_s, now_s)}"
+    arrival = moment_text((_last(story, "delivered") or story.steps[-1]).at_s, now_s)
+    return f"reached {site} at {arrival}{', which already had its key' if is_repeat(trace) else ''}"
+
+
+def is_repeat(trace: Trace) -> bool:
+    """Return whether every receiver has dropped the message, because it knew the key."""
+    delivered = [event for event in trace.events if event.code == "delivered"]
+    return bool(delivered) and all(event.fields.get("duplicate") for event in delivered)
+
+
+def _at_sender(trace: Trace, story: Timeline, site: str, now_s: float) -> str:
+    if trace.waiting:
+        place = trace.waiting[0]
+        waiting_for = sites_text([site_text(one.destination, trace.names) for one in trace.waiting])
+        if not place.error:
+            return f"is on its way to {waiting_for}"
+        since = f"has waited here since {moment_text(place.accepted_s, now_s)}"
+        if place.error == OFFLINE and len(trace.waiting) == 1:
+            return f"{since}, because {waiting_for} is offline"
+        return f"{since} for {waiting_for}: {reason_text(place.error)}"
+    site = sites_text([site_text(twin, trace.names) for twin in trace.awaited or trace.pending.silent]) or site
+    if arrival := _last(story, "delivered"):
+        return f"reached {site} at {moment_text(arrival.at_s, now_s)}, which has not reported it as handled yet"
+    if trace.awaited:
+        return f"has reached {site}, which has not reported it as handled yet"
+    return f"waits for a response from {site}" if trace.pending.silent else f"is on its way to {site}"
+
+
+def _at_receiver(trace: Trace, earlier: Sequence[LeasedRequest], now_s: float) -> str:
+    if trace.holds:
+        return "is being handled here" if trace.holds[0].alive else "waits here for another attempt: its worker died"
+    for retry in trace.retries:
+        if retry.is_parked:
+            advice = f"; if that hangs, restart the worker {earlier[0].worker}" if earlier else ""
+            return f"waits here until the handler of its earlier version ends{advice}"
+        return f"is tried again here at {moment_text(retry.due_s, now_s)}: {retry.reason}"
+    if trace.listed:
+        return f"waits here for a worker of the command {trace.listed.command}"
+    return "has arrived here, and has not been reported as handled yet"
+
+
+def _failure(match: Match, story: Timeline, site: str, now_s: float) -> str:
+    bad = [step for step in story.steps if step.tone == "bad"]
+    step = next((one for one in reversed(bad) if one.source == "journal"), None) or (bad or story.steps)[-1]
+    when = moment_text(step.at_s, now_s)
+    caveat = "; it may have run" if story.may_have_run else ""
+    if step.details.get("text") == REPLACED_TEXT:
+        return f"was replaced by a later version at {when}{caveat}"
+    if step.code in ("cancelled", "cancel-result"):
+        return f"was cancelled at {when}{caveat}"
+    why = without_wire_prefix(str(step.details.get("why") or step.details.get("text") or story.summary))
+    subject = f"for {site} " if match.sites and not match.is_incoming else ""
+    return f"{subject}failed{' here' * match.is_incoming} at {when}: {why}"
+
+
+def _last(story: Timeline, *codes: str) -> TimelineStep | None:
+    return next((step for step in reversed(story.steps) if step.code in codes), None)
