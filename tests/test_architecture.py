@@ -53,8 +53,8 @@ LAYERS = {
         endpoint
         inspection
         durable.generations durable.key_lookup
-        transport registry monitoring bao.files
-        durable.backlog durable.endings durable.wire bao
+        transport registry monitoring bao.files durable.wire
+        durable.backlog durable.endings bao
         queues embedded durable.base durable.keys
         durable.lanes
         store bao.core

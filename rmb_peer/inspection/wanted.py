@@ -47,6 +47,7 @@ class Wanted:
         self._names = names
         self._start = kept_start(text.encode())
         self._hashes = {journal_hash(text.encode()), journal_hash(self._start.encode())}
+        self._opened_text, self._opened_start = _opened(text), _opened(self._start)
         self._similar: set[str] = set()
         self._exact_here: set[str] = set()
 
@@ -70,10 +71,10 @@ class Wanted:
         """Like `in_records`, for JSON."""
         if len(self._exact_here) >= EXACT_MAX:
             return []
-        starts = _opened(self._start)
+        starts = self._opened_start
         if self._takes_similar():
             return starts
-        return [one + b'"' for one in _opened(self.text)] + [one + b"#" for one in starts]
+        return [one + b'"' for one in self._opened_text] + [one + b"#" for one in starts]
 
     def in_journal(self) -> list[bytes]:
         """Like `in_json`. Releases up to 0.10.0 have noted only the hash of a key."""

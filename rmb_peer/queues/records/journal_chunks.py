@@ -4,7 +4,7 @@ Events are stored in chunks, each a zlib-compressed JSON array. Decoding tolerat
 """
 
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -17,6 +17,10 @@ _LEVEL = 4  # the fastest at which `Z_FILTERED` skips short matches, which cost 
 # about three messages: a larger window finds only costly chance matches in uids
 _WINDOW_BITS = 11
 _MEMORY_LEVEL = 5
+_WINDOW_OF_HEADER = 0
+
+_SMALL_BYTES = 400
+"""Batches up to this size, as a quiet gateway writes them, are slow to decompress and grow little."""
 
 NAMED_MAX = 20
 """Maximum number of a request's destination twins that a diagnostic event lists; the rest are only counted."""
@@ -71,25 +75,35 @@ def events_about(chunk: bytes, names: Sequence[str]) -> list[Event]:
     return [Event(*row) for row in found if _is_event(row)]
 
 
-def events_containing(chunks: Iterable[bytes], texts: Callable[[], Sequence[bytes]]) -> Iterator[Event]:
-    """Yield the events whose JSON contains one of `texts`, the last of each batch first.
+class Page:
+    """Consecutive batches of the journal, the newest first, which a search reads twice."""
 
-    `texts` is asked again after each batch that has such an event, and ends the search by returning nothing.
-    """
-    wanted = texts()
-    for text in map(_inflated, chunks if wanted else ()):
-        if present := [one for one in wanted if one in text]:  # parsing takes several times as long
-            for row in reversed(_rows(text) or ()):
-                if any(map(orjson.dumps(row).__contains__, present)) and _is_event(row):
-                    yield Event(*row)
-            if not (wanted := texts()):
-                return
+    def __init__(self, chunks: Sequence[bytes]) -> None:
+        is_small = sum(map(len, chunks)) <= _SMALL_BYTES * len(chunks)
+        self._chunks = () if is_small else chunks
+        self._text = b"\n".join(map(_inflated, chunks)) if is_small else b""
+
+    def events(self, texts: Callable[[], Sequence[bytes]]) -> Iterator[Event]:
+        """Yield the events whose JSON contains one of `texts`, the newest first. It asks for those at each batch."""
+        if any(one in self._text for one in texts()):
+            for batch in self._text.split(b"\n"):
+                yield from _containing(batch, texts())
+        for chunk in self._chunks:
+            if wanted := texts():
+                yield from _containing(_inflated(chunk), wanted)
+
+
+def _containing(batch: bytes, texts: Sequence[bytes]) -> Iterator[Event]:
+    if present := [one for one in texts if one in batch]:  # parsing takes several times as long
+        for row in reversed(_rows(batch) or ()):
+            if any(map(orjson.dumps(row).__contains__, present)) and _is_event(row):
+                yield Event(*row)
 
 
 def _inflated(chunk: bytes) -> bytes:
     """Decompress a stored batch of message events, up to `CHUNK_BYTES_MAX`; return empty bytes if it is corrupt."""
     try:
-        return zlib.decompressobj().decompress(chunk, CHUNK_BYTES_MAX)
+        return zlib.decompressobj(_WINDOW_OF_HEADER).decompress(chunk, CHUNK_BYTES_MAX)
     except zlib.error:
         return b""
 
