@@ -25,6 +25,7 @@ pytestmark = pytest.mark.slow
 
 _LETTERS = "inspection/test_dead_offers.py"
 _CANCELLATIONS = "gateway/stories/test_offered_cancellations.py"
+_AT_SENDERS = "gateway/stories/test_retry_at_senders.py"
 _MEMBERSHIP = "gateway/stories/test_membership.py"
 _SERVICES = "gateway/stories/test_services.py"
 _NETWORK = "relay/problems/test_network.py"
@@ -59,6 +60,10 @@ TESTED = {
     "rmb_peer/inspection/dead_offers.py": {
         "rmb-peer dead acknowledge --only": _LETTERS,
         "rmb-peer dead retry": _LETTERS,
+    },
+    "rmb_peer/inspection/handler_failures.py": {
+        "rmb-peer dead acknowledge --only": _AT_SENDERS,
+        "rmb-peer dead retry --at-senders": _AT_SENDERS,
     },
     "rmb_peer/inspection/health.py": {
         "rmb-peer dead acknowledge --only": _LETTERS,

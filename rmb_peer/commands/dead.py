@@ -47,7 +47,16 @@ TABLE_ROWS_MAX = 1000
 COMPLAINTS_MAX = 10
 """Number of letters that were not retried for which the reason is printed."""
 
-ACKNOWLEDGED = ("failed", "dropped", "rollback", "count-limit", "bytes-limit", "durable-limit", "copies-limit")
+ACKNOWLEDGED = (
+    "failed",
+    "handler",
+    "dropped",
+    "rollback",
+    "count-limit",
+    "bytes-limit",
+    "durable-limit",
+    "copies-limit",
+)
 """The choices of `acknowledge --only`."""
 
 _ENDINGS = [ending.value.label for ending in Ending if ending.value.letter_at]
@@ -63,6 +72,7 @@ examples:
   rmb-peer dead retry --all --kind response
   rmb-peer dead retry --all --site lisbon --command orders.new
   rmb-peer dead retry --all --unacknowledged --ending undelivered,untaken
+  rmb-peer dead retry --at-senders --command orders.new
   rmb-peer dead purge --older-than 604800
   rmb-peer dead purge --all --command ping --dry-run
   rmb-peer dead purge --all
@@ -87,13 +97,16 @@ A message stays, too, while its cancellation by key or a superseding message wai
 message that its sender can retry, unless you add --take-over. With --all, so does a message whose later replacement
 got error 409. None of these three changes the exit code.
 
+retry --at-senders is for the site whose handler has failed one-way messages. It asks their senders to retry their
+letters, and prints what each has done. A site that is offline gets the request when it returns.
+
 When a site is removed or no longer shared, its unfinished requests become dead letters. retry leaves them, unless you
 add --any-sender. After a restore, retry --all leaves earlier messages, which may have run, unless you add --restored.
 
 exit codes:
   0  done
   1  a dead letter or site is unknown, a letter could not be requeued, or too few Redis replicas confirmed the change;
-     or the mark of --seen is outdated
+     or the mark of --seen is outdated; or a sender has left messages to its operator
   2  wrong usage
   {EXIT_NO_STORE}  Redis cannot be used
 """
@@ -126,6 +139,7 @@ def build_parser() -> argparse.ArgumentParser:
                 "--only", metavar="REPORT", choices=ACKNOWLEDGED, help=f"only one of: {', '.join(ACKNOWLEDGED)}"
             )
             action.add_argument("--until", metavar="ID", type=_letter_id, help="no failed message after this letter")
+            action.add_argument("--command", metavar="COMMAND", help="with --only handler: only this command")
             action.add_argument(
                 "--seen",
                 metavar="MARK",
@@ -136,6 +150,10 @@ def build_parser() -> argparse.ArgumentParser:
             which = action.add_mutually_exclusive_group(required=True)
             which.add_argument("ids", metavar="ID", nargs="*", default=[], help="ids shown by `list`")
             which.add_argument("--all", action="store_true", help="every dead letter that the other flags select")
+            if name == "retry":
+                which.add_argument(
+                    "--at-senders", action="store_true", help="ask the senders to resend what handlers here have failed"
+                )
             if name == "purge":
                 which.add_argument(
                     "--older-than",
@@ -154,7 +172,8 @@ def build_parser() -> argparse.ArgumentParser:
                 metavar="SECONDS",
                 type=flag_type(read_duration),
                 default=TIMEOUT_S_DEFAULT,
-                help=f"with --all: how long to wait for a full list or quota to move (default {TIMEOUT_S_DEFAULT:g})",
+                help="how long --all waits for a full list or quota to move, and --at-senders for answers "
+                f"(default {TIMEOUT_S_DEFAULT:g})",
             )
         if name in ("list", "retry", "purge"):
             _add_filters(action)
@@ -198,6 +217,12 @@ def main(argv: list[str]) -> int:
     arguments = parser.parse_args(argv)
     if getattr(arguments, "seen", None) is not None and arguments.only not in ("dropped", "rollback"):
         parser.error("--seen needs --only dropped or --only rollback")
+    if arguments.action == "acknowledge" and arguments.command is not None and arguments.only != "handler":
+        parser.error("--command needs --only handler")
+    if getattr(arguments, "at_senders", False):
+        for name in ("kind", "ending", "unacknowledged", "any_sender", "take_over", "restored"):
+            if getattr(arguments, name):
+                parser.error(f"--at-senders takes no --{name.replace('_', '-')}: use --site, --command or --until")
     actions: dict[str, Callable[[StoreReader, argparse.Namespace], int]] = {
         "list": _list,
         "show": _show,
@@ -302,9 +327,12 @@ def _show(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 
 def _retry(store: "StoreReader", arguments: argparse.Namespace) -> int:
-    from rmb_peer.commands.bulk.retry import NOT_FAILURES, OUTDATED, Retry
+    from rmb_peer.commands.bulk.at_senders import retry_at_senders
+    from rmb_peer.durable.resending.retry import NOT_FAILURES, OUTDATED, Retry
     from rmb_peer.inspection.dead_versions import RejectedReplacements
 
+    if arguments.at_senders:
+        return retry_at_senders(PROG, store, arguments)
     missing: list[str] = []
     stayed = 0
     has_failed = False
@@ -343,6 +371,8 @@ def _purge(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 
 def _acknowledge(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    from rmb_peer.commands.bulk.at_senders import failures_until
+    from rmb_peer.durable.resending.failures import acknowledge
     from rmb_peer.inspection.dead_offers import dropped_mark
     from rmb_peer.inspection.health import rollback_mark
     from rmb_peer.queues.dead.dead_totals import FAILED_FIELD, ROLLBACK_FIELD
@@ -364,13 +394,17 @@ def _acknowledge(store: "StoreReader", arguments: argparse.Namespace) -> int:
         complain(PROG, "nothing is acknowledged, because more was lost since that status: read `rmb-peer status` again")
         return EXIT_FAILED
     store.dead.acknowledge(fields)
+    failures = failures_until(store, arguments.until) if arguments.only in (None, "handler") else []
+    handler = acknowledge(store, (one for one in failures if arguments.command in (None, one.command)))
     if arguments.json:
-        print_json({"dropped": dropped, "near_limits": near, "failed": failed, "rollback": ROLLBACK_FIELD in fields})
+        seen = {"dropped": dropped, "near_limits": near, "failed": failed, "rollback": ROLLBACK_FIELD in fields}
+        print_json(seen | ({"handler": handler} if handler else {}))
     else:
         counts = f"{sum(dropped.values())} dropped, {len(near)} of the limits nearly reached, {failed} failed"
+        counts += f", {handler} that handlers here have failed" * bool(handler)
         rollback = ", and that Redis lost data" if ROLLBACK_FIELD in fields else ""
         print(f"acknowledged: {counts}{rollback}")
-    return EXIT_OK if not fields or is_confirmed(PROG, store, arguments.redis) else EXIT_FAILED
+    return EXIT_OK if not (fields or handler) or is_confirmed(PROG, store, arguments.redis) else EXIT_FAILED
 
 
 def _chosen(

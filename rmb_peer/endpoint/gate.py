@@ -175,6 +175,10 @@ class Gate:
         """
         return self.policy.may_call(twin, command)
 
+    def denies(self, twin: int, command: str) -> bool:
+        """Return whether a deny rule matches a twin and a built-in command that needs no allow rule."""
+        return self.policy.denies(twin, command)
+
     def check_request(self, request: Arrival) -> None:
         """Raise an exception if the access rules deny a request.
 

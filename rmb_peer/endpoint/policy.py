@@ -21,6 +21,7 @@ class Policy:
         advise: returns what would let a guest, given by id and label, call a command; `None` if it is denied on
             purpose.
         may_call: returns whether a twin may call a command, for `Gate.allows`. Only a gateway sets it.
+        denies: returns whether a deny rule matches, for what needs no allow rule. Only a gateway sets it.
         may_continue: returns whether a twin may keep its stream or connection to a local service's command.
         is_undecided: returns whether the denial of a twin's command (`None`: of all) may be due to outdated groups.
         allowed_as: returns the words of a command's `[[serve]]` table that let a twin call it; none without a table.
@@ -33,6 +34,7 @@ class Policy:
     admits_guest: Callable[[int, str], bool]
     advise: Callable[[int, str, str], str | None]
     may_call: Callable[[int, str], bool] = lambda twin, command: False
+    denies: Callable[[int, str], bool] = lambda twin, command: True
     may_continue: Callable[[int, str], bool] = lambda twin, command: False
     is_undecided: Callable[[int, str | None], bool] = lambda twin, command: False
     allowed_as: Callable[[int, str], Sequence[str]] = lambda twin, command: ()

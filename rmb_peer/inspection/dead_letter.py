@@ -22,6 +22,7 @@ class Letter:
         order: for a durable message, digits that sort like the order in which it was accepted; else empty.
         group, ending_label: its fields `group` and `ending`; empty if it lacks them.
         is_late_copy: it is the receiver's copy of a failure that its sender did not acknowledge within `keep`.
+        is_too_large: its own gateway has rejected the message for its size.
     """
 
     id: str
@@ -35,6 +36,7 @@ class Letter:
     group: str = field(default="", kw_only=True)
     ending_label: str = field(default="", kw_only=True)
     is_late_copy: bool = field(default=False, kw_only=True)
+    is_too_large: bool = field(default=False, kw_only=True)
 
     @property
     def is_failure(self) -> bool:

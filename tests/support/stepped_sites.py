@@ -109,7 +109,7 @@ class Site:
         self.local.outcomes.still_owed = resolves(set())
         self.durable = DurableMessages(
             config, endpoint, queues, None, names, registry, journal, lambda *_: True, None,
-            local=self.local, is_cancelled=self.cancelled.has, is_cancelling=NO, is_held=NO,
+            local=self.local, redis_url=self.url, is_cancelled=self.cancelled.has, is_cancelling=NO, is_held=NO,
         )  # fmt: skip
 
     async def _taken(self, name, kind):

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
-from rmb_peer.commands.bulk.waiting_cancellations import WaitingCancellations
 from rmb_peer.durable.allowance import OVERHEAD_BYTES, Allowance
 from rmb_peer.durable.keys import TOTALS
 from rmb_peer.durable.quota import copy_bytes_by_twin
+from rmb_peer.durable.resending.waiting_cancellations import WaitingCancellations
 from rmb_peer.embedded.disk_space import DiskSpace
 from rmb_peer.inspection.dead_groups import fields_of, sites_of
 from rmb_peer.inspection.dead_stream import FILE_GONE, KEY_TAKEN, LATE_COPY, NO_TARGET
@@ -36,17 +36,15 @@ WRITES = 4
 
 _NO_DISK = "the disk has no room to write it again: enlarge the disk, then repeat this command"
 
-_RESTORED = (
+RESTORED = (
     "it is from before a restore, and may have run since the backup; if it has not, name its id or add --restored"
 )
 
-_CANCELLED = (
-    "a cancellation or a newer version of it waits for this gateway; if the letter remains after that, retry it"
-)
+CANCELLED = "a cancellation or a newer version of it waits for this gateway; if the letter remains after that, retry it"
 
 OUTDATED = "it is outdated, because a later replacement for it got error 409; to resend it anyway, name its id"
 
-NOT_FAILURES = (LATE_COPY, _CANCELLED, OUTDATED)
+NOT_FAILURES = (LATE_COPY, CANCELLED, OUTDATED)
 """The reasons for which a letter may stay without failing `dead retry`: its retry is not wanted here."""
 
 _STEP = struct.Struct(">22sQQII")
@@ -95,7 +93,7 @@ class Retry:
             self._on_stay(letter.id, NO_TARGET)
             return
         if self._cancellations.names(letter):
-            self._on_stay(letter.id, _CANCELLED)
+            self._on_stay(letter.id, CANCELLED)
             return
         if not any_sender and (reason := self._store.dead.departure(target, letter.raw)):
             self._on_stay(letter.id, reason)
@@ -104,7 +102,7 @@ class Retry:
             self._on_stay(letter.id, FILE_GONE)
             return
         if not restored and letter.predates(self._restored_s):
-            self._on_stay(letter.id, _RESTORED)
+            self._on_stay(letter.id, RESTORED)
             return
         if letter.is_late_copy and not take_over:
             self._on_stay(letter.id, LATE_COPY)
