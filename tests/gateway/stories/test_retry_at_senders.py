@@ -117,7 +117,7 @@ async def test_a_sender_resends_only_what_is_safe(network):
     assert [result["shop"][name] for name in ("resent", "gone", "left")] == [2, 1, {"acknowledged": 1, "told": 1}]
     assert [await serve(hq, "order") for _ in range(2)] == ["retried there", "to both"]
     assert "ask the operator of" in (await warning(hq, 4)).remedy
-    await paste(hq, problem, "rmb-peer dead acknowledge")
+    await paste(hq, problem, "rmb-peer dead acknowledge --only handler")
     await warning(hq, 1)
     assert (await dead(hq, "acknowledge")).code == 0
     await healthy(hq)
