@@ -42,7 +42,8 @@ def state_text(match: Match, trace: Trace, story: Timeline, earlier: Sequence[Le
     if end := _last(story, "finished", "answered", "reply-taken"):
         return f"was handled {'here' if match.is_incoming else f'by {site}'} at {moment_text(end.at_s, now_s)}"
     arrival = moment_text((_last(story, "delivered") or story.steps[-1]).at_s, now_s)
-    return f"reached {site} at {arrival}{', which already had its key' if is_repeat(trace) else ''}"
+    remark = "already had its key" if is_repeat(trace) else "has not reported it as handled yet"
+    return f"reached {site} at {arrival}, which {remark}"
 
 
 def is_repeat(trace: Trace) -> bool:
