@@ -93,12 +93,12 @@ def _similar_text(found: Found) -> str:
 
 
 def _began_s(version: _Version) -> float:
-    """Return when a message was first seen. Without the journal, one that is under way counts as the newest."""
+    """Return when a message was first seen. Without the journal, one that is in progress counts as the newest."""
     _, trace, story = version
     if trace.events:
         return trace.events[0].at_ms / 1000
     times = [*(one.accepted_s for one in trace.waiting), *(one.at_s for one in trace.letters)]
-    return min(times, default=float("inf") if story.verdict == "under way" else 0)
+    return min(times, default=float("inf") if story.is_in_progress else 0)
 
 
 def _order(versions: Sequence[_Version], text: str, now_s: float) -> Order:
@@ -108,6 +108,6 @@ def _order(versions: Sequence[_Version], text: str, now_s: float) -> Order:
     if match.is_incoming and match.sites:
         subject += f" from {sites_text(sorted(match.sites))}"
     state = state_text(match, trace, story, [hold for one in others for hold in one[1].holds], now_s)
-    if story.verdict == "failed" and any(one[2].verdict == "under way" for one in others):
-        state += "; another version is still under way"
+    if story.verdict == "failed" and any(one[2].is_in_progress for one in others):
+        state += "; another version is still in progress"
     return Order(match.key, f"{subject} {state}", story, tuple(one[2] for one in versions))

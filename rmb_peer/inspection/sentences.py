@@ -30,7 +30,7 @@ def sites_text(sites: Sequence[str]) -> str:
 def state_text(match: Match, trace: Trace, story: Timeline, earlier: Sequence[LeasedRequest], now_s: float) -> str:
     """Return the sentence without its subject. `earlier` has the workers that handle other versions of the message."""
     site = sites_text(sorted(match.sites)) or "its destination"
-    if story.verdict == "under way":
+    if story.is_in_progress:
         if due := _last(story, "scheduled"):
             where = "here" if match.is_incoming else f"at {site}"
             return f"is scheduled to run {where} at {moment_text(due.at_s, now_s)}"

@@ -58,6 +58,11 @@ class Timeline:
     summary: str
     may_have_run: bool = False
 
+    @property
+    def is_in_progress(self) -> bool:
+        """Whether the message still waits or runs."""
+        return self.verdict == "under way"
+
 
 def timeline(trace: Trace, now_s: float) -> Timeline:
     """Build one message's history from `trace`, the events and state that the gateway has recorded for it.

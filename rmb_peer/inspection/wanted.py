@@ -57,7 +57,7 @@ class Wanted:
         return len(self._similar) <= SIMILAR_MAX
 
     def enter_place(self) -> None:
-        """Begin to count towards `EXACT_MAX` anew."""
+        """Restart the count that `EXACT_MAX` limits."""
         self._exact_here.clear()
 
     def in_records(self) -> list[bytes]:
