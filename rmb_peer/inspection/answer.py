@@ -74,6 +74,8 @@ def search(store: StoreReader, text: str, sites: Collection[str] | None = None) 
     else:
         since = moment_text(found.since_s, now_s)
         notes.append(f"Searched all waiting and failed messages, and the finished ones since {since}.")
+    if not (orders or found.similar or sites):
+        notes.append("Only a whole key or its beginning matches. Capital letters and spaces count.")
     return Answer(_headline(text, orders, is_exact, found, sites is not None), orders, is_exact, tuple(notes))
 
 

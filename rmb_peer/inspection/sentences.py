@@ -1,18 +1,23 @@
 """One plain sentence on the present state of a message, for somebody who does not know the gateway. No I/O."""
 
+import re
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
+from rmb_peer.durable.endings import KEY_USED
 from rmb_peer.inspection.durable_messages import reason_text, site_text
 from rmb_peer.inspection.search import Trace
 from rmb_peer.inspection.store_reader import LeasedRequest
-from rmb_peer.inspection.timeline import Timeline, TimelineStep
+from rmb_peer.inspection.timeline import Timeline, TimelineStep, failures_in
 from rmb_peer.inspection.wanted import Match
-from rmb_peer.protocol.cancellation import REPLACED_TEXT
+from rmb_peer.protocol.cancellation import CANCELLED, REPLACED_TEXT
 from rmb_peer.protocol.causes import OFFLINE
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 _NAMED_MAX = 3
+_TOO_LATE = "the change came too late or has another command"
+_UNREPORTED = "but is not reported as handled yet"
+_ORDERING_KEY = re.compile(r"""^ordering key (['"]).*?\1( and others)?: """)
 
 
 def moment_text(at_s: float, now_s: float) -> str:
@@ -31,19 +36,26 @@ def state_text(match: Match, trace: Trace, story: Timeline, earlier: Sequence[Le
     """Return the sentence without its subject. `earlier` has the workers that handle other versions of the message."""
     site = sites_text(sorted(match.sites)) or "its destination"
     if story.is_in_progress:
-        if due := _last(story, "scheduled"):
-            where = "here" if match.is_incoming else f"at {site}"
-            return f"is scheduled to run {where} at {moment_text(due.at_s, now_s)}"
-        return _at_receiver(trace, earlier, now_s) if match.is_incoming else _at_sender(trace, story, site, now_s)
+        if (due := _last(story, "scheduled")) and not trace.waiting:
+            site = sites_text(sorted(site_text(one.twin, trace.names) for one in trace.schedules)) or site
+            state = (
+                f"is scheduled to run {'here' if match.is_incoming else f'at {site}'} at {moment_text(due.at_s, now_s)}"
+            )
+        else:
+            state = _at_receiver(trace, earlier, now_s) if match.is_incoming else _at_sender(trace, story, site, now_s)
+        has_failed_copy = len(match.sites) > 1 and failures_in(trace.events)
+        return f"{state}; the copy {_failure(match, trace, story, site, now_s)}" if has_failed_copy else state
     if story.verdict == "unknown":
         return "has ended, but this gateway does not know how"
     if story.verdict == "failed":
-        return _failure(match, story, site, now_s)
+        return _failure(match, trace, story, site, now_s)
     if end := _last(story, "finished", "answered", "reply-taken"):
+        if len(match.sites) > 1:
+            site = _sites_in((one.details for one in story.steps if one.code == end.code), trace) or site
         return f"was handled {'here' if match.is_incoming else f'by {site}'} at {moment_text(end.at_s, now_s)}"
     arrival = moment_text((_last(story, "delivered") or story.steps[-1]).at_s, now_s)
-    remark = "already had its key" if is_repeat(trace) else "has not reported it as handled yet"
-    return f"reached {site} at {arrival}, which {remark}"
+    remark = "but its key was already known there" if is_repeat(trace) else _UNREPORTED
+    return f"reached {site} at {arrival}, {remark}"
 
 
 def is_repeat(trace: Trace) -> bool:
@@ -56,17 +68,18 @@ def _at_sender(trace: Trace, story: Timeline, site: str, now_s: float) -> str:
     if trace.waiting:
         place = trace.waiting[0]
         waiting_for = sites_text([site_text(one.destination, trace.names) for one in trace.waiting])
-        if not place.error:
+        errors = {_ORDERING_KEY.sub("", one.error or "") for one in trace.waiting}
+        if errors == {""}:
             return f"is on its way to {waiting_for}"
         since = f"has waited here since {moment_text(place.accepted_s, now_s)}"
-        if place.error == OFFLINE and len(trace.waiting) == 1:
-            return f"{since}, because {waiting_for} is offline"
-        return f"{since} for {waiting_for}: {reason_text(place.error)}"
+        if errors == {OFFLINE}:
+            return f"{since}, because {waiting_for} {'is' if len(trace.waiting) == 1 else 'are'} offline"
+        return f"{since} for {waiting_for}: {' or '.join(sorted(map(reason_text, errors)))}"
     site = sites_text([site_text(twin, trace.names) for twin in trace.awaited or trace.pending.silent]) or site
     if arrival := _last(story, "delivered"):
-        return f"reached {site} at {moment_text(arrival.at_s, now_s)}, which has not reported it as handled yet"
+        return f"reached {site} at {moment_text(arrival.at_s, now_s)}, {_UNREPORTED}"
     if trace.awaited:
-        return f"has reached {site}, which has not reported it as handled yet"
+        return f"has reached {site}, {_UNREPORTED}"
     return f"waits for a response from {site}" if trace.pending.silent else f"is on its way to {site}"
 
 
@@ -83,18 +96,42 @@ def _at_receiver(trace: Trace, earlier: Sequence[LeasedRequest], now_s: float) -
     return "has arrived here, and has not been reported as handled yet"
 
 
-def _failure(match: Match, story: Timeline, site: str, now_s: float) -> str:
-    bad = [step for step in story.steps if step.tone == "bad"]
+def _failure(match: Match, trace: Trace, story: Timeline, site: str, now_s: float) -> str:
+    failures = [event.fields for event in failures_in(trace.events)]
+    bad = [step for step in story.steps if step.tone == "bad" and (not failures or step.details in failures)]
     step = next((one for one in reversed(bad) if one.source == "journal"), None) or (bad or story.steps)[-1]
     when = moment_text(step.at_s, now_s)
+    code = step.details.get("code")
+    unsaid = step.text if step.code == "expired" else story.summary
+    why = without_wire_prefix(str(step.details.get("why") or step.details.get("text") or unsaid))
     caveat = "; it may have run" if story.may_have_run else ""
+    if error := step.details.get("err"):
+        return f"was cancelled here at {when}" if error == CANCELLED else f"failed here at {when} with error {error}"
+    member = ""
+    if len(match.sites) > 1:
+        site = _sites_in(failures, trace) or site
+        member = f"for {site} "
+    is_withdrawn = step.code == "not-sent" and code == CANCELLED
+    if is_withdrawn:
+        caveat = "".join(why.partition(";")[1:])  # whether it was delivered
     if step.details.get("text") == REPLACED_TEXT:
-        return f"was replaced by a later version at {when}{caveat}"
-    if step.code in ("cancelled", "cancel-result"):
-        return f"was cancelled at {when}{caveat}"
-    why = without_wire_prefix(str(step.details.get("why") or step.details.get("text") or story.summary))
-    subject = f"for {site} " if match.sites and not match.is_incoming else ""
-    return f"{subject}failed{' here' * match.is_incoming} at {when}: {why}"
+        return f"{member}was replaced by a later version at {when}{caveat}"
+    if is_withdrawn or step.code in ("cancelled", "cancel-result"):
+        return f"{member}was cancelled at {when}{caveat}"
+    if step.code in ("not-sent", "refused") and code == KEY_USED:
+        holder = "this site" if match.is_incoming else site
+        return f"{member}was not changed at {when}: {holder} has the earlier version, and {_TOO_LATE}"
+    if match.is_incoming:
+        return f"failed here at {when}: {why}"
+    is_timeout = step.code == "expired" or (step.code == "answered-error" and code == 504)
+    caveat = "; it may have run" if is_timeout else ""
+    return f"{f'for {site} ' if match.sites else ''}failed at {when}: {why}{caveat}"
+
+
+def _sites_in(details: Iterable[Mapping[str, object]], trace: Trace) -> str:
+    """List the sites that some events name."""
+    twins = {str(one.get("twin") or one.get("source") or "").partition(":")[0] for one in details} - {"", "0"}
+    return sites_text(sorted(site_text(int(twin) if twin.isdecimal() else twin, trace.names) for twin in twins))
 
 
 def _last(story: Timeline, *codes: str) -> TimelineStep | None:

@@ -145,7 +145,8 @@ def as_json(message: Timeline) -> dict[str, Any]:
 
 
 def _step(event: Event) -> TimelineStep:
-    tone: Literal["good", "bad", ""] = "good" if event.code in _GOOD else "bad" if event.code in _BAD else ""
+    is_bad = event.code in _BAD or event.fields.get("err")
+    tone: Literal["good", "bad", ""] = "good" if event.code in _GOOD else "bad" if is_bad else ""
     return TimelineStep(event.at_ms / 1000, event.code, _label(event), event.fields, "journal", tone)
 
 
@@ -157,12 +158,19 @@ def _label(event: Event) -> str:
     )
 
 
+def failures_in(events: Sequence[Event]) -> list[Event]:
+    """Return the events with which a message has failed for a site."""
+    finished = {_site_of(event) for event in events if event.code == "finished"}  # also after a timeout here
+    return [
+        event for event in _without_late_copies(events) if event.code in _FAILED and _site_of(event) not in finished
+    ]
+
+
 def _verdict(
     events: Sequence[Event], in_outbox: bool, pending: PendingState, letters: Sequence[Letter]
 ) -> tuple[Verdict, str]:
     endings = [event for event in _without_late_copies(events) if event.code in _ENDINGS]
-    finished = {_site_of(event) for event in endings if event.code == "finished"}  # also after a timeout here
-    failures = [event for event in endings if event.code not in _GOOD and _site_of(event) not in finished]
+    failures = failures_in(events)
     asked = any(event.code in ("taken", "resumed") and "dst" in event.fields for event in events)
     if pending.deadline_s is not None:
         return "under way", f"waiting for {_twins(list(pending.silent))}"
@@ -180,8 +188,7 @@ def _verdict(
         return "unknown", "nothing is known of it"
     replied = [event for event in events if event.code == "reply-taken"]
     if replied and (code := str(replied[-1].fields.get("err") or "")):
-        is_own_answer = len(code) == 3 and code.startswith("4")  # such as 404 for an unknown article
-        return "answered" if is_own_answer else "failed", f"a service here answered it with error {code}"
+        return "failed", f"it ended here with error {code}"
     if replied:
         return "answered", "a service here answered it"
     if any(event.fields.get("outcome") == "removed" for event in events):

@@ -12,6 +12,7 @@ from rmb_peer.durable import keys as durable_keys
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.generations import journal_hash
 from rmb_peer.durable.queues import queue_script
+from rmb_peer.durable.wire import failure_text, rejection_text
 from rmb_peer.inspection.answer import SHOWN_MAX, search
 from rmb_peer.inspection.search import in_order
 from rmb_peer.inspection.sentences import moment_text
@@ -38,12 +39,13 @@ class Site:
     def search(self, text, sites=None):
         return search(StoreReader(self.redis), text, sites)
 
-    def queue(self, uid, key, reference=None, payload=b"x" * 9000):
+    def queue(self, uid, key, reference=None, payload=b"x" * 9000, not_before_s=0, error=OFFLINE):
         self.number += 1
-        record = Record(message=Message(uid=uid, payload=payload, key=key.encode()), reference=reference)
+        message = Message(uid=uid, payload=payload, key=key.encode(), not_before_s=not_before_s)
+        record = Record(message=message, reference=reference)
         name = str(MessageId(uid, "7", 1, self.number, THEN_S))
         self.redis.eval(queue_script("durable_add(unpack(ARGV))").load[-1], 0, name, record.SerializeToString(), NOW_S)
-        self.redis.hset(durable_keys.STATE_PREFIX + "7", "error", OFFLINE)
+        self.redis.hset(durable_keys.STATE_PREFIX + "7", "error", error)
 
     def finish(self, uid, key, twin=7, at_s=THEN_S, ref=None, *, has_clear_key=True):
         names = {"key_hash": journal_hash(key.encode())} | ({"key": key} if has_clear_key else {})
@@ -53,6 +55,9 @@ class Site:
             ("delivered", {"twin": twin, "awaited": True}),
             ("finished", {"source": str(twin)}),
         ]
+        self.note(uid, events, at_s)
+
+    def note(self, uid, events, at_s=THEN_S):
         for event in events:
             self.redis.xadd(keys.JOURNAL, {"c": pack([(at_s * 1000, uid, *event)])})
 
@@ -95,7 +100,7 @@ def test_every_place_is_searched_without_the_journal(site):
     letter = b'{"dst": "lab", "key": "k-dead"}'
     site.redis.xadd(keys.DEAD, {"kind": "request", "reason": "a bug", "uid": "dead", "raw": letter}, f"{THEN_S}000-0")
     expected = {
-        "sent": "k-sent has reached lab, which has not reported it as handled yet",
+        "sent": "k-sent has reached lab, but is not reported as handled yet",
         "listed": "k-listed from north waits here for a worker of the command order",
         "leased": "k-leased from north is being handled here",
         "dead": f"k-dead for lab failed at {THEN}: a bug",
@@ -129,6 +134,54 @@ def test_versions_are_one_order_and_sites_are_not(site):
     assert (site.search("k").headline, len(site.search("k").orders)) == ("Several messages match k", 2)
 
 
+ARRIVED = ("queued", {"source": "8", "list": "msgbus.order", "key": "k", "not_before": NOW_S + 9000})
+TO_LAB, TO_NORTH = (("accepted", {"twin": twin, "key": "k", "key_hash": journal_hash(b"k")}) for twin in (7, 8))
+BUG_AT_NORTH = ("answered-error", {"source": "8", "code": 500, "text": "a bug"})
+DONE_AT_LAB = ("finished", {"source": "7"})
+
+
+def unsent(code, why):
+    return [TO_LAB, ("not-sent", {"twin": 7, "code": code, "why": why})]
+
+
+@pytest.mark.parametrize(
+    ("events", "sentence"),
+    [
+        ([ARRIVED, ("reply-taken", {"err": 422})], "from north failed here at {} with error 422"),
+        ([ARRIVED, ("reply-taken", {"err": 499})], "from north was cancelled here at {}"),
+        (unsent(499, failure_text("cancelled", False)), "was cancelled at {}; it was not delivered"),
+        (
+            unsent(409, rejection_text(409, "order", replaces=True)),
+            "was not changed at {}: lab has the earlier version, and the change came too late or has another command",
+        ),
+        ([TO_LAB, ("expired", {"twin": 7})], "for lab failed at {}: no answer in time; it may have run"),
+        ([TO_LAB, ("delivered", {"twin": 7})], "reached lab at {}, but is not reported as handled yet"),
+        ([TO_LAB, TO_NORTH, BUG_AT_NORTH, DONE_AT_LAB], "for north failed at {}: a bug"),
+        ([TO_LAB, TO_NORTH, ("delivered", {"twin": 8}), DONE_AT_LAB], "was handled by lab at {}"),
+    ],
+)
+def test_the_sentence_says_how_it_has_ended(site, events, sentence):
+    site.note("u", events)
+    assert site.search("k").headline == f"k {sentence.format(THEN)}"
+
+
+@pytest.mark.parametrize("more", [{"not_before_s": NOW_S + 9000}, {"error": f"ordering key 'files': {OFFLINE}"}])
+def test_a_message_that_has_not_left_says_why(site, more):
+    site.queue("u", "k", **more)
+    assert site.search("k").headline == f"k has waited here since {THEN}, because lab is offline"
+
+
+async def test_one_member_of_a_group_does_not_hide_another(site, store_of_worker):
+    await asyncio.to_thread(site.queue, "u", "k")
+    await asyncio.to_thread(site.note, "u", [TO_LAB, TO_NORTH, BUG_AT_NORTH])
+    await asyncio.to_thread(site.finish, "resent", "k", 8, THEN_S + 60)
+    ended = await run_here(main, "where", "k", "--redis", store_of_worker)
+    assert (ended.code, f"lab is offline; the copy for north failed at {THEN}: a bug" in ended.out.decode()) == (
+        3,
+        True,
+    )
+
+
 def test_a_common_ref_gives_the_newest(site):
     for number in range(50):
         site.finish(f"u{number}", f"k{number}", at_s=THEN_S + number, ref="mine")
@@ -139,6 +192,7 @@ def test_nothing_found_says_how_far_back_it_has_looked(site):
     assert "The journal is empty" in site.search("\udcff").notes[0]
     site.redis.xadd(keys.JOURNAL, {"c": b"damaged"}, f"{THEN_S}000-0")
     assert site.search("k").notes[0].endswith(f"since {THEN}.")
+    assert "beginning" in site.search("k").notes[1]
     assert (len(moment_text(NOW_S, NOW_S)), len(THEN)) == (len("14:02"), len("14:02 on 2027-01-09"))
 
 

@@ -139,12 +139,12 @@ def test_a_copy_that_could_not_be_sent_does_not_undo_an_answer() -> None:
     assert story([TAKEN, answered, other]).verdict == "failed"
 
 
-@pytest.mark.parametrize(("code", "verdict"), [(3, "failed"), (500, "failed"), (404, "answered")])
-def test_the_called_site_shows_its_services_error(code, verdict):
+@pytest.mark.parametrize("code", [3, 500, 404, 499])
+def test_the_called_site_shows_its_services_error(code):
     (event,) = events("reply-taken")
     event.fields["err"] = code
     found = story([event])
-    assert (found.verdict, found.summary) == (verdict, f"a service here answered it with error {code}")
+    assert (found.verdict, found.summary) == ("failed", f"it ended here with error {code}")
 
 
 @pytest.mark.parametrize(("twin", "has_failed"), [("7", False), ("8", True)])
