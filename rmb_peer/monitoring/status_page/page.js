@@ -270,7 +270,7 @@ window.addEventListener("hashchange", followLink);
 
 byId("ask").addEventListener("submit", (event) => {
   event.preventDefault();
-  const name = byId("name").value;
+  const name = byId("name").value.trim();
   if (name) find(name);
 });
 
