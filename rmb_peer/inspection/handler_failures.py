@@ -20,7 +20,7 @@ ENDED = {"RESENT": "resent", "GONE": "already resent, replaced, cancelled or pur
 
 LEFT = {
     "ACKNOWLEDGED": "given up by its operator",
-    "TOLD": "reported to the sending program, which may have sent them again",
+    "TOLD": "whose error the sending program may have read, so it may have sent them again",
     "UNFIT": "with a letter that its operator must check",
     "DENIED": "not resent, because a deny rule there forbids it",
     "UNSUPPORTED": "not resent, because its gateway is older than 0.11.0",
@@ -123,14 +123,20 @@ def handler_problems(facts: Sequence[Mapping[str, Any]]) -> Iterator[Problem]:
     for one in facts:
         senders = [_sender_text(sender) for sender in one["senders"]]
         senders += [f"{one['more_senders']} more sites"] * bool(one["more_senders"])
+        left = {sender["site"]: sender["left"] for sender in one["senders"] if sender["left"]}
+        reasons = "".join(f"Left at {site}: {outcomes_text(counts)}. " for site, counts in left.items())
         cause = (
             f"The handler of {one['command']!r} has failed one-way messages: {one['count']}, "
-            f"from {', '.join(senders)}. The latest: {printable(one['error'])}"
+            f"from {', '.join(senders)}. {reasons}The latest error: {printable(one['error'])}"
         )
         selection = f"{_command_flag(one['command'])} --until {one['until']}"
-        sentences = [f"remove the cause, then resend them with `rmb-peer dead retry --at-senders {selection}`"]
-        if left := [sender["site"] for sender in one["senders"] if sender["left"]]:
-            sentences.append(f"For the messages that were left, ask the operator of {', '.join(left)}")
+        retry = f"`rmb-peer dead retry --at-senders {selection}`"
+        operator = f"ask the operator of {', '.join(left)}"
+        if sum(sum(counts.values()) for counts in left.values()) >= one["count"]:
+            sentences = [f"{operator} to decide on them", f"If anything has changed since, ask again with {retry}"]
+        else:
+            sentences = [f"remove the cause, then resend them with {retry}"]
+            sentences += [f"For the messages that were left, {operator}"] * bool(left)
         if any(sender["asked"] for sender in one["senders"]):
             sentences.append("A site that is offline answers when it returns")
         sentences.append(f"To leave them to their senders, run `rmb-peer dead acknowledge --only handler {selection}`")
@@ -138,8 +144,7 @@ def handler_problems(facts: Sequence[Mapping[str, Any]]) -> Iterator[Problem]:
 
 
 def _sender_text(sender: Mapping[str, Any]) -> str:
-    notes = [str(sender["count"]), "asked, no answer yet" * sender["asked"], outcomes_text(sender["left"])]
-    return f"{sender['site']} ({'; '.join(filter(None, notes))})"
+    return f"{sender['site']} ({sender['count']}{'; asked, no answer yet' * sender['asked']})"
 
 
 def _command_flag(command: str) -> str:

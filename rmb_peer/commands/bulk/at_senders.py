@@ -27,9 +27,14 @@ def retry_at_senders(prog: str, store: StoreReader, arguments: argparse.Namespac
     names = store.site_names()
     selection = selection_of(arguments, names)
     by_twin = defaultdict[int, list[Failures]](list)
-    for one in failures_until(store, arguments.until):
-        if selection.has_site(str(one.twin)) and selection.has_command(one.command):
-            by_twin[one.twin].append(one)
+
+    def selected(until: str | None) -> list[Failures]:
+        found = failures_until(store, until)
+        return [one for one in found if selection.has_site(str(one.twin)) and selection.has_command(one.command)]
+
+    for one in (older := selected(arguments.until)):
+        by_twin[one.twin].append(one)
+    newer = sum(one.messages for one in selected(None)) - sum(one.messages for one in older) if arguments.until else 0
     if selection.hint:
         complain(prog, selection.hint)
         return EXIT_FAILED
@@ -51,6 +56,8 @@ def retry_at_senders(prog: str, store: StoreReader, arguments: argparse.Namespac
         print_table(("site", "would be asked for"), [(one["site"], str(one["failed"])) for one in sites], numbers={1})
     else:
         _print(sites, is_running=store.gateway_state()["running"])
+    if newer > 0:
+        complain(prog, f"failures after --until were not asked for: {newer}. Run `rmb-peer status` for their command")
     return EXIT_OK if is_safe and not any(site["left"] for site in sites) else EXIT_FAILED
 
 

@@ -54,11 +54,11 @@ def _why_left(letter: Letter, acknowledged: str) -> Resend.Outcome | None:
         return Resend.UNFIT
     if not letter.follows(acknowledged):
         return Resend.ACKNOWLEDGED
-    return Resend.TOLD if _has_told(letter) else None
+    return Resend.TOLD if _may_have_told(letter) else None
 
 
-def _has_told(letter: Letter) -> bool:
-    """Return whether a program got the error. A library stops listening after the receipt that it has asked for."""
+def _may_have_told(letter: Letter) -> bool:
+    """Return whether a program may have read the error. A library listens only until the receipt that it wants."""
     fields = fields_of(letter)
     reply_list = str(fields.get("ret") or "")
     return bool(reply_list) and (fields.get("receipt") == "finished" or not reply_list.startswith(CLIENT_LIST_PREFIX))

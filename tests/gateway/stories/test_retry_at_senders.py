@@ -8,6 +8,7 @@ from rmb_peer.cli import main
 from rmb_peer.durable import keys as durable_keys
 from rmb_peer.durable import wire
 from rmb_peer.durable.link import EndpointLink
+from rmb_peer.inspection.handler_failures import handler_problems
 from rmb_peer.protocol.errors import NotAllowed
 from rmb_peer.queues import keys
 from tests.gateway.stories.steps import WEEK_S, comes, healthy, paste, pop, reload, restart, serve, sites
@@ -116,12 +117,23 @@ async def test_a_sender_resends_only_what_is_safe(network):
     assert (code, result["depot"]["left"]) == (1, {"denied": 1})
     assert [result["shop"][name] for name in ("resent", "gone", "left")] == [2, 1, {"acknowledged": 1, "told": 1}]
     assert [await serve(hq, "order") for _ in range(2)] == ["retried there", "to both"]
-    assert "ask the operator of" in (await warning(hq, 4)).remedy
+    mixed = await warning(hq, 4)
+    assert mixed.remedy.startswith("remove the cause") and "ask the operator of" in mixed.remedy
+    again = await dead(hq, *offered(problem.remedy, RETRY)[2:], "--dry-run")
+    assert "not asked for: 1. Run `rmb-peer status`" in again.err
     await paste(hq, problem, "rmb-peer dead acknowledge --only handler")
     await warning(hq, 1)
     assert (await dead(hq, "acknowledge")).code == 0
     await healthy(hq)
     assert not any([await site.redis.llen("msgbus.order") for site in (hq, depot)])
+
+
+def test_the_first_advice_is_the_operator_if_all_were_left():
+    sender = {"site": "old", "count": 2, "asked": False, "left": {"TOLD": 2}}
+    facts = {"command": "order", "count": 2, "error": "bug", "until": "1-0", "senders": [sender], "more_senders": 0}
+    [problem] = handler_problems([facts])
+    assert "from old (2). Left at old: 2 whose error the sending program may have read" in problem.cause
+    assert problem.remedy.startswith("ask the operator of old") and RETRY in problem.remedy
 
 
 @story
