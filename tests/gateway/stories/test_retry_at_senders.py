@@ -67,11 +67,11 @@ async def test_one_command_repairs_three_senders(network):
     assert "depot@globex (3)" in problem.cause and "error 500: no `table`\\nhere" in problem.cause
 
     assert (await ask(hq, problem, "--dry-run"))[1]["shop"]["resent"] == 0
-    code, result = await ask(hq, problem, "--timeout", "60")
-    outcomes = {name: (one["resent"], one["waiting"]) for name, one in result.items()}
-    assert (code, outcomes) == (0, {"shop": (3, 0), "depot@globex": (3, 0), "closed": (0, 3)})
+    code, result = await ask(hq, problem, "--timeout", "0.1")  # it would wait for the closed site in real time
+    assert (code, sorted(result), result["closed"]["waiting"]) == (0, ["closed", "depot@globex", "shop"], 3)
     assert "closed (3; asked, no answer yet)" in (await warning(hq, 3)).cause
-    await paste(hq, problem, RETRY)
+    await eventually(lambda: hq.redis.llen("msgbus.order"), equals=6)
+    assert list((await ask(hq, problem, "--timeout", "0.1"))[1]) == ["closed"]
     await restart(hq, allow=("depot@globex:order", "shop:order", "closed:order"))
     await closed.start()
 
