@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+import uvloop
 
 from rmb_peer.runtime.processes import program
 from rmb_peer.runtime.processes.program import run
@@ -51,7 +52,7 @@ async def test_nothing_is_left(how: str, tmp_path: Path) -> None:
     await until(lambda: not _runs(child))
 
 
-async def test_nothing_is_left_of_a_program_that_is_cancelled_while_its_pipes_are_connected(tmp_path) -> None:
+async def test_nothing_is_left_of_a_program_that_is_cancelled_at_its_start(tmp_path) -> None:
     os.mkfifo(pid := tmp_path / "pid")
     script = f"sleep 600 & echo $! > {pid}; wait"
     running = asyncio.ensure_future(run([*SHELL, script], PATH, len, stop=asyncio.Event()))
@@ -113,6 +114,35 @@ async def test_the_child_of_a_finished_program_outlives_a_stop(is_cancelled, end
     assert (tmp_path / "done").exists() is not ends_with_us
 
 
+@pytest.mark.parametrize("new_loop", [asyncio.SelectorEventLoop, uvloop.new_event_loop])
+def test_no_ending_leaves_a_descriptor_or_a_zombie(new_loop, caplog) -> None:
+    payload = os.urandom(1_000_000)
+
+    async def output_of(script: str, limit_s: float = PATIENCE_S) -> bytes:
+        output, pid = bytearray(), bytearray()
+        command, stop = [*SHELL, f"echo $$ >&2; {script}"], asyncio.Event()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(limit_s):
+                await run(command, PATH, output.extend, pid.extend, stop=stop, payload=payload, ends_with_us=True)
+        if pid:
+            with pytest.raises(ChildProcessError):
+                os.waitpid(int(pid), os.WNOHANG)
+        return output
+
+    async def end_in_every_way() -> None:
+        before = len(list(Path("/dev/fd").iterdir()))
+        assert await output_of("cat") == payload
+        assert await output_of("head -c 1 > /dev/null; exec <&-; echo unread") == b"unread\n"
+        assert await output_of(f"exec sleep {NEVER_S}", 0.05) == b""
+        with pytest.raises(FileNotFoundError):
+            await run(["/missing"], PATH, len, len, stop=asyncio.Event(), payload=payload)
+        assert len(list(Path("/dev/fd").iterdir())) <= before
+
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        runner.run(end_in_every_way())
+    assert not caplog.records
+
+
 def _runs(pid: int) -> bool:
     try:
         os.kill(pid, 0)
@@ -122,8 +152,7 @@ def _runs(pid: int) -> bool:
         return False
 
 
-async def test_a_killed_program_reports_its_signal_although_asyncio_is_late(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Closing the transport first would take the exit status away from asyncio, which then reports 255."""
+async def test_a_killed_program_reports_its_signal_although_it_is_reaped_late(monkeypatch: pytest.MonkeyPatch) -> None:
     waitpid, killpg, stop = os.waitpid, os.killpg, asyncio.Event()
 
     def late(pid: int, options: int) -> tuple[int, int]:
