@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.px.commands.certs import add_actions
+from rmb_peer.px.errors import PxError
 from rmb_peer.px.settings import COMPRESSIONS, read_settings
 from rmb_peer.runtime.configuration.arguments import DiscreetParser, hinting_at_order
 from rmb_peer.runtime.configuration.quantities import read_integer, read_whole_duration
@@ -94,16 +95,12 @@ def main(argv: list[str] | None = None) -> int:
 
 def _guarded(arguments: list[str]) -> int:
     """Run a command, and turn expected errors into a one-line message and an exit code."""
-    from rmb_peer.px.commands.control import NoAnswer
-    from rmb_peer.px.node import NodeError
-    from rmb_peer.px.storage.writer import JournalError
-
     try:
         if arguments[0] not in _COMMANDS:
             return _run(arguments)
         parsed = build_parser().parse_args(arguments)
         return int(parsed.run(parsed))
-    except (JournalError, NodeError, NoAnswer) as error:
+    except PxError as error:
         return _complain(str(error), FAILED)
     except ValueError as error:
         return _complain(str(error), USAGE)

@@ -27,6 +27,7 @@ from rmb_peer.px.core.member import Member
 from rmb_peer.px.core.messages import Accept, Beaten, Chosen
 from rmb_peer.px.core.quorum import is_majority
 from rmb_peer.px.core.state import Snapshot
+from rmb_peer.px.errors import PxError
 from rmb_peer.px.recovery import keep_what_is_whole
 from rmb_peer.px.safeguards import Safeguards
 from rmb_peer.px.settings import Settings
@@ -48,7 +49,7 @@ GOODBYE_S = 0.05
 _log = get_logger("px")
 
 
-class NodeError(Exception):
+class NodeError(PxError):
     """A fatal error of a running member. The message gives the cause and the remedy."""
 
 

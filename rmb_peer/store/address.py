@@ -16,7 +16,10 @@ Command = tuple[bytes | str | int | float, ...]
 CONNECT_S_MAX = 5.0
 """Connect timeout for Redis, which is expected to be nearby."""
 
-_LOCAL = r"unix://(/[\w./-]+)|redis://(localhost|127\.0\.0\.1):([1-9][0-9]{0,4})(?:/([0-9]{1,4}))?"
+_LOCAL = (
+    r"(?P<scheme>unix|redis)://(?:(?P<user>[A-Za-z0-9_.-]*):(?P<password>[A-Za-z0-9_.-]+)@)?"
+    r"(?:(?P<path>/[\w./-]+)|(?P<host>localhost|127\.0\.0\.1):(?P<port>[1-9][0-9]{0,4})(?:/(?P<db>[0-9]{1,4}))?)"
+)
 
 SILENT_S = 2.0
 """Timeout of a `Watch` for connecting and for a response."""
@@ -79,11 +82,18 @@ class StoreAddress:
 
     @classmethod
     def of_local(cls, url: str) -> "StoreAddress | None":
-        """Return the address of a Unix socket or loopback port without login and parameters; `None` for other URLs."""
-        if (match := re.fullmatch(_LOCAL, url)) is None or (port := int(match[3] or 0)) > PORT_MAX:
+        """Return the address of a Unix socket or loopback port without parameters or escapes, or else `None`."""
+        match = re.fullmatch(_LOCAL, url)
+        if match is None or (match["scheme"] == "unix") != bool(match["path"]):
             return None
-        database = int(match[4] or 0)
-        return cls(match[2], port, match[1] or "", None, CONNECT_S_MAX, (("SELECT", database),) if database else ())
+        if (port := int(match["port"] or 0)) > PORT_MAX:
+            return None
+        hello: list[Command] = []
+        if match["password"]:
+            hello.append(("AUTH", *filter(None, match.group("user", "password"))))
+        if database := int(match["db"] or 0):
+            hello.append(("SELECT", database))
+        return cls(match["host"], port, match["path"] or "", None, CONNECT_S_MAX, tuple(hello))
 
     def with_silence_limit(self, limit_s: float = UNACKNOWLEDGED_S_MAX) -> "StoreAddress":
         """Return this address for connections that the kernel ends if their packets vanish, as behind a firewall.

@@ -17,6 +17,7 @@ import orjson
 from rmb_peer.px.api.lines import json_line
 from rmb_peer.px.api.removal import REMOVED, is_removed
 from rmb_peer.px.commands.member_change import MemberChange
+from rmb_peer.px.errors import PxError
 from rmb_peer.px.problems import listed_problems, sentence
 from rmb_peer.px.settings import Settings
 from rmb_peer.runtime.display.printable import printable
@@ -33,7 +34,7 @@ TIMEOUT_S = 30.0
 _STILL_NEEDED = "no majority of the voters has the whole log; keep this member and its data until it exits"
 
 
-class NoAnswer(Exception):
+class NoAnswer(PxError):
     """The member is not running, has stopped, or does not respond."""
 
 

@@ -16,6 +16,7 @@ import orjson
 from rmb_peer.px.codec import decode_checkpoint, decode_records
 from rmb_peer.px.core.events import Checkpoint, Record
 from rmb_peer.px.core.validation import is_name, is_valid
+from rmb_peer.px.errors import PxError
 from rmb_peer.px.storage.blocks import NO_HASH, has_block, read_block, read_up_to
 from rmb_peer.px.storage.data_directory import IDENTITY as IDENTITY
 
@@ -33,7 +34,7 @@ SNAPSHOT_HEAD = Struct("<QQ")
 """Binary layout of a snapshot file's header: the last log slot and the last message number that the snapshot covers."""
 
 
-class JournalError(Exception):
+class JournalError(PxError):
     """A px member's journal (write-ahead log) cannot be used. The message gives the cause and the remedy."""
 
 
