@@ -79,7 +79,8 @@ class DryRun(BucketFollower):
 
     async def _decide(self, one: PendingObject) -> tuple[str, str]:
         if one.root == GONE:
-            return ("" if await self._etag_to_delete(one) is None else "delete"), ""
+            may_delete, _ = await self._check_deletion(one)
+            return ("delete" if may_delete else ""), ""
         if why := await self._why_skipped(one):
             return "leave out", why
         there = await self.local.head(one.key) if self._may_exist(one) else None

@@ -160,12 +160,15 @@ class Ownership:
 
     async def replaceable(self, one: PendingObject) -> str | None:
         """Return the ETag of the own object at the key of `one`, or `None` if there is none; else raise `KeyInUse`."""
-        there = await self._local.head(one.key)
-        if there is None:
-            return None
-        if there[0].etag != one.held_etag and not await self._recognize(one, *there):
+        there = await self.own_object(one)
+        return there[0].etag if there else None
+
+    async def own_object(self, one: PendingObject, *, tags: bool = False) -> tuple[Version, Headers] | None:
+        """Like `replaceable`, but return the object's version and metadata, including its tags if `tags` is set."""
+        there = await self._local.head(one.key, tags=tags)
+        if there and there[0].etag != one.held_etag and not await self._recognize(one, *there):
             raise KeyInUse(FOREIGN)
-        return there[0].etag
+        return there
 
     async def give_up(self, key: str) -> None:
         """Note in its sidecar that a copy outlives its source, so that no later comparison deletes it."""

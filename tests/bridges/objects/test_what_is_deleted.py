@@ -335,12 +335,12 @@ async def test_a_deletion_is_dropped_if_the_object_returns_while_it_is_checked(p
     async with a.publishing("out"), b.following(a, "out", "into") as follower:
         await until(lambda: follower.is_complete)
 
-        async def replaceable(one):
+        async def own_object(one, tags):
             await a.store.put("out", "a", b"back")
             await until(lambda: not follower.notes.is_newest(one))
-            return one.held_etag
+            return await follower.local.head(one.key, tags=tags)
 
-        follower._ownership.replaceable = replaceable
+        follower._ownership.own_object = own_object
         await a.store.delete("out", "a")
         await becomes(b.store, "into", OBJECTS | {"a": b"back"})
         assert not follower.counts["removed"]
