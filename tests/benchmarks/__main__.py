@@ -34,7 +34,7 @@ EXAMPLES = """examples:
   python -m tests.benchmarks
       the main rows, in about five minutes
   python -m tests.benchmarks --baseline ../old/.venv/bin/python --baseline-examples ../old/examples
-      the same, with ratios to that installation (0.5.0 or later) with its own examples
+      the same, with ratios to that installation (0.7.0 or later) with its own examples
   python -m tests.benchmarks --all --quick
       a first look at the other parts too; how long it takes is said at the beginning
   python -m tests.benchmarks --parts relay --json

@@ -1,10 +1,5 @@
-"""The Node library or examples under load, and the same load through NATS.
+"""The Node library under load, and the same load through NATS."""
 
-The examples of releases without the library run as they are, except that the worker gets another command name and a
-handler that returns its payload.
-"""
-
-import re
 import shutil
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -20,69 +15,33 @@ WORKERS = 16
 NATS_PACKAGES = ("@nats-io/transport-node@3.4.0", "@nats-io/jetstream@3.4.0")
 _NPM_FLAGS = ("--no-audit", "--ignore-scripts", "--prefer-offline")
 _BUILD_OUTPUT = shutil.ignore_patterns("node_modules", "dist")
-WORKER_CHANGES = {
-    r"(?ms)^async function handle\(.*?^}": "const handle = async (job) => job;",
-    r'const command = "upper";': "const command = process.env.COMMAND;",
-}
-
-
-def echo_worker(source: str) -> str:
-    """Return the example worker with `WORKER_CHANGES`."""
-    for pattern, replacement in WORKER_CHANGES.items():
-        source, count = re.subn(pattern, replacement, source)
-        if count != 1:
-            raise BenchmarkFailed(f"expected one match of {pattern} in worker.mjs, found {count}")
-    return source
 
 
 class NodePrograms:
-    """A copy of the Node examples in `folder`. Its processes end with the stack."""
+    """The Node programs, in `folder`. Its processes end with the stack."""
 
     def __init__(self, stack: AsyncExitStack, folder: Path) -> None:
         self._stack = stack
         self._folder = folder
-        self._client = "./client.mjs"
-        self._workers = "workers.mjs"
 
     async def install(self, examples: Path) -> None:
         if not shutil.which("npm"):
             raise BenchmarkFailed("install Node and npm, or choose --parts python")
         shutil.copytree(Path(__file__).with_name("node"), self._folder)
-        packages = [*NATS_PACKAGES]
-        if (library := examples / "../clients/node").exists():
-            packages.append(await self._use_library(library))
-        else:
-            self._use_examples(examples / "node")
+        packages = [*NATS_PACKAGES, await self._build(examples / "../clients/node")]
         await output_of("npm install", "npm", "install", "--prefix", str(self._folder), *_NPM_FLAGS, *packages)
 
-    async def _use_library(self, library: Path) -> str:
+    async def _build(self, library: Path) -> str:
         """Build a copy of the library, and return its path."""
         copy = str(shutil.copytree(library, self._folder / "library", ignore=_BUILD_OUTPUT))
         await output_of("npm ci", "npm", "ci", "--prefix", copy, *_NPM_FLAGS)
         await output_of("the library's build", "npm", "run", "--prefix", copy, "build")
-        self._client = "rmb-peer"
-        self._workers = "library-workers.mjs"
         return copy
 
-    def _use_examples(self, examples: Path) -> None:
-        shutil.copytree(examples, self._folder, ignore=_BUILD_OUTPUT, dirs_exist_ok=True)
-        worker = self._folder / "worker.mjs"
-        worker.write_text(echo_worker(worker.read_text()))
-        client = self._folder / "client.mjs"
-        if "export class Client" not in (source := client.read_text()):
-            client.write_text(source.partition("const [site,")[0] + "export { call };\n")
-            self._client = "./pooled.mjs"
-
-    async def start(
-        self, command: str, caller_url: str, worker_url: str, count: int = WORKERS
-    ) -> tuple[Helper, Helper]:
+    async def start(self, command: str, caller_url: str, worker_url: str) -> tuple[Helper, Helper]:
         """Start the workers and the caller."""
-        workers = await self._run(self._workers, str(count), RMB_REDIS=worker_url, COMMAND=command)
-        return workers, await self._run("load.mjs", self._client, caller_url, RECEIVER, command)
-
-    @property
-    def has_library(self) -> bool:
-        return self._client == "rmb-peer"
+        workers = await self._run("library-workers.mjs", str(WORKERS), RMB_REDIS=worker_url, COMMAND=command)
+        return workers, await self._run("load.mjs", "rmb-peer", caller_url, RECEIVER, command)
 
     async def start_stored(self, way: str, near: str, far: str) -> Helper:
         """Start one program that sends at the first address and handles at the second: see `stored.mjs`."""

@@ -64,7 +64,6 @@ async def start_main(stack: AsyncExitStack, folder: Path, settings: Settings) ->
     stored = [
         (network, *2 * [await node.start_stored("rmb-peer", *urls)])
         for network, node, urls in zip(networks, nodes, logins, strict=True)
-        if node.has_library
     ]
     others = {name: await nodes[0].start_stored("jetstream", *urls) for name, urls in leaf_nodes.items()}
     cases += [await _stored_case(name, stored, others, settings.seconds / 3) for name in STORED_LOADS]
