@@ -8,13 +8,15 @@ The extension is computed from the key's requests alone. Repeating a request tha
 import hashlib
 import re
 from collections.abc import Iterable
-from typing import NamedTuple, Self
+from typing import TYPE_CHECKING, NamedTuple, Self
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.backlog import Call
 from rmb_peer.durable.wire import key_digest
 from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX
-from rmb_peer.registry.site_names import SiteNames
+
+if TYPE_CHECKING:
+    from rmb_peer.registry.site_names import SiteNames
 
 _HASH_BYTES = 8
 _SUFFIX_CHARS = 1 + 2 * _HASH_BYTES
@@ -47,7 +49,7 @@ class SiteKey(NamedTuple):
     key: bytes
 
     @classmethod
-    def of(cls, names: SiteNames, site: int | str, destination: int | str, key: bytes) -> Self:
+    def of(cls, names: "SiteNames", site: int | str, destination: int | str, key: bytes) -> Self:
         """Return the key at `site`, as its program wrote it, whose messages now go to `destination`.
 
         Messages wait under a name until it is resolved, and follow it from one holder to the next.

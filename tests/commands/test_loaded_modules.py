@@ -72,6 +72,7 @@ async def test_status(redis_url):
             "import rmb_peer.px.commands.control, rmb_peer.px.cli as px; px.main(['send', 'missing.json', 'hello'])",
             "google.protobuf cryptography rmb_peer.px.node rmb_peer.px.core.member rmb_peer.px.storage.writer",
         ),
+        ("import rmb_peer.inspection.search", "rmb_peer.registry.site_names"),
         ("from rmb_peer.embedded.valkey import _binary; _binary()", "valkey"),
     ],
 )
