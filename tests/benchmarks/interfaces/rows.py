@@ -96,9 +96,9 @@ def _libraries() -> Iterator[Row]:
 
 
 def _topics() -> Iterator[Row]:
+    yield from _beside(("Client, single", loads.calls, SMALL, 1), ("say, loop", loads.topic, SMALL, 16, "loop"))
     yield from _beside(
         ("say_all", loads.topic, SMALL, 500, "batch"),
-        ("say, loop", loads.topic, SMALL, 64, "loop"),
         ("say, 64 tasks", loads.topic, SMALL, 64, "tasks"),
         ("say_all, named subscription", loads.topic, SMALL, 500, "batch", "display"),
     )
