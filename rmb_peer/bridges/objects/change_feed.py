@@ -28,6 +28,9 @@ The publisher may hold the request open for `WAIT_S`. Without a response after `
 offline. A longer poll, as on a link that is paid by volume, extends `TIMEOUT_S` by the difference.
 """
 
+RENAME_WAIT_S = 0.5
+"""Length of a poll while deletions wait for their successors. They are reviewed only after a response."""
+
 ARCHIVED_EVERY_S = 3600.0
 """Interval at which objects that are in archive storage at the publisher are retried, in case they were restored."""
 
@@ -103,7 +106,8 @@ class BucketChangeFeed:
             RmbError, TimeoutError: the author does not respond, or its response is invalid.
         """
         notes = self._notes
-        wait_s = WAIT_S_MAX if self._metered else WAIT_S
+        is_renaming = self._deletions is not None and self._deletions.awaits_successors
+        wait_s = WAIT_S_MAX if self._metered else min(WAIT_S, RENAME_WAIT_S) if is_renaming else WAIT_S
         question = replace(
             self._make_request(notes.number), wait_s=wait_s if wait else 0.0, until_whole=not self.has_caught_up,
             began_at=self._began_at, seen_revision=0 if self.listing is None else self.listing.revision,
