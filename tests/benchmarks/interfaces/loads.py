@@ -241,7 +241,8 @@ async def call_with_login(rig: Rig) -> int:
 
 async def _backlog(rig: Rig) -> None:
     client = await rig.once(_client)
-    await asyncio.gather(*(client.send(RECEIVER, "bench.nobody", n, key=f"order-{n}") for n in range(BACKLOG)))
+    orders = (client.send(RECEIVER, "bench.nobody", n, key=f"order-{n}", wait="delivered") for n in range(BACKLOG))
+    await asyncio.gather(*orders)
 
 
 async def command_with_backlog(rig: Rig, line: str, expected: str) -> int:
