@@ -248,3 +248,22 @@ async def test_a_failure_ends_although_no_program_sends(tmp_path: Path, monkeypa
         await until(lambda: queues.trouble is None)
         await program.lpush(keys.LOCAL_REQUESTS, "1")
         assert [item.raw for item in await waiting] == [b"1"]
+
+
+async def test_gathering_responses_come_together_and_delay_no_request(tmp_path: Path, monkeypatch) -> None:
+    async with setup(tmp_path) as (queues, program):
+        waiting = await armed(queues, program)
+        await program.lpush(keys.LOCAL_REPLIES, "0")
+        await waiting
+        queues.gather_responses()
+        await program.lpush(keys.LOCAL_REPLIES, "1")
+        assert [item.raw for item in await queues.take(100)] == [b"1"]  # the wait ends by itself
+
+        monkeypatch.setattr(dequeue, "GATHER_RESPONSES_S", 3600.0)
+        await until(lambda: not queues._taker._is_gathering)
+        queues.gather_responses()
+        waiting = asyncio.create_task(queues.take(100))
+        for response in "23":
+            await program.lpush(keys.LOCAL_REPLIES, response)
+        await program.lpush(keys.LOCAL_REQUESTS, "4")
+        assert sorted(item.raw for item in await waiting) == [b"2", b"3", b"4"]

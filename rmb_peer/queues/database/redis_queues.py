@@ -167,6 +167,9 @@ class RedisQueues(LocalQueues):
             if items := await self._retrying.until_done(partial(self._taker.take, count_max, may_time_out=True)):
                 return items
 
+    def gather_responses(self) -> None:
+        self._taker.gather_responses()
+
     async def reread(self, entries: Sequence[str]) -> list[TakenItem]:
         return await self._retrying.until_done(partial(self._taker.reread, entries))
 

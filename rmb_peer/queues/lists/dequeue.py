@@ -34,7 +34,7 @@ from typing import Any
 from redis.exceptions import OutOfMemoryError
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.base import DeadLetter, MessageKind, TakenItem
+from rmb_peer.queues.base import GATHER_RESPONSES_S, DeadLetter, MessageKind, TakenItem
 from rmb_peer.queues.database.large_values import LARGE_BYTES, LargeValues
 from rmb_peer.queues.scripts import with_size_check
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
@@ -173,6 +173,7 @@ class Dequeuer:
         self._outbox_is_read = False  # whether the outbox has no entry after `_last_entry`
         self._is_quiet = False  # whether any remaining item will wake a BLMOVE
         self._moved = SingleWaiterEvent()
+        self._is_gathering = False
 
     def keep_uid_key(self, key: bytes) -> None:
         """Make the first take after a flush store `key` again, in one step with its items. Empty stands for no key."""
@@ -208,6 +209,17 @@ class Dequeuer:
             else:
                 await self._take(count_max)
 
+    def gather_responses(self) -> None:
+        """See `LocalQueues.gather_responses`."""
+
+        def end() -> None:
+            self._is_gathering = False
+            self._moved.set()
+
+        if not self._is_gathering:
+            self._is_gathering = True
+            asyncio.get_running_loop().call_later(GATHER_RESPONSES_S, end)
+
     async def reread(self, entries: Sequence[str]) -> list[TakenItem]:
         """See `LocalQueues.reread`. It may run beside `take`."""
         items = []
@@ -242,7 +254,7 @@ class Dequeuer:
         else:
             self.backlog_filled_redis = False
         for watch in self._watches:
-            if watch.moving is None:
+            if watch.moving is None and not (self._is_gathering and watch.kind == b"r"):
                 arguments: Command = (*self._arguments(count_max), self._takes + 1, watch.kind)
                 watch.begin(self._script.packed(arguments), self._moved)
         await self._moved.wait()

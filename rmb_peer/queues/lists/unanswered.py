@@ -6,6 +6,7 @@ has entries, then a worker holds one. Wherever the count is uncertain, a worker 
 
 from collections import Counter
 
+from rmb_peer.queues.base import GATHER_RESPONSES_S
 from rmb_peer.runtime.lru import Lru
 
 REQUESTS_MAX = 50_000
@@ -13,6 +14,9 @@ COMMANDS_MAX = 10_000
 
 RETURN_S = 1.0
 """Seconds that a worker has to take a request: after its last response, and after the request's arrival."""
+
+BACKLOG_MIN = 64
+"""Unanswered requests of a command that keep its workers busy while their responses gather."""
 
 
 class Unanswered:
@@ -46,6 +50,13 @@ class Unanswered:
     def removed(self, mark: str) -> None:
         """End a request that the gateway has removed."""
         self._end(hash(mark))
+
+    def is_in_quick_backlog(self, mark: str, now_s: float) -> bool:
+        """Return whether a request's command has a backlog, and responds so often that gathering makes batches."""
+        command, _ = self._requests.get(hash(mark), (None, 0))
+        if command is None or self.counts[command] < BACKLOG_MIN:
+            return False
+        return now_s - (self.answered_s.get(command) or 0) < GATHER_RESPONSES_S
 
     def answered(self, mark: str, now_s: float) -> str | None:
         """End a request to which a worker has responded, and return its command if it was counted."""
