@@ -61,3 +61,21 @@ async def test_a_longer_poll_of_a_bucket_does_not_count_as_a_stall(metered, time
     )
     with pytest.raises(TimeoutError):
         await feed.ask_author(wait=True)
+
+
+async def test_a_rename_shortens_only_its_first_polls():
+    waits_s = []
+
+    async def request_changes(twin, question):
+        waits_s.append(question.wait_s)
+        raise TimeoutError
+
+    sources = Sources(NETWORK, bytes(32), "files", (1,), AsyncMock(), lambda twin: False)
+    notes, deletions = SimpleNamespace(number=0, incarnation_ns=0, run=0), SimpleNamespace(limit="50%")
+    feed = change_feed.BucketChangeFeed(sources, notes, lambda: None, before_recording=AsyncMock(), deletions=deletions)
+    feed._request_changes = request_changes
+    for is_renaming in [True] * 6 + [False, True]:
+        deletions.awaits_successors = is_renaming
+        with pytest.raises(TimeoutError):
+            await feed.ask_author(wait=True)
+    assert waits_s == [0.5, 1, 2, 4, 8, 8, 8, 0.5]

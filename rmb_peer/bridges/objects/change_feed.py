@@ -29,7 +29,7 @@ offline. A longer poll, as on a link that is paid by volume, extends `TIMEOUT_S`
 """
 
 RENAME_WAIT_S = 0.5
-"""Length of a poll while deletions wait for their successors. They are reviewed only after a response."""
+"""Length of the first poll while deletions wait for their successors, which a response lets pass. It then doubles."""
 
 ARCHIVED_EVERY_S = 3600.0
 """Interval at which objects that are in archive storage at the publisher are retried, in case they were restored."""
@@ -75,6 +75,7 @@ class BucketChangeFeed:
             metered: make each long poll as long as publishers allow, to save traffic.
         """
         self._metered = metered
+        self._rename_wait_s = RENAME_WAIT_S
         self._sources = sources
         self._notes = notes
         self._news = news
@@ -107,7 +108,8 @@ class BucketChangeFeed:
         """
         notes = self._notes
         is_renaming = self._deletions is not None and self._deletions.awaits_successors
-        wait_s = WAIT_S_MAX if self._metered else min(WAIT_S, RENAME_WAIT_S) if is_renaming else WAIT_S
+        wait_s = WAIT_S_MAX if self._metered else min(WAIT_S, self._rename_wait_s) if is_renaming else WAIT_S
+        self._rename_wait_s = 2 * wait_s if is_renaming else RENAME_WAIT_S
         question = replace(
             self._make_request(notes.number), wait_s=wait_s if wait else 0.0, until_whole=not self.has_caught_up,
             began_at=self._began_at, seen_revision=0 if self.listing is None else self.listing.revision,
