@@ -3,7 +3,8 @@
 import logging
 
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, destination_of, source_of
+from rmb_peer.protocol.envelope import destination_of, source_of
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.runtime.logs import event, get_logger
 
 UID_CHARS_LOGGED_MAX = 64

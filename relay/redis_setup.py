@@ -18,7 +18,8 @@ from relay.settings.config import RelayConfig
 from relay.start_failed import StartFailed
 from relay.store.client import STORE_ERRORS, Store, connect, connect_for_news, routed_of, server_of, topology_of
 from relay.store.keys import EARLIER, FORMAT
-from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
+from rmb_peer.embedded.folder import EmbeddedServerFailed
+from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.data_format import NEW_KEY_FORMAT, DataUnfit, check_format
 from rmb_peer.store.errors import demoted, reason_of

@@ -6,10 +6,10 @@ This module also defines the reasons for rejecting an envelope or a connection.
 from dataclasses import dataclass
 
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import BadRequest, InvalidPayloadData, MessageTooLarge
 from rmb_peer.protocol.lifetime import ttl_s
 from rmb_peer.protocol.names import normalize_relay
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
 
 SESSION_CHARS_MAX = 4096

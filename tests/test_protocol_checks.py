@@ -10,8 +10,9 @@ from rmb_peer.protocol.directory.entry import EPOCH_MAX, SEQUENCE_MAX, Version
 from rmb_peer.protocol.directory.facts import Relay, Site, sign_fact
 from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.directory.relay_entries import RelayEntries
-from rmb_peer.protocol.envelope import RELAYS_MAX, Envelope, parse_envelope
+from rmb_peer.protocol.envelope import RELAYS_MAX, parse_envelope
 from rmb_peer.protocol.errors import BadRequest, CannotDecrypt, InvalidPayloadData, InvalidSignature
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.pb.sealed_pb2 import Prekey
 from rmb_peer.protocol.sealed.epochs import EPOCH_BYTES_MAX, begin_epoch, verify_epoch
 from rmb_peer.protocol.sealed.prekeys import (

@@ -17,13 +17,14 @@ from rmb_peer.bridges.configuration import rhio_settings, toml_settings
 from rmb_peer.bridges.identity.signing_key import read_seed
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.commands.shared.secret import read_secret
-from rmb_peer.gateway.configuration.config import config_of, read_config_file
+from rmb_peer.gateway.configuration.config import config_of
 from rmb_peer.registry.file import FileRegistry
 from rmb_peer.remaphore import config_file
 from rmb_peer.remaphore.core import configuration
 from rmb_peer.remaphore.core.credentials import CREDENTIALS_BYTES_MAX
 from rmb_peer.remaphore.core.credentials import parse as parse_credentials
 from rmb_peer.runtime.configuration.settings import read_toml
+from rmb_peer.runtime.configuration.site_files import read_config_file
 from rmb_peer.transport.tickets import Tickets
 from tests.support.nats_login import make_operator
 

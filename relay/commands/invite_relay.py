@@ -10,7 +10,7 @@ from relay.commands.network import network_in
 from relay.network.invitations import other_relays
 from relay.network.relay_invitations import RelayInvitations
 from relay.store.client import Store
-from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.runtime.files.secret_output import print_secret

@@ -17,7 +17,7 @@ from relay.network.listing import HEADS
 from relay.network.pending_withdrawals import unconfirmed_removals
 from relay.network.status import RECOVERY_ADVICE, RELAY_HEADS, UNREADABLE, NetworkStatus, read_status
 from relay.store.client import STORE_ERRORS
-from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.runtime.problems import Problem

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from relay.commands.common import EXIT_OK, RED, YELLOW, coloured, print_fields, print_table
 from relay.commands.network import OpenNetwork
 from relay.network.partners.status import HEADS, PartnerStatus, read_partners
-from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused
 from rmb_peer.runtime.display.printable import printable

@@ -3,9 +3,9 @@
 import time
 from collections.abc import Sequence
 
-from relay.registry.errors import answer_of
 from relay.signin.invitations import Invitations
 from relay.store import keys
+from relay.store.answers import answer_of
 from relay.store.client import Store
 
 _IDS_MAX = 20

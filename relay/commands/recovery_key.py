@@ -11,7 +11,8 @@ from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, r
 from relay.commands.relay_locator import LOCATOR_HELP
 from relay.network.recovery_key import check_not_shared, endorse, read_recovery_key, write_recovery_key
 from relay.network.too_old import too_old, too_old_lines
-from rmb_peer.protocol.directory.facts import COMMON, SITES
+from rmb_peer.protocol.directory.facts import SITES
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.registry.errors import RegistryRefused

@@ -22,7 +22,7 @@ from relay.network.relay_changes import (
     relays_to_retire,
     retire_relays,
 )
-from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused
 from rmb_peer.runtime.configuration.relay_values import relay_name

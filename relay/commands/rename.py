@@ -14,7 +14,7 @@ from relay.commands.network import (
     run_in_network,
 )
 from relay.commands.relay_locator import LOCATOR_HELP
-from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.site_names import twin_labels
 from rmb_peer.runtime.configuration.settings import flag_type

@@ -32,7 +32,8 @@ from relay.network.recovery_key import check_not_shared, read_recovery_key
 from relay.network.too_old import too_old, too_old_lines
 from relay.signin.invitations import Invitations
 from relay.signin.new_secrets import finish_replacement
-from rmb_peer.protocol.directory.facts import COMMON, PRIMARY_PLACE
+from rmb_peer.protocol.directory.facts import PRIMARY_PLACE
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused
 from rmb_peer.runtime.configuration.quantities import read_duration

@@ -15,7 +15,8 @@ from relay.directory.store import DirectoryStore
 from relay.network.invitation_migration import stored_terms
 from relay.network.invitations import InvitationSlots
 from relay.store import keys
-from rmb_peer.protocol.directory.facts import COMMON, sign_fact
+from rmb_peer.protocol.directory.facts import sign_fact
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.state import Directory
 
 

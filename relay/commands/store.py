@@ -14,7 +14,9 @@ from relay.directory.store import KEY_REPLACED, KeyReplaced
 from relay.registry.errors import NoAgreement
 from relay.store.client import STORE_ERRORS, Store, connect, detect_cluster
 from relay.store.keys import REPLICAS
-from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedServerFailed, EmbeddedValkey, checked_url_in
+from rmb_peer.embedded.folder import EmbeddedServerFailed
+from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedValkey
+from rmb_peer.embedded.valkey_socket import checked_url_in
 from rmb_peer.store.replica_setting import has_replicas, with_replicas
 
 ANSWER_S_MAX = 30.0

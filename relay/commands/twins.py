@@ -19,16 +19,17 @@ from relay.commands.common import EXIT_FAILED, EXIT_OK, complain, make_parser, p
 from relay.commands.reach import what_else
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
 from relay.commands.store import add_store_flags, no_store, opened_store
-from relay.registry.store import RegistryStore, answer_of
+from relay.registry.store import RegistryStore
 from relay.signin.admission import parse_twin
 from relay.signin.invitations import Invitations
 from relay.signin.suspensions import Suspensions
 from relay.store import keys
+from relay.store.answers import answer_of
 from relay.store.client import STORE_ERRORS, Store
 from rmb_peer.protocol.site_names import is_site_name, twin_label, twin_labels
 from rmb_peer.protocol.ss58 import decode_account, encode_account
 from rmb_peer.protocol.twin_record import SignedTwin
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.runtime.configuration.settings import flag_type
 
 PAGE = 1000

@@ -20,9 +20,9 @@ from relay.connections.interfaces import LinkProtocol
 from relay.connections.session import ClientSession, ConnectionContext
 from relay.mailboxes.base import EntryId
 from relay.routing.rmb1_intake import Rmb1Intake
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.held_pongs import PINGS_HELD_MAX, HeldPongs
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger

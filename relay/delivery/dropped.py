@@ -4,8 +4,9 @@ from relay.delivery.error_replies import ErrorReplies
 from relay.mailboxes.base import Why
 from relay.monitoring.metrics import Metrics
 from relay.routing_rules import EXPIRED
-from rmb_peer.protocol.envelope import Envelope, parse_envelope
+from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 
 class DropHandler:

@@ -20,12 +20,13 @@ from relay.mailboxes.base import MailboxFailed
 from relay.monitoring.metrics import Metrics
 from relay.routing_rules import SESSION_CHARS_MAX, uses_this_relay
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, relay_error, source_of
+from rmb_peer.protocol.envelope import relay_error, source_of
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import NotCached
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.registry.lookup_queue import LOOKUP_S_MAX
 from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks

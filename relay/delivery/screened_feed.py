@@ -8,9 +8,9 @@ from relay.delivery.sender_epochs import SenderEpochs
 from relay.directory.border import Border
 from relay.mailboxes.base import EntryId, MailboxFailed, Page, StoredEnvelope
 from relay.routing_rules import Refusal
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.large_envelope import for_routing
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 
 class ScreenedFeed(Feed):

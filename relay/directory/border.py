@@ -19,9 +19,9 @@ from relay.throttling import Throttling
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Removal, Suspension, fact_of
 from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner, PartnerRelay
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.large_envelope import source_twin
 from rmb_peer.protocol.link.outcomes import Allowance
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.cached import NotCached
 from rmb_peer.registry.lookup import RefreshingLookup

@@ -13,7 +13,8 @@ from relay.directory.store import EVERY_CHANNEL, KEY_REPLACED, PAGE, DirectorySt
 from relay.directory.writer import DirectoryWriter
 from relay.store.client import Store
 from rmb_peer.protocol.directory.entry import DIGEST_MODULUS, Entry, Place
-from rmb_peer.protocol.directory.facts import COMMON, PRIMARY_PLACE, Relay, fact_of, wins
+from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Relay, fact_of, wins
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.keys import NetworkKeys, OtherRecoveryKey
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE
 from rmb_peer.protocol.directory.relay_entries import ENTRIES_MAX

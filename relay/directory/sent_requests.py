@@ -9,8 +9,8 @@ from typing import Any
 from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.registry.errors import RegistryUnavailable
 
 KEPT_MAX = 20_000

@@ -11,9 +11,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from relay.directory.addresses import AddressForbidden as AddressForbidden
-from relay.directory.addresses import effective_address as effective_address
-from relay.directory.addresses import host_of as host_of
+from relay.directory.addresses import AddressForbidden, effective_address, host_of
 
 if TYPE_CHECKING:
     from relay.directory.border import Border

@@ -21,10 +21,11 @@ from typing import Any
 from relay.store.client import STORE_ERRORS, Store, unless_shard_hangs
 from relay.store.keys import AWAITED
 from relay.store.lua import read_lua
-from rmb_peer.protocol.envelope import Envelope, destination_of, parse_envelope, source_of
+from rmb_peer.protocol.envelope import destination_of, parse_envelope, source_of
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.protocol.names import STREAM_UID_PREFIX
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.runtime.logs import event, get_logger
 
 WAITING_MAX = 100_000

@@ -13,7 +13,7 @@ from typing import Protocol
 
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from relay.federation.address_policy import AddressForbidden
+from relay.directory.addresses import AddressForbidden
 
 THREADS = 32
 """Maximum number of concurrent DNS lookups of other relays' names.

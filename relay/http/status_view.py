@@ -5,7 +5,7 @@ from typing import Any
 
 from relay.federation.outbound.health import BreakerState
 from relay.federation.outbound.known_relays import RelayStatus
-from relay.monitoring.problems import PROBLEMS_MAX, FailingRelay, counted_only, readiness_notices, relay_notices
+from relay.monitoring.problems import FailingRelay, counted_only, readiness_notices, relay_notices
 from relay.monitoring.registry_copy import copy_status
 from relay.monitoring.totals import Totals, carried
 from relay.signin.invitations import InvitationUsage
@@ -14,8 +14,6 @@ from rmb_peer.monitoring.status_page.history import Series
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
 from rmb_peer.protocol.site_names import twin_labels
 from rmb_peer.runtime.display.durations import span_text
-
-__all__ = ["PROBLEMS_MAX", "ROWS_MAX", "SERIES", "can_retry", "failing_relays", "numbers_of", "view_of"]
 
 SERIES = (
     Series("in", "Messages in"),

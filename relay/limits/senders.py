@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from relay.limits.client_address import ipv6_block_of, read_address
 from relay.routing_rules import uses_this_relay
 from rmb_peer.protocol.large_envelope import source_twin
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import NotCached
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.lru import Lru
 

@@ -10,8 +10,9 @@ from collections.abc import Awaitable, Callable, Container, Sequence
 
 from relay.mailboxes.base import EntryId, Mailboxes, Page, Receipt, StoredEnvelope, Then, Why
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, parse_envelope
+from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.signatures import SIGNATURE_BYTES
 
 OnGone = Callable[[Envelope, Why], None]

@@ -6,10 +6,11 @@ Signatures are not verified on arrival, because that costs several times as much
 import asyncio
 from contextlib import suppress
 
-from rmb_peer.protocol.envelope import Envelope, verify_envelope
+from rmb_peer.protocol.envelope import verify_envelope
 from rmb_peer.protocol.errors import InvalidSignature
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.lookup import TwinLookup
 
 _PUBLIC_KINDS = (b"e", b"s")

@@ -16,8 +16,9 @@ from aiohttp import ClientError, ClientSession, ClientWebSocketResponse, ClientW
 from aiohttp.client_exceptions import WSServerHandshakeError
 
 from rmb_peer.protocol.address import TWIN_ID_MAX, Address
-from rmb_peer.protocol.envelope import Envelope, parse_envelope
+from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.errors import RmbError
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.signatures import make_signer
 from rmb_peer.protocol.token import make_token
 from rmb_peer.protocol.twin import Twin

@@ -8,7 +8,7 @@ from typing import Protocol
 from relay.directory.live import LOOK_S
 from relay.directory.store import DirectoryStore
 from rmb_peer.protocol.directory.announcements import encode_digest, read_follow
-from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.groups import LIVE_SETS_MAX
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent

@@ -23,7 +23,6 @@ from relay.network.since_restore import were_lost
 from relay.registry.store import RegistryStore
 from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import (
-    COMMON,
     NEW_ID_MAX,
     NEW_ID_MIN,
     Fact,
@@ -36,6 +35,7 @@ from rmb_peer.protocol.directory.facts import (
     removal_place,
     site_place,
 )
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.partner_facts import guest_place
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.site_names import twin_label, twin_labels

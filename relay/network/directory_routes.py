@@ -23,7 +23,8 @@ from relay.registry.reads import RegistryReads
 from relay.registry.responses import Rejected, json_array, json_response
 from relay.registry.store import RegistryStore
 from rmb_peer.protocol.directory.entry import Entry, is_channel
-from rmb_peer.protocol.directory.facts import COMMON, Relay, Site, Suspension, fact_of, removal_place, site_place
+from rmb_peer.protocol.directory.facts import Relay, Site, Suspension, fact_of, removal_place, site_place
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature

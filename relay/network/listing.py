@@ -12,7 +12,6 @@ from relay.signin.invitations import Invitations
 from relay.store.answers import answer_of
 from relay.store.client import Store
 from rmb_peer.protocol.directory.facts import (
-    COMMON,
     SITES,
     Fact,
     Membership,
@@ -23,6 +22,7 @@ from rmb_peer.protocol.directory.facts import (
     removal_place,
     site_place,
 )
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.fingerprint import fingerprint
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.problem_reports import Reported

@@ -10,7 +10,8 @@ from relay.network.changes import unchanged
 from relay.network.peers.client import card_of
 from relay.network.since_restore import were_lost
 from relay.store.client import Store
-from rmb_peer.protocol.directory.facts import COMMON, Relay, Retirement, fact_of
+from rmb_peer.protocol.directory.facts import Relay, Retirement, fact_of
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.errors import RegistryRefused
 

@@ -22,17 +22,17 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
-from relay.app import STORE_TIMEOUT_S, StartFailed
 from relay.network_start import settled
 from relay.processes.control import LINE_BYTES_MAX, SEED_BYTES, SETTINGS_VARIABLE, WorkerInfo, read_line, write_line
 from relay.processes.metrics_sum import MetricsSum
-from relay.redis_setup import RedisSetup
+from relay.redis_setup import STORE_TIMEOUT_S, RedisSetup
 from relay.settings.config import RelayConfig
 from relay.settings.location import write_location
 from relay.settings.sockets import reserve
+from relay.start_failed import StartFailed
 from relay.store.client import STORE_ERRORS, server_of
-from rmb_peer.embedded.folder import make_folder
-from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
+from rmb_peer.embedded.folder import EmbeddedServerFailed, make_folder
+from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.concurrency.tasks import Stopped, TaskSet, end_tasks, is_set_within, unless_stopped

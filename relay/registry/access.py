@@ -15,8 +15,8 @@ from relay.signin.membership import AdmissionControl
 from relay.signin.token import ticket_of
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.credentials import proven_account
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 
 MEMBERS_ONLY = (
     "only members may read this registry: say who you are with --mnemonic-file or --relay-ticket-file; for other "

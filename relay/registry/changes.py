@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import orjson
 
-from relay.registry.errors import answer_of
 from relay.store import keys
+from relay.store.answers import answer_of
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.twin_record import SignedTwin
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 
 if TYPE_CHECKING:
     from relay.directory.store import StoredPage

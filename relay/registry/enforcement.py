@@ -12,7 +12,7 @@ from relay.signin import suspensions
 from relay.signin.admission import AdmissionRule
 from relay.signin.suspensions import Suspensions
 from relay.store.client import STORE_ERRORS, Store
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.concurrency.ticks import next_tick
 
 

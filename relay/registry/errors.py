@@ -1,7 +1,6 @@
 """The errors of the hosted registry."""
 
-from relay.store.answers import answer_of as answer_of
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 
 
 class NoAgreement(RegistryUnavailable):

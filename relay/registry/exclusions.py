@@ -7,8 +7,9 @@ Suspensions are copied here from the hosting relay's own set (`signin/suspension
 from collections.abc import Callable, Collection
 from typing import Any
 
-from relay.registry.errors import TwinDeleted, answer_of
+from relay.registry.errors import TwinDeleted
 from relay.store import keys
+from relay.store.answers import answer_of
 from relay.store.client import Store
 from relay.store.lua import read_lua
 from relay.store.script_keys import DELETION_KEYS, SCRIPT_KEYS

@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING
 import orjson
 
 from relay.registry.changes import ENTRIES_MAX, Changes, ExclusionChange, is_routine
-from relay.registry.store import RegistryStore, until_happened
-from rmb_peer.registry.base import RegistryUnavailable
+from relay.registry.reader import until_happened
+from relay.registry.store import RegistryStore
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 
 if TYPE_CHECKING:

@@ -18,9 +18,10 @@ from relay.registry.interfaces import RegistryNetwork
 from relay.registry.none import NoTwins
 from relay.registry.provisional import ProvisionalIds, ProvisionalSignIn
 from relay.registry.reads import WAITING_MAX
-from relay.registry.store import RegistryStore, answer_of
+from relay.registry.store import RegistryStore
 from relay.settings.config import REGISTRY_HOSTED, REGISTRY_NONE, REGISTRY_PX, RelayConfig
 from relay.signin.membership import AdmissionControl
+from relay.store.answers import answer_of
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import AGREED_POSITION, CHAIN, twin_key
 from relay.store.lease import Lease

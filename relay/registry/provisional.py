@@ -10,19 +10,20 @@ from typing import Any
 
 import orjson
 
-from relay.registry.errors import TwinDeleted
-from relay.registry.store import Claimed, IdNotYours, RegistryFull, RegistryStore, VersionNotGreater, answer_of
+from relay.registry.errors import IdNotYours, RegistryFull, TwinDeleted, VersionNotGreater
+from relay.registry.store import Claimed, RegistryStore
 from relay.routing_rules import Refusal
 from relay.signin.admission import not_admitted
 from relay.signin.invitations import STORE_AWAY
 from relay.signin.membership import AdmissionControl
+from relay.store.answers import answer_of
 from relay.store.client import Store
 from relay.store.keys import PROVISIONAL_ACCOUNTS, PROVISIONAL_RECORDS
 from relay.store.lua import read_lua
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 
 POOL_MAX = 1000

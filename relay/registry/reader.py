@@ -8,16 +8,14 @@ from typing import Any
 import orjson
 
 from relay.registry.changes import Changes, read_changes, read_records
-from relay.registry.errors import (
-    answer_of,
-)
 from relay.store import keys
+from relay.store.answers import answer_of
 from relay.store.client import Store
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 
 WATCH_POLL_S = 1.0

@@ -9,8 +9,8 @@ from aiohttp import web
 from relay.registry.access import NotAMember
 from relay.registry.errors import TwinDeleted
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.credentials import SCHEME
+from rmb_peer.registry.errors import RegistryUnavailable
 
 Handler = Callable[[web.Request], Awaitable[web.Response]]
 

@@ -12,20 +12,12 @@ from typing import Any
 
 import orjson
 
-from relay.registry.changes import Changes
-from relay.registry.errors import (
-    IdNotYours,
-    NameConflict,
-    RegistryClosed,
-    RegistryFull,
-    TwinDeleted,
-    VersionNotGreater,
-    answer_of,
-)
+from relay.registry.errors import IdNotYours, NameConflict, RegistryClosed, RegistryFull, TwinDeleted, VersionNotGreater
 from relay.registry.exclusions import ExclusionStore
-from relay.registry.reader import WATCH_POLL_S, RegistryReader, read_stored, until_happened
+from relay.registry.reader import WATCH_POLL_S, RegistryReader, read_stored
 from relay.settings.config import TWINS_MAX
 from relay.store import keys
+from relay.store.answers import answer_of
 from relay.store.client import Store
 from relay.store.lua import read_lua
 from rmb_peer.protocol.address import TWIN_ID_MAX
@@ -36,23 +28,8 @@ from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin, sign_twin
-from rmb_peer.registry.base import Registry, RegistryRefused
-
-__all__ = [
-    "CLAIM_KEEP_S",
-    "WATCH_POLL_S",
-    "Changes",
-    "Claimed",
-    "IdNotYours",
-    "NameConflict",
-    "RegistryClosed",
-    "RegistryFull",
-    "RegistryStore",
-    "StoreScript",
-    "VersionNotGreater",
-    "answer_of",
-    "until_happened",
-]
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.errors import RegistryRefused
 
 CLAIM_KEEP_S = 24 * 3600.0
 """Seconds for which a newly allocated twin id is kept for an account that has not yet published its record.

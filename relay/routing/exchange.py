@@ -20,7 +20,7 @@ from relay.monitoring.metrics import Metrics
 from relay.routing.fair_scheduler import FairScheduler
 from relay.routing.queue_loads import QueueLoads
 from relay.signin.admission import AdmissionRule
-from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.registry.lookup import TwinLookup
 
 if TYPE_CHECKING:

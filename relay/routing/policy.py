@@ -22,9 +22,10 @@ from relay.routing_rules import (
     refuse_absent,
 )
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, is_fail_fast
+from rmb_peer.protocol.envelope import is_fail_fast
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.lookup_queue import LookupResult
 
 NO_FEDERATION = Refusal("foreign", "the destination is a partner's site: this relay does not forward to other relays")

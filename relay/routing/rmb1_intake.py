@@ -13,8 +13,9 @@ from relay.routing.policy import ClientPolicy
 from relay.routing.routing import Router
 from relay.routing_rules import STORE_FAILED, Refusal
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, parse_envelope, relay_error, turn_ping
+from rmb_peer.protocol.envelope import parse_envelope, relay_error, turn_ping
 from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 
 class Rmb1Intake:

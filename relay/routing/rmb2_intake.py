@@ -16,10 +16,11 @@ from relay.routing.exchange import Exchange
 from relay.routing.policy import SenderPolicy
 from relay.routing.routing import Router
 from relay.routing_rules import RATE_LIMITED, Refusal, no_envelope, too_large
-from rmb_peer.protocol.envelope import Envelope, turn_ping
+from rmb_peer.protocol.envelope import turn_ping
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.large_envelope import for_routing
 from rmb_peer.protocol.link.outcomes import IS_SAFE
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 
 class Rmb2Intake:

@@ -14,8 +14,8 @@ from relay.routing.backpressure import Backpressure
 from relay.routing.exchange import Exchange
 from relay.routing_rules import Refusal
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 
 HELD_MAX = 256

@@ -13,9 +13,9 @@ from relay.signin.admission import TICKET_CHARS_MAX
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.token import InvalidToken, parse_token
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.lookup import TwinLookup
-from rmb_peer.transport.handshake_errors import TICKET_HEADER
+from rmb_peer.runtime.network.http_response import TICKET_HEADER
 
 _IN_QUERY = "&ticket="
 _NAMES_SHOWN_MAX = 5

@@ -14,7 +14,8 @@ from typing import Any
 from redis.exceptions import ResponseError
 
 from relay.store.client import STORE_ERRORS, Store, is_cluster
-from rmb_peer.embedded.valkey import STORE_FOLDER, url_in
+from rmb_peer.embedded.valkey import STORE_FOLDER
+from rmb_peer.embedded.valkey_socket import url_in
 from rmb_peer.runtime.files.disk_sync import sync_file
 from rmb_peer.store.url import socket_url
 

@@ -8,8 +8,7 @@ from relay.store.client import Store
 from relay.store.keys import lease_key
 from rmb_peer.store.full import call_despite_full
 from rmb_peer.store.heartbeats import Renewal
-from rmb_peer.store.lease import LEASE_S as LEASE_S
-from rmb_peer.store.lease import BaseLease
+from rmb_peer.store.lease import LEASE_S, BaseLease
 
 RELEASE = "if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end return redis.call('DEL', KEYS[1])"
 

@@ -21,7 +21,7 @@ from rmb_peer.apps.listening import file_at, listen, remove_unused
 from rmb_peer.apps.logins import APPLIED, CHANGED, LOGINS, SEEN, Login, read_logins
 from rmb_peer.apps.passwords import Account
 from rmb_peer.apps.rights import acl_rules
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks, is_set_within
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.library import AWAY, open_redis

@@ -18,9 +18,9 @@ from rmb_peer.bridges.messages.rhio_copies import NEEDS_START, RhioCopies
 from rmb_peer.bridges.messages.stream_record import progress_by_filter
 from rmb_peer.bridges.nats.connection import CONNECT_S_MAX, JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.consumers import rivals_for, taken_text
-from rmb_peer.bridges.nats.cursor import StreamGone
 from rmb_peer.bridges.nats.durable import holds_nothing_text
 from rmb_peer.bridges.nats.durable_names import is_of_a_bridge
+from rmb_peer.bridges.nats.pulls import StreamGone
 from rmb_peer.bridges.nats.stream import stream_facts, streams_with
 from rmb_peer.bridges.nats.stream_cautions import StreamCautions
 from rmb_peer.bridges.nats.target import Target

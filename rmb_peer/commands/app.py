@@ -22,7 +22,7 @@ from rmb_peer.apps.logins import APPLIED, CHANGED, LOGINS, USER_PREFIX, Login, r
 from rmb_peer.apps.passwords import digest_of
 from rmb_peer.apps.rights import OF_A_RELAY, UNCHECKED_BY_OLD_SERVERS, acl_rules
 from rmb_peer.commands.backup import add_place_flags, place_of
-from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_action, complain, make_parser, print_table
+from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_action, complain, make_parser
 from rmb_peer.commands.shared.store import print_json
 from rmb_peer.embedded.backup_commands import with_embedded
 from rmb_peer.embedded.folder import EmbeddedServerFailed
@@ -30,6 +30,7 @@ from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.runtime.configuration.settings import flag_type, path_type
 from rmb_peer.runtime.configuration.site_files import advice_on_site_above
 from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.display.tables import print_table
 from rmb_peer.runtime.files.secret_output import add_output_flag, print_secret, redirected_file
 from rmb_peer.runtime.network.address import address_text, parse_address
 from rmb_peer.runtime.network.ports import free_port

@@ -4,13 +4,14 @@ import argparse
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.shared.command_line import EXIT_OK, EXIT_TIMEOUT, complain, make_parser, print_table
+from rmb_peer.commands.shared.command_line import EXIT_OK, EXIT_TIMEOUT, complain, make_parser
 from rmb_peer.commands.shared.discovery import with_client
-from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json
 from rmb_peer.protocol.discovery import COMMANDS_S_DEFAULT
 from rmb_peer.runtime.configuration.quantities import read_duration
 from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.display.tables import print_table
 
 if TYPE_CHECKING:
     from rmb_peer.sdk.sync import SyncClient

@@ -9,7 +9,7 @@ from itertools import pairwise
 
 from rmb_peer.commands import COMMANDS
 from rmb_peer.commands.shared.command_line import EXIT_OK, make_parser
-from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.display.printable import printable
 
 PROG = "rmb-peer completion"
 ANSWER_S_MAX = 1.0

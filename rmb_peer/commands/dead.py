@@ -8,28 +8,23 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.bulk.selection import add_selection_flags, selection_of
-from rmb_peer.commands.shared.command_line import (
-    EXIT_FAILED,
-    EXIT_OK,
-    add_action,
-    complain,
-    make_parser,
-    print_fields,
-    print_table,
-)
-from rmb_peer.commands.shared.payload_text import as_text, json_field, one_line, printable
+from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_action, complain, make_parser, print_fields
+from rmb_peer.commands.shared.payload_text import as_text, json_field, one_line
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, is_confirmed, print_json, with_store
 from rmb_peer.durable.endings import Ending
 from rmb_peer.runtime.configuration.quantities import read_duration
 from rmb_peer.runtime.configuration.settings import flag_type
 from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.display.progress import progress
+from rmb_peer.runtime.display.tables import print_table
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from rmb_peer.inspection.store_reader import Letter, StoreReader
+    from rmb_peer.inspection.dead_letter import Letter
+    from rmb_peer.inspection.store_reader import StoreReader
 
 PROG = "rmb-peer dead"
 

@@ -12,11 +12,13 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, make_parser, print_table
-from rmb_peer.commands.shared.payload_text import one_line, printable
+from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, make_parser
+from rmb_peer.commands.shared.payload_text import one_line
 from rmb_peer.protocol.signatures import KEY_TYPES
 from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.display.tables import print_table
 from rmb_peer.runtime.files.directory_owner import running_as_owner
 from rmb_peer.runtime.processes.signal_copies import without_copies
 
@@ -145,7 +147,7 @@ class _Dev:
 
     async def run(self) -> int:
         from rmb_peer.commands.demo.part import PartFailed
-        from rmb_peer.embedded.valkey import EmbeddedServerFailed
+        from rmb_peer.embedded.folder import EmbeddedServerFailed
         from rmb_peer.protocol.errors import BadRequest, BadSecret
         from rmb_peer.runtime.processes.hangups import Terminal
         from rmb_peer.runtime.processes.signals import STOPPING

@@ -11,10 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.joining import MNEMONIC as MNEMONIC
-from rmb_peer.commands.joining import STORE as STORE
-from rmb_peer.commands.joining import TICKET as TICKET
-from rmb_peer.commands.joining.invitations import check_invitation as check_invitation
+from rmb_peer.commands.joining import MNEMONIC, TICKET
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
     EXIT_OK,

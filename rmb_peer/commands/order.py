@@ -21,15 +21,16 @@ from rmb_peer.commands.shared.command_line import (
     complain,
     make_parser,
     print_fields,
-    print_table,
     redis_unreachable,
 )
 from rmb_peer.commands.shared.input_pipe import read_lines
 from rmb_peer.commands.shared.output_pipe import until_output_is_read, write_output
-from rmb_peer.commands.shared.payload_text import json_field, one_line, printable
+from rmb_peer.commands.shared.payload_text import json_field, one_line
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
 from rmb_peer.runtime.configuration.quantities import read_whole_duration
 from rmb_peer.runtime.configuration.settings import flag_type, read_positive
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.display.tables import print_table
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.store_reader import StoreReader

@@ -4,17 +4,8 @@ import argparse
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.shared.command_line import (
-    EXIT_FAILED,
-    EXIT_OK,
-    EXIT_TIMEOUT,
-    EXIT_USAGE,
-    complain,
-    make_parser,
-    print_table,
-)
+from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_TIMEOUT, EXIT_USAGE, complain, make_parser
 from rmb_peer.commands.shared.discovery import with_client
-from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.discovery import PEERS_DEFAULT, PEERS_MAX, PROBE_S_DEFAULT, PROBE_S_MAX, Peer
@@ -22,6 +13,8 @@ from rmb_peer.protocol.errors import BadRequest, LocalError
 from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.runtime.configuration.quantities import read_duration, read_integer
 from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.display.tables import print_table
 
 if TYPE_CHECKING:
     from rmb_peer.sdk.sync import SyncClient

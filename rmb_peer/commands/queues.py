@@ -4,12 +4,13 @@ import argparse
 import sys
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, make_parser, print_table
-from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, make_parser
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, print_json, with_store
 from rmb_peer.runtime.configuration.quantities import read_integer
 from rmb_peer.runtime.configuration.settings import flag_type
 from rmb_peer.runtime.display.amounts import bytes_text
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.display.tables import print_table
 
 if TYPE_CHECKING:
     from rmb_peer.inspection.queue_summary import Queue
@@ -108,7 +109,7 @@ def _summed_up(queues: list["Queue"]) -> list["Queue"]:
 
 def _print_durable(queues: list["DurableQueue"]) -> None:
     from rmb_peer.inspection.durable_messages import queue_label
-    from rmb_peer.inspection.store_reader import span_text
+    from rmb_peer.runtime.display.durations import span_text
 
     has_files = any(queue.file_bytes for queue in queues)
     rows = [
@@ -132,7 +133,8 @@ def _queues(store: "StoreReader", arguments: argparse.Namespace) -> int:
     from rmb_peer.inspection.durable_messages import queue_label
     from rmb_peer.inspection.retries import RetryQueue, ScheduledQueue, with_later
     from rmb_peer.inspection.sent_schedules import SentQueue, sent_queues, sent_schedules
-    from rmb_peer.inspection.store_reader import DurableQueue, clock_text, span_text
+    from rmb_peer.inspection.store_reader import DurableQueue, clock_text
+    from rmb_peer.runtime.display.durations import span_text
 
     queues = [*with_later(store.queues(), store), *sent_queues(sent_schedules(store), store.site_names())]
     if arguments.json:

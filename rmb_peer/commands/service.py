@@ -18,9 +18,7 @@ from rmb_peer.commands.shared.command_line import (
     complain,
 )
 from rmb_peer.commands.shared.site import require_config
-from rmb_peer.commands.systemd.manager import CannotServe as CannotServe
-from rmb_peer.commands.systemd.manager import Manager as Manager
-from rmb_peer.commands.systemd.manager import account_of
+from rmb_peer.commands.systemd.manager import CannotServe, Manager, account_of
 from rmb_peer.commands.systemd.programs import (
     BRIDGE,
     FORWARD,
@@ -36,8 +34,7 @@ from rmb_peer.commands.systemd.programs import (
     Program,
     find_running,
 )
-from rmb_peer.commands.systemd.units import network_key_of
-from rmb_peer.commands.systemd.units import unit_for as unit_for
+from rmb_peer.commands.systemd.units import network_key_of, unit_for
 from rmb_peer.commands.systemd.worker_redis import revoke_login, with_site_redis
 from rmb_peer.runtime.configuration.arguments import DiscreetParser
 from rmb_peer.runtime.configuration.setting_values import file_path

@@ -15,8 +15,7 @@ from rmb_peer.connections.connection import Connection, Reset
 from rmb_peer.connections.core.frames import is_fresh
 from rmb_peer.connections.drain import Drain
 from rmb_peer.connections.log_line import CountedPipe, LogLine
-from rmb_peer.connections.pipes import PROTOCOL as PROTOCOL
-from rmb_peer.connections.pipes import TcpPipe, join, reset_on_close
+from rmb_peer.connections.pipes import PROTOCOL, TcpPipe, join, reset_on_close
 from rmb_peer.connections.service import ConnectionService
 from rmb_peer.connections.turns import Turn
 from rmb_peer.monitoring.request_counts import RequestCounts

@@ -24,7 +24,6 @@ from rmb_peer.direct.core.addresses import Address
 from rmb_peer.direct.core.frames import QUESTION_BYTES_MAX, BadFrame, Question, Reply
 from rmb_peer.direct.core.peers import peer_name, peer_of_key
 from rmb_peer.direct.core.redial import RETRY_S_FIRST, Redial
-from rmb_peer.direct.core.redial import RETRY_S_MAX as RETRY_S_MAX
 from rmb_peer.direct.dispatcher import Handler, RequestDispatcher
 from rmb_peer.direct.errors import NoAnswerInTime, NoDirectLink
 from rmb_peer.direct.handshake import DIAL_S, Greeter, PeerConnection, Peers
@@ -411,7 +410,3 @@ class Links:
 
 def _unreachable(peer: int) -> str:
     return f"{peer_name(peer)} cannot be dialled, and did not connect back: {_REMEDY}"
-
-
-PATIENCE_S = LINK_TIMEOUT_S
-"""Deprecated alias of `LINK_TIMEOUT_S`, the seconds for which a request waits for a direct link to open."""

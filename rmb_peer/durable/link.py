@@ -7,14 +7,14 @@ from typing import Protocol
 from rmb_peer.durable import wire
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.drafts import Draft
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.large import DecodedPayload
-from rmb_peer.endpoint.sender import Draft
-from rmb_peer.protocol.envelope import FAIL_FAST, Envelope
 from rmb_peer.protocol.errors import OldFormat, RmbError
 from rmb_peer.protocol.forgery import safe_uid
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
-from rmb_peer.protocol.names import BULK_UID_PREFIX
+from rmb_peer.protocol.names import BULK_UID_PREFIX, FAIL_FAST
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 Response = asyncio.Future[bytes | RmbError]
 """The payload of a response, or the failure. Cancel it to stop waiting; it has no timeout."""

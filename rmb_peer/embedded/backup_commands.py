@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from rmb_peer.embedded.folder import EmbeddedServerFailed, lock_folder
-from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedValkey, checked_url_in
+from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedValkey
+from rmb_peer.embedded.valkey_socket import checked_url_in
 from rmb_peer.protocol.errors import LocalError
 from rmb_peer.runtime.configuration.quantities import read_duration
 from rmb_peer.runtime.configuration.settings import flag_type, path_type

@@ -10,7 +10,6 @@ from typing import BinaryIO
 from rmb_peer.runtime.files.directory_owner import as_owner, owner_of
 from rmb_peer.runtime.files.git_ignore import make_ignored_directory
 from rmb_peer.runtime.files.ownership import planted
-from rmb_peer.runtime.network.ports import free_port as free_port
 
 OTHERS = 0o077
 """The permission bits of group and other users."""

@@ -5,7 +5,8 @@ import logging
 import os
 from pathlib import Path
 
-from rmb_peer.embedded.valkey import STORE_FOLDER, url_in
+from rmb_peer.embedded.valkey import STORE_FOLDER
+from rmb_peer.embedded.valkey_socket import url_in
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.problems import Problem, ProblemSource, Severity
 from rmb_peer.store.library import responds

@@ -11,9 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
 
-from rmb_peer.embedded.folder import EmbeddedServerFailed, free_port, make_folder, write_for_us
+from rmb_peer.embedded.folder import EmbeddedServerFailed, make_folder, write_for_us
 from rmb_peer.embedded.server import POLL_S, START_S_MAX, STOP_S_MAX, EmbeddedServer
-from rmb_peer.runtime.network.ports import is_free
+from rmb_peer.runtime.network.ports import free_port, is_free
 
 
 class EmbeddedNats(EmbeddedServer):

@@ -3,9 +3,9 @@
 from typing import NamedTuple
 
 from rmb_peer.protocol.causes import relay_cause, site_cause
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import PeerError
 from rmb_peer.protocol.lifetime import RESPONSE_LIFETIME_S, cap
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 
 class Answer(NamedTuple):

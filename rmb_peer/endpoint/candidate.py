@@ -10,8 +10,8 @@ from typing import Any, Protocol
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.store.fenced_lease import Member
 from rmb_peer.store.handover import Handover, differing_rules, no_relay_s
+from rmb_peer.store.lease_members import Member
 from rmb_peer.transport.relay_check import RelayCheck, Unreachable
 
 TICK_S = 0.25

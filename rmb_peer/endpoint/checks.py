@@ -8,12 +8,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, destination_of, parse_envelope
+from rmb_peer.protocol.envelope import destination_of, parse_envelope
 from rmb_peer.protocol.errors import ClockSkew, MessageExpired, NotForUs, PeerError, UnsignedMessage
 from rmb_peer.protocol.ids import ONCE_BYTES
 from rmb_peer.protocol.large_envelope import CIPHER_FIELD, LARGE_BYTES
 from rmb_peer.protocol.large_fields import Cut
 from rmb_peer.protocol.lifetime import ttl_s
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.pb.sealed_pb2 import Box
 from rmb_peer.protocol.sealed.epochs import ReceivingEpoch
 from rmb_peer.protocol.sealed.messages import NONCE, payload_of

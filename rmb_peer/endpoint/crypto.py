@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Protocol
 
 from rmb_peer.endpoint.workers.jobs import Result, open_here, seal_here
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.identity import Identity
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
 
 

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from rmb_peer.endpoint.large import LargePayload
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import OtherError, RefusedByRelay, RmbError
 from rmb_peer.protocol.link.outcomes import LinkOutcome
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.plain_message import PlainMessage
 from rmb_peer.protocol.sealed.messages import Body
 from rmb_peer.transport.outgoing_envelope import DeliveryState

@@ -25,28 +25,25 @@ from rmb_peer.endpoint.built_in import answer_built_in
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.crypto import Crypto, InlineCrypto
 from rmb_peer.endpoint.dedup import Deduplicator
-from rmb_peer.endpoint.drafts import DraftSending, Sending
+from rmb_peer.endpoint.drafts import Draft, DraftSending, Sending
 from rmb_peer.endpoint.format_1 import Format1Rules
 from rmb_peer.endpoint.gate import Gate, Matcher
 from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.policy import ALL_OWN_SITES, Policy
 from rmb_peer.endpoint.receiver import Receiver, ReceiverCallbacks
-from rmb_peer.endpoint.relays import Relays as Relays
-from rmb_peer.endpoint.renewals import REFRESHES_MAX as REFRESHES_MAX
+from rmb_peer.endpoint.relays import Relays
 from rmb_peer.endpoint.renewals import Renewals
-from rmb_peer.endpoint.replies import ERROR_WITHHELD as ERROR_WITHHELD
-from rmb_peer.endpoint.replies import TOO_MANY as TOO_MANY
 from rmb_peer.endpoint.replies import Replies
 from rmb_peer.endpoint.response_options import ResponseOptions
 from rmb_peer.endpoint.sealing.keyring import Keyring
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND, Negotiation
-from rmb_peer.endpoint.sender import Draft, LocalTwin, Sender
+from rmb_peer.endpoint.sender import LocalTwin, Sender
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import NoAnswer, NoRoom, OldFormat, PeerError, RmbError
 from rmb_peer.protocol.link.outcomes import Block
 from rmb_peer.protocol.names import BUILTIN_PREFIX
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.token import make_token
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.cached import CachedRegistry

@@ -13,9 +13,10 @@ from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.unsafe_sessions import UnsafeSessions
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.boundaries import check_boundaries
-from rmb_peer.protocol.envelope import Envelope, source_of
+from rmb_peer.protocol.envelope import source_of
 from rmb_peer.protocol.errors import Displaced, NotSealed, OldFormat, PeerError, UnexpectedPlaintext, UnsafeToSign
 from rmb_peer.protocol.forgery import contains_header, is_simple_session
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 

@@ -17,10 +17,10 @@ from rmb_peer.endpoint.outsiders import SERVED_BYTES, Outsiders
 from rmb_peer.endpoint.policy import Policy
 from rmb_peer.endpoint.sealing.negotiation import PREKEY_COMMAND
 from rmb_peer.endpoint.unsafe_sessions import UnsafeSessions
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import LocalError, NotAllowed, SourceExcluded
 from rmb_peer.protocol.link.outcomes import Block
 from rmb_peer.protocol.names import COMMAND_CHARS_MAX, DURABLE_COMMAND
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.registry.exclusions import Exclusions
 
 FLOOD = "flood dropped"

@@ -10,11 +10,11 @@ from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable, 
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from rmb_peer.protocol.encryption import EncryptionKey
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import SenderHasNoPublicKey
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.large_envelope import CIPHER_FIELD, open_large, seal_and_sign_large, verify_large
 from rmb_peer.protocol.large_fields import Cut
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
 
 AT_ONCE = 1

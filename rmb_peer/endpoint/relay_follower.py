@@ -14,12 +14,13 @@ from dataclasses import dataclass
 
 from rmb_peer.endpoint.relay_plan import RelayPlan, RelayPolicy
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.protocol.directory.facts import COMMON, Fact, Relay, Retirement
+from rmb_peer.protocol.directory.facts import Fact, Relay, Retirement
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within
 from rmb_peer.runtime.concurrency.ticks import next_tick

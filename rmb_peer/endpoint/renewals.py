@@ -3,8 +3,8 @@
 import asyncio
 import logging
 
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 
 REFRESHES_MAX = 64

@@ -6,11 +6,12 @@ from collections.abc import Callable
 
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.drafts import Draft
 from rmb_peer.endpoint.format_1 import Format1Rules
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
-from rmb_peer.endpoint.sender import Draft
-from rmb_peer.protocol.envelope import Envelope, error_reply, source_of
+from rmb_peer.protocol.envelope import error_reply, source_of
 from rmb_peer.protocol.errors import NotAllowed, PeerError, PeerSideFailure, RmbError
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.logs import event, get_logger
 

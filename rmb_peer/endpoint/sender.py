@@ -8,12 +8,13 @@ from functools import partial
 
 from rmb_peer.endpoint import large
 from rmb_peer.endpoint.crypto import Crypto
-from rmb_peer.endpoint.drafts import EXPIRED_TEXT as EXPIRED_TEXT
-from rmb_peer.endpoint.drafts import MAYBE_ARRIVED_TEXT as MAYBE_ARRIVED_TEXT
-from rmb_peer.endpoint.drafts import Draft as Draft
-from rmb_peer.endpoint.drafts import DraftSending, Sending
-from rmb_peer.endpoint.drafts import SendBarrier as SendBarrier
-from rmb_peer.endpoint.drafts import SharedPayload as SharedPayload
+from rmb_peer.endpoint.drafts import (
+    EXPIRED_TEXT,
+    Draft,
+    DraftSending,
+    Sending,
+    SharedPayload,
+)
 from rmb_peer.endpoint.large import DecodedPayload, LargePayload, LargeQueue
 from rmb_peer.endpoint.sealing.keyring import Contact, Keyring
 from rmb_peer.endpoint.sealing.negotiation import QUESTION_UID_PREFIX, Negotiation, PrekeyFailure
@@ -23,7 +24,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.causes import Cause
 from rmb_peer.protocol.compression import compress
 from rmb_peer.protocol.encryption import NONCE_BYTES
-from rmb_peer.protocol.envelope import Envelope, has_fail_fast
+from rmb_peer.protocol.envelope import has_fail_fast
 from rmb_peer.protocol.errors import (
     CannotEncrypt,
     MessageExpired,
@@ -38,6 +39,7 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
 from rmb_peer.protocol.lifetime import stamp, ttl_s
 from rmb_peer.protocol.names import DURABLE_COMMAND, STREAM_UID_PREFIX, TOPIC_COMMAND
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.sealed.messages import BOXED_BYTES_MAX, Body, seal_body, seal_message
 from rmb_peer.protocol.sealed.prekeys import KEY_BYTES
 from rmb_peer.protocol.sealed.proofs import payload_digest, proof_text

@@ -21,7 +21,7 @@ def relay_finder(
 
 
 async def _stored_relays(network_key: bytes, store: str | Path, policy: RelayPolicy) -> list[str]:
-    from rmb_peer.protocol.directory.facts import COMMON
+    from rmb_peer.protocol.directory.fields import COMMON
     from rmb_peer.protocol.directory.keys import NetworkKeys
     from rmb_peer.protocol.directory.state import Directory
     from rmb_peer.registry.network.stored import StoredDirectory

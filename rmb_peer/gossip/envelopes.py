@@ -4,13 +4,13 @@ import os
 from collections.abc import Callable
 
 from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.drafts import Draft
 from rmb_peer.endpoint.endpoint import Endpoint
-from rmb_peer.endpoint.sender import Draft
 from rmb_peer.gossip.core.messages import PeerId
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import InvalidPayloadData, RefusedByRelay, RmbError
 from rmb_peer.protocol.forgery import safe_uid
 from rmb_peer.protocol.names import PIECE_UID_PREFIX, TOPIC_COMMAND, TOPIC_DATA_COMMAND
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 LIFETIME_S = 20
 """Seconds that gossip messages may take to arrive.

@@ -58,9 +58,6 @@ PROGRESS_BYTES = 8 * 1024
 If they confirm less, publishing stops waiting for them.
 """
 
-PATIENCE_S = WINDOW_TIMEOUT_S
-"""Seconds that publishing waits for neighbors to confirm earlier messages; a compatibility alias of `WINDOW_TIMEOUT_S`.
-"""
 
 FETCHED_WITHIN_S = 60.0
 """Seconds to wait for the download of a large payload whose batch the neighbors have skipped, as newcomers do.

@@ -12,8 +12,8 @@ from collections.abc import Callable, Collection, Iterable
 from rmb_peer.gossip.core.messages import PeerId
 from rmb_peer.gossip.core.survey import PEERS_MAX
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 
 ROUND_MAX = 64

@@ -6,7 +6,6 @@ in flight. This module does no I/O and reads no clock.
 
 from collections import deque
 
-from rmb_peer.protocol.path_estimate import QUEUE_S_MAX as QUEUE_S_MAX
 from rmb_peer.protocol.path_estimate import PathEstimate, Transfer
 
 WINDOW_BYTES_MIN = 32 * 1024

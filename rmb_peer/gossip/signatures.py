@@ -31,8 +31,8 @@ from rmb_peer.protocol.errors import InvalidSignature
 from rmb_peer.protocol.shares import ShareOf
 from rmb_peer.protocol.signatures import verify
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry, NotCached
+from rmb_peer.registry.errors import RegistryUnavailable
 
 HELD_MAX = 512
 HELD_BYTES_MAX = 8 * 1024 * 1024

@@ -8,9 +8,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Literal
 
+from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.inspection.durable_messages import position_text
 from rmb_peer.inspection.search import Trace
-from rmb_peer.inspection.store_reader import Letter, PendingState, clock_text
+from rmb_peer.inspection.store_reader import PendingState, clock_text
 from rmb_peer.protocol.cancellation import REPLACED_TEXT
 from rmb_peer.queues.records.journal import CODES
 from rmb_peer.queues.records.journal_chunks import Event

@@ -18,8 +18,7 @@ from rmb_peer.protocol.errors import (
     SenderHasNoPublicKey,
 )
 from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S, LIFETIME_S_MAX, stamp_envelope
-from rmb_peer.protocol.names import FAIL_FAST as FAIL_FAST
-from rmb_peer.protocol.names import NEED_WORKER as NEED_WORKER
+from rmb_peer.protocol.names import FAIL_FAST
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.signatures import Signer, verify
 
@@ -193,22 +192,3 @@ def turn_ping(ping: Envelope) -> Envelope:
         pong.destination.CopyFrom(ping.source)
     pong.plain = ping.plain + PONG_TEXT
     return pong
-
-
-__all__ = [
-    "FAIL_FAST",
-    "MESSAGE_BYTES_MAX",
-    "MESSAGE_BYTES_MIN",
-    "NEED_WORKER",
-    "Envelope",
-    "destination_of",
-    "error_reply",
-    "is_fail_fast",
-    "open_payload",
-    "parse_envelope",
-    "relay_error",
-    "seal_and_sign",
-    "source_of",
-    "turn_ping",
-    "verify_envelope",
-]

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator
 
 from rmb_peer.protocol.errors import UnsafeRequest, UnsafeResponse, UnsafeToSign
-from rmb_peer.protocol.names import BUILTIN_PREFIX, COMMAND_CHARS_MAX, HTTP_SCHEMA
+from rmb_peer.protocol.names import BUILTIN_PREFIX, HTTP_SCHEMA
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 MEDIA_KINDS = "application|audio|font|haptics|image|message|model|multipart|text|video"
@@ -184,14 +184,6 @@ def _text_prefix(payload: bytes | bytearray) -> str:
 
 def _add_tag(envelope: Envelope, tag: str) -> None:
     envelope.tags = f"{envelope.tags},{tag}" if envelope.tags else tag
-
-
-def without_command(text: str, command: str) -> str:
-    """Replace a quoted `command` that resembles a twin id and a command by '...'. Deprecated: `make_safe_to_sign`."""
-    shown = command[:COMMAND_CHARS_MAX]
-    if not re.search(r"[0-9][^0-9.\s]", shown):
-        return text
-    return text.replace(f"'{command}'", "'...'").replace(f"'{shown}'", "'...'")
 
 
 def tag_plaintext(envelope: Envelope, *, large: bool = False) -> None:

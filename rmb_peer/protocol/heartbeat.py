@@ -248,7 +248,3 @@ class Heartbeat(Generic[Entry]):
         rhythm = self._rhythm
         many = len(self._unconfirmed) > rhythm.few_entries or self._uncovered_bytes > rhythm.few_bytes
         return gap_at if many or self._delay_until is None else max(gap_at, self._delay_until)
-
-
-Rhythm = KeepaliveSettings
-"""Deprecated alias of `KeepaliveSettings`."""

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from rmb_peer.protocol.challenge import challenge_text
 from rmb_peer.protocol.encryption import NONCE_BYTES, OVERHEAD_BYTES
-from rmb_peer.protocol.envelope import Envelope, parse_envelope
+from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.errors import (
     CannotDecrypt,
     InvalidPayloadData,
@@ -21,6 +21,7 @@ from rmb_peer.protocol.errors import (
 )
 from rmb_peer.protocol.large_fields import CUT_BYTES_MIN, cut, head_of
 from rmb_peer.protocol.lifetime import stamp_envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.signatures import Signer, verify
 
 LARGE_BYTES = 256 * 1024

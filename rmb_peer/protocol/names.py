@@ -5,7 +5,6 @@ from functools import lru_cache
 from ipaddress import IPv6Address
 from urllib.parse import urlsplit
 
-from rmb_peer.protocol.causes import OFFLINE as OFFLINE
 from rmb_peer.protocol.errors import BadRequest, CommandRefused
 
 COMMAND_CHARS_MAX = 255

@@ -32,8 +32,9 @@ from rmb_peer.px.recovery import keep_what_is_whole
 from rmb_peer.px.safeguards import Safeguards
 from rmb_peer.px.settings import Settings
 from rmb_peer.px.storage.history import History
+from rmb_peer.px.storage.reader import Damaged
 from rmb_peer.px.storage.sync import Disk
-from rmb_peer.px.storage.writer import Damaged, Journal, JournalError
+from rmb_peer.px.storage.writer import Journal
 from rmb_peer.px.transport.coalescer import Coalescer
 from rmb_peer.px.transport.peers import MemberLinks
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
@@ -431,6 +432,3 @@ class Node:
 def _without_standard_streams(settings: Settings) -> Settings:
     inputs = tuple(way for way in settings.inputs if way != "-")
     return replace(settings, inputs=inputs, output="" if settings.output == "-" else settings.output)
-
-
-__all__ = ["FolderDeleted", "JournalError", "Node", "NodeError"]

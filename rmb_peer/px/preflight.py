@@ -9,7 +9,8 @@ from rmb_peer.protocol.pb import paxos_pb2 as pb
 from rmb_peer.px.api.pipe_ends import check_fifo
 from rmb_peer.px.certs import Credentials, names_of
 from rmb_peer.px.settings import Settings
-from rmb_peer.px.storage.reader import IDENTITY, Archive, JournalError
+from rmb_peer.px.storage.data_directory import IDENTITY
+from rmb_peer.px.storage.reader import Archive, JournalError
 from rmb_peer.px.transport.bind_check import address_problem
 from rmb_peer.px.transport.handshake import Handshaker
 from rmb_peer.px.validity import certificate_warnings

@@ -11,7 +11,8 @@ from rmb_peer.px.core.events import Checkpoint, Deliver, Marked, Stored
 from rmb_peer.px.core.member import Member
 from rmb_peer.px.core.state import cluster_id
 from rmb_peer.px.storage.history import onlooker
-from rmb_peer.px.storage.writer import Damaged, Journal, JournalError, new_storage_id
+from rmb_peer.px.storage.reader import Damaged, JournalError
+from rmb_peer.px.storage.writer import Journal, new_storage_id
 
 OPEN_SLOTS_MAX = 1 << 16
 """Maximum distance, in log positions, between a journal's commit index and its last uncommitted entry.

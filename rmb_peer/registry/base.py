@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.errors import EntryToEdit, NotAdmitted, RegistryRefused, RegistryUnavailable, TwinChanged
+from rmb_peer.registry.errors import RegistryRefused
 from rmb_peer.runtime.problems import Problem
 
 if TYPE_CHECKING:
@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from rmb_peer.registry.known_twins import KnownTwins  # imports redis
     from rmb_peer.registry.name_pins import NamePins
     from rmb_peer.registry.network_view import NetworkView
-
-__all__ = ["EntryToEdit", "NotAdmitted", "Registry", "RegistryRefused", "RegistryUnavailable", "TwinChanged"]
 
 
 class Registry(Protocol):

@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Final
 
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable, TwinChanged
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable, TwinChanged
 from rmb_peer.registry.exclusions import Exclusion, Exclusions
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.urls import network_key_of, scheme_of
 

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.http import JsonClient
 from rmb_peer.registry.urls import REGISTRY_PATH, WELL_KNOWN_PATH, http_of_relay, parse_registry_url
 from rmb_peer.runtime.concurrency.tasks import end_tasks

@@ -12,12 +12,12 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.http import JsonClient, Reply
 from rmb_peer.registry.name_pins import NamePins
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
-from rmb_peer.registry.urls import HOW_TO_CHOOSE, http_of_relay, parse_registry_url, scheme_of
-from rmb_peer.registry.urls import WELL_KNOWN_PATH as WELL_KNOWN_PATH
+from rmb_peer.registry.urls import HOW_TO_CHOOSE, WELL_KNOWN_PATH, http_of_relay, parse_registry_url, scheme_of
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.twin_record import SignedTwin

@@ -36,7 +36,8 @@ from rmb_peer.protocol.ss58 import decode_account, encode_account
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin, keys_to_json, with_keys_of_json
 from rmb_peer.protocol.working_keys import why_not_valid
-from rmb_peer.registry.base import EntryToEdit, Registry, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.errors import EntryToEdit, RegistryRefused, RegistryUnavailable
 from rmb_peer.runtime.configuration.copied_text import parse_copied, parse_toml
 from rmb_peer.runtime.configuration.relay_values import relay_name
 from rmb_peer.runtime.configuration.setting_values import plain, several, whole_number

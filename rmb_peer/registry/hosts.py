@@ -11,9 +11,9 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.copies import CopyOffer, first_success, offers_of
 from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.http import JsonClient, Reply
 from rmb_peer.registry.urls import SHARED_FEED_PREFIX, parse_registry_url
 from rmb_peer.runtime.concurrency.tasks import end_tasks

@@ -7,7 +7,7 @@ from typing import Any
 import aiohttp
 import orjson
 
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.read_limits import PageBudget, parse_body, read_body
 from rmb_peer.registry.session import Session, failed_at_proxy, open_session
 from rmb_peer.runtime.logs import event, get_logger

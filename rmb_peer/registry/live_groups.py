@@ -184,7 +184,7 @@ class LiveGroups:
         return {guest.twin_id} if guest.twin_id in partners.shared_by(guest.partner) else set()
 
     def _guest_warning(self, named: LiveSet) -> tuple[str, str] | None:
-        from rmb_peer.protocol.directory.facts import COMMON
+        from rmb_peer.protocol.directory.fields import COMMON
 
         if self._view is None or COMMON not in self._view.loaded:
             return None

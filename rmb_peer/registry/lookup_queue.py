@@ -10,8 +10,8 @@ from typing import Generic, TypeVar
 
 from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.cached import NotCached
+from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.lookup import TwinLookup
 
 WAITING_ITEMS_MAX = 256

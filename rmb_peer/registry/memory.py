@@ -8,7 +8,8 @@ from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import Registry, RegistryRefused
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.errors import RegistryRefused
 
 
 class _Watcher:

@@ -4,8 +4,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from rmb_peer.registry.base import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.cached import ENTRIES_MAX, FAILURE_S, LOOKUPS_MAX
+from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from rmb_peer.protocol.directory.entry import Entry, Place
-from rmb_peer.protocol.directory.facts import COMMON, Fact, Naming, Site, fact_of, group_channel, wins
+from rmb_peer.protocol.directory.facts import Fact, Naming, Site, fact_of, group_channel, wins
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import InvalidSignature

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.hosts import RegistryHosts
 from rmb_peer.registry.http import Reply
 from rmb_peer.registry.pins import PINS_MAX, Pin

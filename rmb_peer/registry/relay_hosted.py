@@ -20,16 +20,23 @@ from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin, sign_twin
 from rmb_peer.protocol.working_keys import why_not_valid
-from rmb_peer.registry.base import NotAdmitted, Registry, RegistryRefused, RegistryUnavailable, TwinChanged
-from rmb_peer.registry.change_feed import HELD_BACK_PAUSE_S as HELD_BACK_PAUSE_S
-from rmb_peer.registry.change_feed import HELD_BACK_S as HELD_BACK_S
-from rmb_peer.registry.change_feed import METERED_POLL_S as METERED_POLL_S
-from rmb_peer.registry.change_feed import POLL_S, RECORD_BYTES_MAX, FeedClient
-from rmb_peer.registry.change_feed import POLL_S_MAX as POLL_S_MAX
-from rmb_peer.registry.change_feed import RETRY_S_FIRST as RETRY_S_FIRST
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.change_feed import (
+    POLL_S,
+    RECORD_BYTES_MAX,
+    FeedClient,
+)
 from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.credentials import Credentials
-from rmb_peer.registry.errors import AccountDeleted, NameTaken, RateLimited
+from rmb_peer.registry.errors import (
+    AccountDeleted,
+    NameTaken,
+    NotAdmitted,
+    RateLimited,
+    RegistryRefused,
+    RegistryUnavailable,
+    TwinChanged,
+)
 from rmb_peer.registry.exclusions import Exclusion, Exclusions
 from rmb_peer.registry.hosts import STRANGER, RegistryHosts
 from rmb_peer.registry.http import CONNECT_S_MAX, TOTAL_S_MAX, Reply

@@ -9,9 +9,9 @@ from typing import TypeVar
 
 from rmb_peer.protocol.site_names import check_site_name, is_full_name
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged, network_of
+from rmb_peer.registry.base import Registry, network_of
 from rmb_peer.registry.cached import ENTRIES_MAX, FAILURE_S, HURRY_S
-from rmb_peer.registry.errors import NameOfGroup, UnknownGuest, UnknownName
+from rmb_peer.registry.errors import NameOfGroup, RegistryUnavailable, TwinChanged, UnknownGuest, UnknownName
 from rmb_peer.registry.name_changes import NameChanges
 from rmb_peer.registry.name_labels import NameLabels
 from rmb_peer.registry.name_lookups import NameLookups

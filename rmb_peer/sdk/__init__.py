@@ -24,16 +24,16 @@ from typing import TYPE_CHECKING
 from rmb_peer.runtime.distribution import is_client_only
 
 if TYPE_CHECKING:
+    from rmb_peer.protocol.discovery import CommandList as CommandList
+    from rmb_peer.protocol.discovery import OfferedCommand as OfferedCommand
+    from rmb_peer.protocol.discovery import Peer as Peer
+    from rmb_peer.protocol.discovery import PeerPage as PeerPage
+    from rmb_peer.queues.codec.cancel_messages import CancelResult as CancelResult
     from rmb_peer.sdk.calls import Answer as Answer
     from rmb_peer.sdk.calls import Call as Call
     from rmb_peer.sdk.calls import Outcome as Outcome
-    from rmb_peer.sdk.cancelling import CancelResult as CancelResult
     from rmb_peer.sdk.client import Client as Client
     from rmb_peer.sdk.direct import DirectClient as DirectClient
-    from rmb_peer.sdk.discovery import CommandList as CommandList
-    from rmb_peer.sdk.discovery import OfferedCommand as OfferedCommand
-    from rmb_peer.sdk.discovery import Peer as Peer
-    from rmb_peer.sdk.discovery import PeerPage as PeerPage
     from rmb_peer.sdk.durable import Receipt as Receipt
     from rmb_peer.sdk.errors import BadAnswer as BadAnswer
     from rmb_peer.sdk.errors import CallError as CallError
@@ -58,33 +58,33 @@ if TYPE_CHECKING:
     from rmb_peer.sdk.streams import Stream as Stream
     from rmb_peer.sdk.sync import SyncClient as SyncClient
     from rmb_peer.sdk.topic_reading import TopicGap as TopicGap
+    from rmb_peer.sdk.topic_reading import TopicMessage as TopicMessage
     from rmb_peer.sdk.topics import Topic as Topic
-    from rmb_peer.sdk.topics import TopicMessage as TopicMessage
 
 _ERRORS = (
     "BadAnswer", "CallError", "GatewayError", "MessageExpired", "NoAnswer", "NotTaken", "OrderGap", "RelayError",
     "RelayUnavailable", "RemoteError", "RetryLater", "RmbSdkError", "ServiceError", "StoreUnavailable", "UnknownTwin",
 )  # fmt: skip
 _MODULES = {
-    "Answer": "calls",
-    "Call": "calls",
-    "CancelResult": "cancelling",
-    "Client": "client",
-    "DirectClient": "direct",
-    "Order": "order",
-    "OrderedMessage": "order",
-    "Outcome": "calls",
-    "Payload": "payloads",
-    "Receipt": "durable",
-    "Request": "handling",
-    "Service": "service",
-    "Stream": "streams",
-    "SyncClient": "sync",
-    "Topic": "topics",
-    "TopicGap": "topic_reading",
-    "TopicMessage": "topics",
-    **dict.fromkeys(("CommandList", "OfferedCommand", "Peer", "PeerPage"), "discovery"),
-    **dict.fromkeys(_ERRORS, "errors"),
+    "Answer": "sdk.calls",
+    "Call": "sdk.calls",
+    "CancelResult": "queues.codec.cancel_messages",
+    "Client": "sdk.client",
+    "DirectClient": "sdk.direct",
+    "Order": "sdk.order",
+    "OrderedMessage": "sdk.order",
+    "Outcome": "sdk.calls",
+    "Payload": "sdk.payloads",
+    "Receipt": "sdk.durable",
+    "Request": "sdk.handling",
+    "Service": "sdk.service",
+    "Stream": "sdk.streams",
+    "SyncClient": "sdk.sync",
+    "Topic": "sdk.topics",
+    "TopicGap": "sdk.topic_reading",
+    "TopicMessage": "sdk.topic_reading",
+    **dict.fromkeys(("CommandList", "OfferedCommand", "Peer", "PeerPage"), "protocol.discovery"),
+    **dict.fromkeys(_ERRORS, "sdk.errors"),
 }
 __all__ = sorted(_MODULES.keys() - ({"DirectClient"} if is_client_only() else set()))  # so that `import *` works
 
@@ -92,7 +92,7 @@ __all__ = sorted(_MODULES.keys() - ({"DirectClient"} if is_client_only() else se
 def __getattr__(name: str) -> object:
     if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"rmb_peer.sdk.{_MODULES[name]}"), name)
+    return getattr(import_module(f"rmb_peer.{_MODULES[name]}"), name)
 
 
 def __dir__() -> list[str]:

@@ -10,8 +10,7 @@ import orjson
 
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues import keys
-from rmb_peer.queues.codec.cancel_messages import CancelResult as CancelResult
-from rmb_peer.queues.codec.cancel_messages import cancel_json, parse_cancellation, read_confirmation
+from rmb_peer.queues.codec.cancel_messages import CancelResult, cancel_json, parse_cancellation, read_confirmation
 from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX, is_key
 from rmb_peer.queues.codec.messages import MalformedMessage
 from rmb_peer.queues.codec.program_side import ordered_cancellation_json

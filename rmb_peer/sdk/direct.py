@@ -23,27 +23,30 @@ from typing import NoReturn, Self
 
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer, UnknownCommand
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.endpoint.endpoint import Endpoint, Relays
+from rmb_peer.endpoint.drafts import Draft, SharedPayload
+from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.own_twin import request_own_twin
 from rmb_peer.endpoint.plan_selection import plan_relays
 from rmb_peer.endpoint.policy import ALL_OWN_SITES
 from rmb_peer.endpoint.relay_plan import RelayPlan, client_policy
-from rmb_peer.endpoint.sender import Draft, LocalTwin, SharedPayload
+from rmb_peer.endpoint.relays import Relays
+from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.startup import starting_endpoint
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import CANCEL_COMMAND, encode_outcome, read_cancel_request
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import BadRequest, MessageExpired, RmbError
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.ids import ONCE_BYTES
 from rmb_peer.protocol.names import RELAYS_MAX
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.signatures import KeyType
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.codec.messages import incoming_request
-from rmb_peer.registry.base import Registry, RegistryRefused
+from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.errors import RegistryRefused
 from rmb_peer.registry.guests import KnownGuests, no_response
 from rmb_peer.registry.name_queue import NameQueue
 from rmb_peer.registry.opening import open_registry

@@ -9,8 +9,6 @@ from rmb_peer.protocol.discovery import (
     LOOKUP_S_MAX,
     PEERS_COMMAND,
     CommandList,
-    OfferedCommand,
-    Peer,
     PeerPage,
     PeersQuery,
     read_commands,
@@ -22,8 +20,6 @@ from rmb_peer.sdk.calls import Answer
 from rmb_peer.sdk.errors import NOT_FOUND, BadAnswer, GatewayError, NoAnswer, NotTaken, RemoteError
 from rmb_peer.sdk.gateway_wait import time_left_s
 from rmb_peer.sdk.pending_calls import Caller
-
-__all__ = ["CommandList", "OfferedCommand", "Peer", "PeerPage", "list_commands", "list_members", "list_peers"]
 
 T = TypeVar("T")
 

@@ -6,10 +6,11 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from rmb_peer.protocol.credit import CREDIT_SILENCE_S, PART_BYTES_MAX
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues.codec.program_side import Request as Entry
 from rmb_peer.queues.codec.program_side import answer_json
-from rmb_peer.queues.codec.stream_credit import CREDIT_SILENCE_S, PART_BYTES_MAX, read_credit
+from rmb_peer.queues.codec.stream_credit import read_credit
 from rmb_peer.queues.scripts import script_source
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger

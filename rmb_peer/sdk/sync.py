@@ -19,11 +19,12 @@ from pathlib import Path
 from typing import Any, Self, TypeVar
 
 from rmb_peer.protocol.discovery import COMMANDS_S_DEFAULT, PEERS_DEFAULT, PROBE_S_DEFAULT, CommandList, PeerPage
+from rmb_peer.queues.codec.cancel_messages import CancelResult
 from rmb_peer.queues.codec.durable_fields import Stage
 from rmb_peer.sdk import forks
 from rmb_peer.sdk.background_loop import CLEANUP_S_MAX, BackgroundLoop, Overdue, Post, Stopped
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX, Answer, Call, Outcome
-from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT, CancelResult
+from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.discovery import PEERS_EXTRA_S
 from rmb_peer.sdk.durable import KEEP_S_DEFAULT, Receipt

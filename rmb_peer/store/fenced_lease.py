@@ -19,11 +19,7 @@ from rmb_peer.store.client import StoreClient
 from rmb_peer.store.errors import StoreCause, demoted, is_unknown_reply, reason_of, store_cause
 from rmb_peer.store.fence import Fence, state_key
 from rmb_peer.store.lease import LEASE_S, BaseLease
-from rmb_peer.store.lease_members import FORGET_S as FORGET_S
-from rmb_peer.store.lease_members import Member as Member
-from rmb_peer.store.lease_members import members_key as members_key
-from rmb_peer.store.lease_members import members_of as members_of
-from rmb_peer.store.lease_members import members_text as members_text
+from rmb_peer.store.lease_members import FORGET_S, Member, members_key, members_of
 from rmb_peer.store.replicas import CannotConfirm
 
 _STEP = f"""

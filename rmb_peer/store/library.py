@@ -17,8 +17,7 @@ from redis.retry import Retry as SynchronousRetry
 
 from rmb_peer.runtime.concurrency.tasks import TaskSet
 from rmb_peer.store import demotion
-from rmb_peer.store.address import CONNECT_S_MAX as CONNECT_S_MAX
-from rmb_peer.store.address import SILENT_S, StoreAddress
+from rmb_peer.store.address import CONNECT_S_MAX, SILENT_S, StoreAddress
 from rmb_peer.store.errors import cannot_save, demoted, name_command, name_script_calls, unwrapped
 from rmb_peer.store.exceptions import away
 from rmb_peer.store.named_authority import trust_named_authority

@@ -21,7 +21,6 @@ from rmb_peer.store.errors import StoreCause, demoted, store_cause
 from rmb_peer.store.info import fields_of
 from rmb_peer.store.promotion import Replicas
 from rmb_peer.store.replica_setting import BY_SENTINELS
-from rmb_peer.store.replica_setting import REPLICAS_FIELD as REPLICAS_FIELD
 from rmb_peer.store.sentinel_choice import Place
 from rmb_peer.store.shortages import note_confirmed, note_shortage
 from rmb_peer.store.slots import own_slots, slot_of

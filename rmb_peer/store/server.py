@@ -14,15 +14,12 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.processes.service_manager import extend_start
 from rmb_peer.store.address import StoreAddress
-from rmb_peer.store.advice import NOT_PERSISTENT as NOT_PERSISTENT
-from rmb_peer.store.advice import PERSISTENCE_ADVICE as PERSISTENCE_ADVICE
-from rmb_peer.store.advice import eviction_problem as eviction_problem
+from rmb_peer.store.advice import eviction_problem
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, pack
 from rmb_peer.store.errors import StoreCause, cannot_save, store_cause
 from rmb_peer.store.facts import Safety, ServerFacts
-from rmb_peer.store.info import fields_of
-from rmb_peer.store.info import info_of as info_of
+from rmb_peer.store.info import fields_of, info_of
 from rmb_peer.store.replicas import TooFewReplicas, setup_warnings, shard_warning
 from rmb_peer.store.url import SENTINEL_FORM
 from rmb_peer.store.watch import note_replicas

@@ -24,7 +24,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.store.address import SILENT_S as SILENT_S
+from rmb_peer.store.address import SILENT_S
 from rmb_peer.store.errors import StoreCause, store_cause
 from rmb_peer.store.info import fields_of, info_of
 from rmb_peer.store.named_authority import trust_named_authority

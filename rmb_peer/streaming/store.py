@@ -10,10 +10,11 @@ from typing import Literal
 import orjson
 
 from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.credit import Credit
 from rmb_peer.protocol.delimited import delimited
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest
-from rmb_peer.queues.codec.stream_credit import Credit, credit_json
+from rmb_peer.queues.codec.stream_credit import credit_json
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command, StoreAddress

@@ -6,18 +6,18 @@ from functools import partial
 
 from google.protobuf.message import DecodeError
 
+from rmb_peer.endpoint.drafts import Draft
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.large import DecodedPayload
-from rmb_peer.endpoint.sender import Draft
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.causes import Cause
-from rmb_peer.protocol.envelope import FAIL_FAST, Envelope
 from rmb_peer.protocol.errors import RequestExpired, RmbError
 from rmb_peer.protocol.lifetime import ERROR_LIFETIME_S
-from rmb_peer.protocol.names import STREAM_UID_PREFIX
+from rmb_peer.protocol.names import FAIL_FAST, STREAM_UID_PREFIX
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.pb.stream_pb2 import StreamFrame
 from rmb_peer.streaming.core.limits import WINDOW_PARTS
 

@@ -13,8 +13,9 @@ from pathlib import Path
 from typing import cast
 
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
+from rmb_peer.queues.codec.cancel_messages import CancelResult
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome, check_timeout
-from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT, CancelResult, check_in_order, checked_cancellation
+from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT, check_in_order, checked_cancellation
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.durable import DurableMessage, Receipt
 from rmb_peer.sdk.errors import NOT_FOUND, CallError, NoAnswer, ServiceError, call_error

@@ -8,10 +8,9 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import NamedTuple
 
-from rmb_peer.queues.codec.cancel_messages import HAS_RUN
+from rmb_peer.queues.codec.cancel_messages import HAS_RUN, CancelResult
 from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX, STILL_SUPERSEDES
 from rmb_peer.sdk.calls import Outcome
-from rmb_peer.sdk.cancelling import CancelResult
 from rmb_peer.sdk.errors import BAD_REQUEST, CallError, ServiceError
 from rmb_peer.sdk.handling import Request
 

@@ -3,7 +3,6 @@
 from dataclasses import dataclass
 
 from rmb_peer.runtime.network.http_response import REFUSAL_HEADER, HttpResponse
-from rmb_peer.runtime.network.http_response import TICKET_HEADER as TICKET_HEADER
 
 RETRY_AFTER_S_MAX = 600.0
 """Maximum reconnect delay that the gateway accepts from a relay's `Retry-After` header.

@@ -20,12 +20,13 @@ from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.token import make_token
 from rmb_peer.protocol.user_agent import user_agent
 from rmb_peer.runtime.network.failures import why_unreachable
+from rmb_peer.runtime.network.http_response import TICKET_HEADER
 from rmb_peer.transport.auth import SignIn
 from rmb_peer.transport.client_socket import ClientSocket, read_response
 from rmb_peer.transport.close_reasons import is_twin_limit
 from rmb_peer.transport.dialling import DIAL_S_MAX, dial
 from rmb_peer.transport.driver import until_one_fails
-from rmb_peer.transport.handshake_errors import TICKET_HEADER, understand
+from rmb_peer.transport.handshake_errors import understand
 from rmb_peer.transport.negotiation import SubprotocolNegotiator
 
 _FRAME_BYTES_MAX = 64 * 1024

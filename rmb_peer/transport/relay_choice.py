@@ -4,7 +4,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from hashlib import sha256
 from math import inf
 
-from rmb_peer.protocol.directory.facts import COMMON, Relay, fact_of
+from rmb_peer.protocol.directory.facts import Relay, fact_of
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
 

@@ -25,7 +25,7 @@ from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.runtime.network.failures import unexpected, why_unreachable
-from rmb_peer.runtime.network.http_response import HttpResponse
+from rmb_peer.runtime.network.http_response import TICKET_HEADER, HttpResponse
 from rmb_peer.runtime.network.relay_trust import current_trust
 from rmb_peer.transport.address_change import watch_address
 from rmb_peer.transport.auth import SignIn
@@ -33,7 +33,7 @@ from rmb_peer.transport.client_socket import ClientSocket, read_response
 from rmb_peer.transport.close_reasons import SUPERSEDED, ReconnectPolicy
 from rmb_peer.transport.dialling import dial
 from rmb_peer.transport.driver import DriverContext, ProtocolDriver, until_one_fails
-from rmb_peer.transport.handshake_errors import TICKET_HEADER, understand
+from rmb_peer.transport.handshake_errors import understand
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.negotiation import SubprotocolNegotiator
 from rmb_peer.transport.outgoing_envelope import DeliveryState, LinkStatus, OutgoingEnvelope

@@ -12,7 +12,7 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.cli import main
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from rmb_peer.queues import keys
 from rmb_peer.runtime.network.ports import is_free
 from tests.apps.test_entrance import sent

@@ -10,7 +10,7 @@ from hiredis import pack_command
 
 from rmb_peer.apps.passwords import Account, digest_of
 from rmb_peer.apps.session import LOGIN_COMMANDS_MAX, Session, Sessions
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from tests.support.services import valkey
 
 pytestmark = pytest.mark.slow

@@ -15,8 +15,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, get_args
 
-from rmb_peer.commands.shared.command_line import print_table
 from rmb_peer.protocol.signatures import KeyType
+from rmb_peer.runtime.display.tables import print_table
 from tests.benchmarks.curves import curves
 from tests.benchmarks.helper import BenchmarkFailed
 from tests.benchmarks.machine import description

@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 
 from nats.js.api import ExternalStream, StreamSource
 
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from rmb_peer.queues import keys
 from tests.benchmarks.helper import BenchmarkFailed
 from tests.benchmarks.machine import children, resident_bytes

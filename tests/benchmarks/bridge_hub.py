@@ -22,8 +22,7 @@ from tempfile import TemporaryDirectory
 import aiohttp
 
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
-from rmb_peer.bridges.configuration.subscription import CopyOptions
-from rmb_peer.bridges.messages.message_server import Publication
+from rmb_peer.bridges.configuration.subscription import CopyOptions, Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.protocol.identity import Identity
 from tests.benchmarks.machine import cpu_s, peak_resident_bytes

@@ -19,9 +19,9 @@ from typing import Any
 from aiohttp import ClientSession, ClientWebSocketResponse, WSMsgType
 
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import IS_SAFE, Window
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from tests.support.relay import request, token
 
 SENDER, RECEIVER, ABSENT = 7, 8, 9

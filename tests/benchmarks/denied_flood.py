@@ -21,14 +21,14 @@ from pathlib import Path
 
 from websockets.asyncio.client import connect
 
+from rmb_peer.endpoint.drafts import Draft, SharedPayload
 from rmb_peer.endpoint.large import DecodedPayload
-from rmb_peer.endpoint.sender import Draft, SharedPayload
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.challenge import challenge
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import IS_SAFE, Window
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.token import make_token
 from rmb_peer.sdk import DirectClient
 from tests.support.programs import network, new_secret

@@ -21,7 +21,7 @@ from typing import Literal
 
 from rmb_peer.endpoint.checks import CLOCK_SKEW_S_MAX, examine
 from rmb_peer.protocol.challenge import challenge
-from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.queues.codec.messages import incoming_request, parse_request
 from tests.support.gateways import request_json
 

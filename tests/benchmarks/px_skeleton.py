@@ -11,12 +11,12 @@ from pathlib import Path
 
 import orjson
 
-from rmb_peer.px.api.formats import LineSplitter
 from rmb_peer.px.settings import read_settings
 from rmb_peer.px.storage.blocks import NO_HASH, pack
 from rmb_peer.px.transport.handshake import frame, read_frame
 from rmb_peer.px.transport.quic import QuicCarrier
 from rmb_peer.px.transport.streams import a_task_each
+from rmb_peer.runtime.files.line_splitter import LineSplitter
 from rmb_peer.runtime.network.unix_socket import socket_address
 from rmb_peer.runtime.processes.server import event_loop_factory
 

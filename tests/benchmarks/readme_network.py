@@ -7,7 +7,7 @@ from pathlib import Path
 
 from redis.asyncio import Redis
 
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from tests.benchmarks.helper import output_of
 from tests.benchmarks.machine import children
 from tests.support.ports import server_port

@@ -20,7 +20,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from rmb_peer.commands.shared.command_line import print_table
+from rmb_peer.runtime.display.tables import print_table
 from rmb_peer.runtime.processes.open_files import raise_open_files
 from tests.benchmarks.scale_out_setup import Cost, Setup, setup, write_registry
 from tests.support.lean_processes import keep_bytecode

@@ -19,7 +19,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from rmb_peer.commands.shared.command_line import print_table
+from rmb_peer.runtime.display.tables import print_table
 from tests.benchmarks.helper import Helper, helper
 from tests.benchmarks.machine import children, cpu_s
 from tests.benchmarks.rounds import Case, Figures, interleave

@@ -6,9 +6,9 @@ import pytest
 
 from rmb_peer.bridges.absence import Absence, error_text, summary_of
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.health import health
 from rmb_peer.bridges.messages import subscriber
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.endpoint import Endpoint

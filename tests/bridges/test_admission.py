@@ -11,8 +11,8 @@ import pytest_asyncio
 from rmb_peer.bridges import runner as program
 from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.configuration.settings import NETWORK, BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.requests import MESSAGES, MessagesRequest, Reply
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.commands import bridge as bridge_command
 from rmb_peer.endpoint.answers import ErrorAnswer

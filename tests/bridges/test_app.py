@@ -8,10 +8,10 @@ import pytest
 from rmb_peer.bridges.configuration import toml_settings
 from rmb_peer.bridges.configuration.fields import BadSetting
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.requests import MESSAGES
 from rmb_peer.bridges.health import health, metrics
 from rmb_peer.bridges.messages import subscriber
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.commands.bridge import status as bridge_status
 from rmb_peer.endpoint.answers import ErrorAnswer

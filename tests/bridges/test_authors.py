@@ -7,9 +7,8 @@ import pytest
 from nacl.signing import SigningKey
 
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
-from rmb_peer.bridges.configuration.subscription import CopyOptions
+from rmb_peer.bridges.configuration.subscription import CopyOptions, Publication
 from rmb_peer.bridges.identity import author_search, authors
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.state.positions import FilePositions
 from rmb_peer.protocol.errors import NoAnswer

@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 from nacl.signing import SigningKey
 
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core import progress
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import NEW, Start
 from rmb_peer.bridges.identity.earlier_keys import add_earlier_key
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.state.positions import FilePositions
 from tests.bridges.test_discontinuities import copy_through

@@ -9,7 +9,7 @@ import pytest
 from nacl.signing import SigningKey
 
 from rmb_peer.bridges.configuration.settings import SubscriptionSettings
-from rmb_peer.bridges.configuration.subscription import CopyOptions, Subscription, parse_start
+from rmb_peer.bridges.configuration.subscription import CopyOptions, Publication, Subscription, parse_start
 from rmb_peer.bridges.core.confirmations import Confirmation, Confirmations
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.progress import Progress
@@ -19,7 +19,6 @@ from rmb_peer.bridges.core.succession import Scope, change_share
 from rmb_peer.bridges.identity.earlier_keys import add_earlier_key
 from rmb_peer.bridges.messages import subscriber
 from rmb_peer.bridges.messages.deliveries import Deliveries, Span
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.messages.stream_commands import rewind
 from rmb_peer.bridges.messages.streams import _Entry
 from rmb_peer.bridges.nats.durable import Durable

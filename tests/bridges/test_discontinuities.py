@@ -5,12 +5,12 @@ from dataclasses import replace
 
 import pytest
 
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.key_lists import is_marker
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import Start
 from rmb_peer.bridges.errors import OriginAway
 from rmb_peer.bridges.kv import key_checks, key_server
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.messages.stream_commands import rewind, skip
 from rmb_peer.bridges.nats import target as target_module
 from rmb_peer.bridges.state.backup_files import snapshots

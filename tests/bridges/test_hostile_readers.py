@@ -11,6 +11,7 @@ from blake3 import blake3
 
 from rmb_peer.bridges.configuration.bucket_settings import BucketPublication, BucketSettings
 from rmb_peer.bridges.configuration.settings import NETWORK, BridgeSettings
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.object_requests import (
     BYTES,
     OBJECTS,
@@ -22,7 +23,6 @@ from rmb_peer.bridges.core.object_requests import (
 )
 from rmb_peer.bridges.core.requests import MESSAGES, MessagesRequest, Reply
 from rmb_peer.bridges.messages import message_server
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.pb import bridge_pb2 as pb

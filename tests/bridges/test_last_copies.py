@@ -6,11 +6,11 @@ from dataclasses import replace
 import pytest
 from nacl.signing import SigningKey
 
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.requests import Reply
 from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.identity.earlier_keys import add_earlier_key
 from rmb_peer.bridges.kv import key_server
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.messages.stream_commands import confirm, rewind
 from rmb_peer.bridges.nats import scan
 from rmb_peer.bridges.nats.cursor import Cursor

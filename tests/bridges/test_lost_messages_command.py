@@ -3,8 +3,8 @@
 import pytest
 
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.control import SOCKET, send_command
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.problems import listed_problems
 from rmb_peer.protocol.errors import BadRequest

@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.messages import message_server
 from rmb_peer.bridges.messages.deliveries import Deliveries, Span
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.state.positions import FilePositions
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream

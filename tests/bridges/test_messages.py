@@ -5,8 +5,8 @@ import gc
 
 import pytest
 
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.positions import Step
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.messages.publications import PublicationChecks
 from tests.support.bridges import sides
 from tests.support.nats import make_stream

@@ -6,10 +6,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from rmb_peer.bridges.configuration.subscription import Subscription
+from rmb_peer.bridges.configuration.subscription import Publication, Subscription
 from rmb_peer.bridges.core.requests import WAIT_S_MAX, MessagesRequest
 from rmb_peer.bridges.messages import subscriber
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.objects import change_feed
 from rmb_peer.bridges.objects.sources import Sources

@@ -7,12 +7,12 @@ from hashlib import sha256
 
 import pytest
 
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.positions import Position, Step
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import ALL, Start
 from rmb_peer.bridges.errors import OriginAway
 from rmb_peer.bridges.kv import key_checks, key_server
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.messages.stream_commands import confirm, rewind
 from rmb_peer.bridges.nats.stream import stream_facts
 from tests.bridges.test_discontinuities import copy_through

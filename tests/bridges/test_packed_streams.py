@@ -6,11 +6,11 @@ import pytest
 
 from rmb_peer.bridges.configuration import toml_settings
 from rmb_peer.bridges.configuration.fields import BadSetting
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.records import SIGNATURE, block_at_target
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.signatures import Signing
 from rmb_peer.bridges.messages import subscriber
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.messages.sources import LOOPS, SMALL_RECORD_BYTES, UNSIGNED
 from rmb_peer.protocol.errors import NoAnswer
 from tests.support.bridges import NETWORK, new_server, sides

@@ -15,10 +15,10 @@ from rmb_peer.bridges import app
 from rmb_peer.bridges.configuration import toml_settings
 from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.control import SOCKET
 from rmb_peer.bridges.failover import standby
 from rmb_peer.bridges.health import health, metrics, problems
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.objects.status import of_unknown
 from rmb_peer.bridges.problems import listed_problems

@@ -2,8 +2,8 @@
 
 import pytest
 
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.start import ALL, Start
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.messages.stream_commands import rewind
 from rmb_peer.bridges.messages.stream_record import StreamRecord
 from tests.bridges import test_replication

@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.start import ALL, NEW
-from rmb_peer.bridges.messages.message_server import Publication
 from tests.bridges.test_discontinuities import copy_through
 from tests.bridges.test_replication import back_up, holds, pair, recreate, restore, short_pauses, write
 from tests.support.waiting import until

@@ -6,16 +6,18 @@ from contextlib import aclosing, asynccontextmanager
 
 import pytest
 
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.errors import OriginAway
 from rmb_peer.bridges.messages import message_server, publications, subscriber
-from rmb_peer.bridges.messages.message_server import ALIKE_FLOWS_MAX, Publication
+from rmb_peer.bridges.messages.message_server import ALIKE_FLOWS_MAX
 from rmb_peer.bridges.messages.publications import PublicationChecks
 from rmb_peer.bridges.messages.sources import LOOPS
 from rmb_peer.bridges.messages.stream_commands import rewind, skip
-from rmb_peer.bridges.nats.cursor import Cursor, StreamGone
+from rmb_peer.bridges.nats.cursor import Cursor
 from rmb_peer.bridges.nats.peeker import PeekingCursor
+from rmb_peer.bridges.nats.pulls import StreamGone
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.bridges import NETWORK, sides

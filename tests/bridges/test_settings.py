@@ -12,11 +12,11 @@ from rmb_peer.bridges.configuration import rhio_settings, toml_settings
 from rmb_peer.bridges.configuration.bucket_settings import BucketPublication, BucketSettings, BucketSubscription
 from rmb_peer.bridges.configuration.fields import BadSetting
 from rmb_peer.bridges.configuration.settings import DirectLinks, SubscriptionSettings, check_rules
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.identity.signing_key import read_seed
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.direct.core.peers import peer_of_key
-from rmb_peer.gateway.configuration.config import read_config_file
+from rmb_peer.runtime.configuration.site_files import read_config_file
 from tests.support.toml_values import ANY_VALUE
 
 KEY = "5ee70a7e7abdf7174178434eebd1d45a0c879086d19eebe175eb1d99e9f4feee"

@@ -7,11 +7,11 @@ import pytest
 from nacl.signing import SigningKey
 from nats.protocol.command import hpub_cmd, pub_cmd
 
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.headers import serialize
 from rmb_peer.bridges.core.records import Record, encode
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.signatures import sign
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.protocol.errors import PeerError
 from tests.support.bridges import NETWORK, sides
 from tests.support.nats import make_stream

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.messages import subscriber
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.target import Target
 from tests.support.bridges import sides
 from tests.support.nats import make_stream

@@ -12,11 +12,12 @@ import pytest
 from nats.js.errors import NoKeysError
 
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.messages import subscriber as subscriber_module
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.connection import NatsUnavailable
-from rmb_peer.bridges.nats.cursor import Cursor, StreamGone
+from rmb_peer.bridges.nats.cursor import Cursor
 from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.nats.pulls import StreamGone
 from tests.support.bridge_programs import running
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.ports import server_port

@@ -7,11 +7,10 @@ import pytest
 from rmb_peer.bridges.configuration import toml_settings
 from rmb_peer.bridges.configuration.fields import BadSetting
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
-from rmb_peer.bridges.configuration.subscription import CopyOptions
+from rmb_peer.bridges.configuration.subscription import CopyOptions, Publication
 from rmb_peer.bridges.control import send_command
 from rmb_peer.bridges.core.start import NEW, Start
 from rmb_peer.bridges.core.subjects import mapped
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.problems import state_problems
 from rmb_peer.commands.bridge import build_parser, control

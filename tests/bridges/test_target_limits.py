@@ -10,9 +10,9 @@ import pytest
 
 from rmb_peer.bridges.configuration import toml_settings
 from rmb_peer.bridges.configuration.fields import BadSetting
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.headers import serialize
 from rmb_peer.bridges.messages import stream_copy, subscriber, target_sizes
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.messages.sources import LOOPS
 from rmb_peer.bridges.messages.streams import Streams
 from rmb_peer.bridges.nats.stamps import message_at

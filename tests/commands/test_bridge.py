@@ -6,8 +6,7 @@ import time
 
 import pytest
 
-from rmb_peer.bridges.app import STATUS
-from rmb_peer.bridges.state.positions import open_positions
+from rmb_peer.bridges.state.positions import STATUS, open_positions
 from rmb_peer.commands import bridge
 from rmb_peer.commands.bridge.status import print_buckets
 from tests.support.ports import CLOSED

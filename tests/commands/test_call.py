@@ -18,7 +18,7 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.cli import main
-from rmb_peer.commands.call import DATA_BYTES_MAX
+from rmb_peer.commands.shared.request_arguments import DATA_BYTES_MAX
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.sdk import client as client_module
 from rmb_peer.sdk.client import REPLY_LIST_PREFIX

@@ -8,10 +8,11 @@ from dataclasses import replace
 import pytest
 
 from rmb_peer.commands import join
-from rmb_peer.gateway.configuration.config import config_of, read_config_file
+from rmb_peer.gateway.configuration.config import config_of
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import Invitation, read_invitation
 from rmb_peer.protocol.names import relay_of_url
+from rmb_peer.runtime.configuration.site_files import read_config_file
 from rmb_peer.transport.tickets import Tickets
 from tests.support import hostile
 

@@ -16,9 +16,9 @@ from redis.asyncio import Redis
 from rmb_peer.cli import main
 from rmb_peer.commands import dead, queues, status, where
 from rmb_peer.gateway.monitoring.http import parse_http_address
-from rmb_peer.inspection.store_reader import span_text
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
+from rmb_peer.runtime.display.durations import span_text
 from tests.support.ports import CLOSED
 from tests.support.processes import Ended, exit_code, run_here, run_peer
 from tests.support.programs import Network, network

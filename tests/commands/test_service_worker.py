@@ -11,7 +11,7 @@ from redis.exceptions import ConnectionError as RedisConnectionError
 
 from rmb_peer.cli import main
 from rmb_peer.commands import service
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from tests.commands.test_service_data import AS_ME, machine, needs_root  # noqa: F401
 from tests.support.processes import run_here
 from tests.support.programs import GatewayProgram, RelayProgram, new_secret, running

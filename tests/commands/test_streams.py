@@ -14,8 +14,9 @@ from rmb_peer.cli import main
 from rmb_peer.commands.call.stream_output import TerminalText
 from rmb_peer.commands.serving.handler import ProgramHandler
 from rmb_peer.commands.serving.streamed_output import PART_BYTES_MAX, StreamedOutput
+from rmb_peer.protocol.credit import Credit
 from rmb_peer.queues import keys
-from rmb_peer.queues.codec.stream_credit import Credit, credit_json
+from rmb_peer.queues.codec.stream_credit import credit_json
 from rmb_peer.sdk import Answer, Request, Service
 from rmb_peer.sdk.part_sizes import BulkOutput
 from tests.sdk.test_service import serving

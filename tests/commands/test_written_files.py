@@ -6,7 +6,8 @@ import os
 import pytest
 
 from rmb_peer.commands import keys
-from rmb_peer.commands.join import TICKET, prepare
+from rmb_peer.commands.join import prepare
+from rmb_peer.commands.joining import TICKET
 from rmb_peer.commands.joining.directory import PRIVATE_REDIS
 from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.monitoring.status_page.access import read_token

@@ -11,7 +11,7 @@ from rmb_peer.connections.core.frames import NO_END, Kind
 from rmb_peer.gateway.configuration import tunnels
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.receiving import incoming_openings
-from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.queues.leasing.leases import LeaseList
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.runtime.configuration.reloads import Reloads, reload_problems

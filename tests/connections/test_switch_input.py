@@ -19,7 +19,7 @@ from rmb_peer.connections.core.frames import (
 from rmb_peer.connections.switch import Switch
 from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.streaming.core.limits import UID_CHARS_MAX
 from tests.connections.test_guards import FRAME

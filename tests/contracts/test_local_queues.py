@@ -24,7 +24,7 @@ from rmb_peer.queues.base import (
     RequestEnding,
 )
 from rmb_peer.queues.database.connection import connect
-from rmb_peer.queues.database.redis_queues import MARKS_SPARE_S
+from rmb_peer.queues.deliver_script import MARKS_SPARE_S
 from rmb_peer.store.full import UNMEASURED_STEPS
 from tests.support.memory_queues import MemoryQueues
 from tests.support.queue_parts import new_queues

@@ -6,7 +6,7 @@ import pytest
 
 from rmb_peer.durable import wire
 from rmb_peer.durable.link import EndpointLink
-from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.transport.outgoing_envelope import OutgoingEnvelope
 from tests.support.durable_pair import TWIN, durable_pair
 from tests.support.gateways import two_nodes

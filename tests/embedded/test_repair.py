@@ -13,7 +13,8 @@ from rmb_peer.cli import main
 from rmb_peer.commands.diagnostics.store import examine_store
 from rmb_peer.embedded import short_writes
 from rmb_peer.embedded.damage import ECHO_BYTES_MAX, Damage, find_damage
-from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey
+from rmb_peer.embedded.folder import EmbeddedServerFailed
+from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from tests.support.services import valkey
 from tests.support.waiting import until

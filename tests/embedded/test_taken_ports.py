@@ -4,10 +4,11 @@ import socket
 
 import pytest
 
-from rmb_peer.embedded.folder import EmbeddedServerFailed, free_port
+from rmb_peer.embedded.folder import EmbeddedServerFailed
 from rmb_peer.embedded.nats import EmbeddedNats
 from rmb_peer.embedded.seaweed import EmbeddedSeaweed
 from rmb_peer.embedded.valkey import EmbeddedValkey
+from rmb_peer.runtime.network.ports import free_port
 from tests.support.ports import CLOSED
 
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedServerFailed, EmbeddedValkey
+from rmb_peer.embedded.folder import EmbeddedServerFailed
+from rmb_peer.embedded.valkey import STORE_FOLDER, EmbeddedValkey
 from tests.support.services import valkey
 
 MULTI = b"*1\r\n$5\r\nMULTI\r\n"

@@ -14,7 +14,9 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.embedded import server
-from rmb_peer.embedded.valkey import EmbeddedServerFailed, EmbeddedValkey, url_in
+from rmb_peer.embedded.folder import EmbeddedServerFailed
+from rmb_peer.embedded.valkey import EmbeddedValkey
+from rmb_peer.embedded.valkey_socket import url_in
 from rmb_peer.runtime.processes.memory import memory_bytes
 from rmb_peer.store.url import normal_url
 from tests.support import own_network

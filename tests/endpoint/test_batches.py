@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 from rmb_peer.endpoint.receiver import YIELD_EVERY
-from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.transport.inbox import INBOX_FRAMES_MAX, ReceivedFrame
 from tests.endpoint.test_endpoint import answer_of, request, says, two
 from tests.support.endpoints import Collector

@@ -9,7 +9,7 @@ from rmb_peer.endpoint import directory_watch
 from rmb_peer.endpoint.directory_hold import DirectoryHold
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.directory.announcements import encode_digest
-from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.transport.inbox import Inbox
 from rmb_peer.transport.relay_pool import RelayPool

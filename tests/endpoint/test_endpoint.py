@@ -11,12 +11,13 @@ from rmb_peer import __version__
 from rmb_peer.endpoint import endpoint, receiver
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.drafts import Draft
 from rmb_peer.endpoint.endpoint import Endpoint, Handler
-from rmb_peer.endpoint.sender import Draft
-from rmb_peer.protocol.envelope import Envelope, relay_error
+from rmb_peer.protocol.envelope import relay_error
 from rmb_peer.protocol.errors import NoAnswer, UnknownDestination
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
 from rmb_peer.protocol.link.outcomes import IS_SAFE
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.endpoints import Collector, running_endpoint

@@ -13,9 +13,9 @@ from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import NotAllowed, SourceExcluded
 from rmb_peer.protocol.names import DURABLE_COMMAND
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.pb.sealed_pb2 import Box
 from rmb_peer.registry.exclusions import Exclusion
 from tests.gateway.test_partner_rules import OWN, SHOP, WAREHOUSE, Site

@@ -9,8 +9,9 @@ import pytest
 
 from rmb_peer.endpoint import receiver
 from rmb_peer.endpoint.outsiders import BURST, MESSAGE_BYTES
-from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, Envelope
+from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
 from rmb_peer.protocol.errors import InvalidSignature
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.pb.sealed_pb2 import Box
 from rmb_peer.protocol.twin import Twin
 from tests.endpoint.test_batches import frames, receiving

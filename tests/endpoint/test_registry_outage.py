@@ -6,7 +6,7 @@ from rmb_peer.endpoint import receiver
 from rmb_peer.gateway.receiving import dead_letter_quota
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry import lookup_queue
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.gateways import running_node
 from tests.support.scripted_relay import scripted_relay

@@ -15,7 +15,7 @@ from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 
-from rmb_peer.commands.shared.command_line import print_table
+from rmb_peer.runtime.display.tables import print_table
 from tests.benchmarks.wan.link import obstacle
 from tests.benchmarks.wan.profiles import PROFILES
 from tests.faults.campaign import Campaign, Plan, Report, run

@@ -4,7 +4,7 @@ import json
 from collections import defaultdict
 from dataclasses import asdict
 
-from rmb_peer.commands.shared.command_line import print_table
+from rmb_peer.runtime.display.tables import print_table
 from tests.faults.checker import Result, Violation
 from tests.faults.mixed import MixedPlan
 from tests.faults.operations.world import OperationsPlan

@@ -7,10 +7,11 @@ import pytest
 
 from rmb_peer.gateway.access_control import known_commands
 from rmb_peer.gateway.access_control.access import Access, topic_members
-from rmb_peer.gateway.configuration.config import config_of, read_config_file
+from rmb_peer.gateway.configuration.config import config_of
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
 from rmb_peer.registry.memory import MemoryRegistry
+from rmb_peer.runtime.configuration.site_files import read_config_file
 from tests.support.direct_peer import direct_peer
 from tests.support.gateways import running_node
 from tests.support.scripted_relay import scripted_relay

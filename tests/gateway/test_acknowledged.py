@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from rmb_peer.gateway.sending import envelopes
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.outcomes import IS_SAFE, OutcomeCode
 from rmb_peer.protocol.link.outcomes import LinkOutcome as LinkOutcome
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.queues.base import Delivery, DeliveryResult
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.transport import deferred, relay_pool

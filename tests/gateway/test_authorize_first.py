@@ -8,10 +8,10 @@ from functools import partial
 import pytest
 
 from rmb_peer.endpoint import outsiders, receiver
+from rmb_peer.endpoint.drafts import Draft
 from rmb_peer.endpoint.large import DecodedPayload
-from rmb_peer.endpoint.sender import Draft
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.sealed import messages
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.gateways import running_node

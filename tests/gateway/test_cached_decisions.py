@@ -12,8 +12,8 @@ from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.gateway.access_control.access import Access
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.directory.facts import Membership
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import NotAllowed
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.errors import UnknownName
 from rmb_peer.registry.exclusions import Exclusion

@@ -11,7 +11,7 @@ from rmb_peer.gateway.message_path import _count_denied
 from rmb_peer.gateway.monitoring.caller_failures import DENIAL_REPORTED_S
 from rmb_peer.gateway.monitoring.command_calls import COMMANDS_MAX, NOT_TAKEN, OTHER, failure_of
 from rmb_peer.monitoring.failure_run import REPORTED_S, SPAN_S_MIN
-from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.runtime.problems import is_healthy
 from tests.support.gateway_parts import new_calls
 

@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.gateway.configuration.config import GatewayConfig, config_of, read_config_file
+from rmb_peer.gateway.configuration.config import GatewayConfig, config_of
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.runtime.configuration.site_files import read_config_file
 from tests.support.toml_values import ANY_VALUE
 
 

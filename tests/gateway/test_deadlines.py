@@ -12,8 +12,9 @@ from rmb_peer.gateway.receiving.inbound import EXPIRED_AT_RELAY, Inbound
 from rmb_peer.gateway.sending import deadlines
 from rmb_peer.gateway.sending.deadlines import GRACE_S, Deadlines
 from rmb_peer.gateway.sending.pending import TEXT_CHARS_MAX
-from rmb_peer.protocol.envelope import Envelope, relay_error
+from rmb_peer.protocol.envelope import relay_error
 from rmb_peer.protocol.ids import request_uid
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DamagedRecord, Delivery, OverdueRequest, PendingRequest, RequestEnding, TakenItem
 from rmb_peer.queues.codec.messages import local_error

@@ -7,7 +7,7 @@ import pytest
 
 from rmb_peer.endpoint.sealing import negotiation, own_prekeys
 from rmb_peer.protocol.challenge import challenge, challenge_text
-from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.direct_peer import direct_peer
 from tests.support.gateways import new_identity, running_node

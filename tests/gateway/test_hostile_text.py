@@ -18,9 +18,9 @@ from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.http.messages import SCHEMA
 from rmb_peer.protocol.boundaries import check_boundaries
 from rmb_peer.protocol.challenge import challenge, challenge_text
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import BadRequest, Displaced
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.direct_peer import direct_peer
 from tests.support.gateways import new_identity, running_node

@@ -13,7 +13,7 @@ from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery, TakenItem
 from rmb_peer.queues.codec.messages import local_error
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.gateways import Node, new_identity, request_json, response_json, running_node, two_nodes
 from tests.support.ports import CLOSED_2

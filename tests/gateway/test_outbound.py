@@ -7,8 +7,8 @@ import pytest
 
 from rmb_peer.endpoint import endpoint
 from rmb_peer.endpoint.drafts import Draft, SendBarrier
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import CommandRefused
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.queues.base import TakenItem
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.site_names import SiteNames

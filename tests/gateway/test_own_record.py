@@ -16,7 +16,7 @@ from rmb_peer.gateway.identity.own_record import NewTwinId, OwnRecord, OwnStandi
 from rmb_peer.gateway.identity.registration import DesiredRecord
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.exclusions import SUSPENDED, Exclusion, Exclusions
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry

@@ -3,8 +3,10 @@
 import asyncio
 
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.endpoint.endpoint import Endpoint, Relays
-from rmb_peer.endpoint.sender import Draft, LocalTwin
+from rmb_peer.endpoint.drafts import Draft
+from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.endpoint.relays import Relays
+from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.gateway.monitoring.probe import Prober
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import OtherError

@@ -15,7 +15,8 @@ from rmb_peer.connections.listener import Listener
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.monitoring import status_gauge, status_source
-from rmb_peer.inspection.store_reader import Queue, StoreReader
+from rmb_peer.inspection.queue_summary import Queue
+from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.monitoring.status_page import routes
 from rmb_peer.runtime.problems import Problem, Severity
 from tests.gateway.stories.outputs import SEVERITIES, checked, gauge, outputs_without, page

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from rmb_peer.endpoint.sender import SendBarrier
+from rmb_peer.endpoint.drafts import SendBarrier
 from rmb_peer.gateway.sending import outbound
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.gateways import running_node

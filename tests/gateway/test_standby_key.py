@@ -13,7 +13,7 @@ from rmb_peer.gateway.identity.standby_key import KeyCheck
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.twin import Twin, WorkingKey
 from rmb_peer.queues import keys
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.persistent_cache import encode_twin
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient

@@ -10,8 +10,9 @@ from rmb_peer.gateway.monitoring.status_tables import (
     dead_group_tables,
     with_names,
 )
+from rmb_peer.inspection.dead_letter import Letter
+from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.inspection.recent_messages import RecentMessage
-from rmb_peer.inspection.store_reader import Letter, Queue
 from rmb_peer.monitoring.status_page.view import Table
 from rmb_peer.queues import keys
 

@@ -2,8 +2,9 @@
 
 from typing import Any
 
-from rmb_peer.gateway.monitoring.status_view import ROWS_MAX, numbers_of, view_of
-from rmb_peer.inspection.store_reader import Queue
+from rmb_peer.gateway.monitoring.status_tables import ROWS_MAX
+from rmb_peer.gateway.monitoring.status_view import numbers_of, view_of
+from rmb_peer.inspection.queue_summary import Queue
 from tests.monitoring.status_page.sample import LIVE, NOW_S
 
 

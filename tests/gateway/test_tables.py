@@ -11,13 +11,14 @@ from rmb_peer.commands.run import with_tables
 from rmb_peer.gateway.access_control.access import Access
 from rmb_peer.gateway.access_control.exposure import exposure, restricting_rule
 from rmb_peer.gateway.configuration import tunnels
-from rmb_peer.gateway.configuration.config import GatewayConfig, config_of, read_config_file
+from rmb_peer.gateway.configuration.config import GatewayConfig, config_of
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.live_sets import LiveSet
 from rmb_peer.queues.keys import FORMAT, STATUS_LIVE
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.configuration.reloads import Reloads
+from rmb_peer.runtime.configuration.site_files import read_config_file
 from rmb_peer.runtime.tunnel_reports import Outline, Report
 from rmb_peer.store.library import open_redis
 from tests.commands.conftest import redis as redis

@@ -8,8 +8,8 @@ import pytest
 
 from rmb_peer.gossip import search
 from rmb_peer.gossip.search import GROUP, ROUND_MAX, PeerSearch
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.errors import RegistryUnavailable
 from tests.support.waiting import PATIENCE_S
 
 ME = 3

@@ -7,7 +7,7 @@ import pytest
 
 from rmb_peer.commands import dead
 from rmb_peer.inspection.dead_groups import GROUPS_MAX, OTHER, letter_groups, selection_text
-from rmb_peer.inspection.store_reader import Letter
+from rmb_peer.inspection.dead_letter import Letter
 
 NAMES = {7: "lisbon", 8: "8@acme"}
 

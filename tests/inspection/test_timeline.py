@@ -4,8 +4,9 @@ from collections.abc import Sequence
 
 import pytest
 
+from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.inspection.search import Trace
-from rmb_peer.inspection.store_reader import LeasedRequest, Letter, OutboxEntry, PendingState
+from rmb_peer.inspection.store_reader import LeasedRequest, OutboxEntry, PendingState
 from rmb_peer.inspection.timeline import Timeline, timeline
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.records.journal_chunks import Event

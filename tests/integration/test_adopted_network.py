@@ -6,7 +6,8 @@ from itertools import permutations
 
 import pytest
 
-from rmb_peer.embedded.valkey import EmbeddedValkey, checked_url_in
+from rmb_peer.embedded.valkey import EmbeddedValkey
+from rmb_peer.embedded.valkey_socket import checked_url_in
 from rmb_peer.protocol.directory.facts import NEW_ID_MIN
 from tests.support.first_release import ROOT, first_release
 from tests.support.named_network import NamedRelay

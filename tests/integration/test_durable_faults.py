@@ -10,7 +10,7 @@ from redis.asyncio import Redis
 from relay.store.keys import REGISTRY_RECORDS, presence_key
 from rmb_peer.durable import keys
 from rmb_peer.durable.backlog import read_backlog
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from tests.support.gateways import request_json
 from tests.support.processes import run_peer
 from tests.support.programs import RelayProgram, network, new_secret, payload, running, site

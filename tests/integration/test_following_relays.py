@@ -14,7 +14,7 @@ from rmb_peer.endpoint import relay_follower
 from rmb_peer.gateway.app import Gateway
 from rmb_peer.gateway.monitoring import status
 from rmb_peer.queues import keys
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from tests.support.gateways import request_json
 from tests.support.network import Network
 from tests.support.ports import server_port

@@ -15,7 +15,7 @@ from redis.exceptions import OutOfMemoryError
 
 from relay.store.keys import presence_key
 from rmb_peer.commands import status
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.ordered_messages import OrderedRequest, write_request
 from rmb_peer.queues.codec.topic_messages import NewPublication, write_publication

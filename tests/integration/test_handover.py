@@ -11,9 +11,9 @@ import pytest
 
 from relay.directory.contacts import read_contacts
 from rmb_peer.bridges.configuration.settings import BridgeSettings
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.failover.standby_check import BridgeRelayCheck
 from rmb_peer.bridges.health import metrics, readiness
-from rmb_peer.bridges.messages.message_server import Publication
 from rmb_peer.bridges.nats.lease import NatsLease
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.commands import doctor, status

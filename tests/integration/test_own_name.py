@@ -9,7 +9,7 @@ from redis.asyncio import Redis
 from relay.commands import twins
 from relay.store.keys import REGISTRY_NAMES
 from rmb_peer.cli import main
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from rmb_peer.queues import keys
 from tests.support.programs import RelayProgram, running, site
 from tests.support.waiting import until

@@ -8,7 +8,7 @@ from redis.asyncio import Redis
 
 from relay.store.keys import REGISTRY_RECORDS
 from rmb_peer.apps.logins import LOGINS, SEEN, Login
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from rmb_peer.queues import keys
 from rmb_peer.registry.known_twins import KNOWN_TWINS
 from tests.support.offers import offered

@@ -11,7 +11,7 @@ from aiohttp import ClientSession
 from redis.asyncio import Redis
 
 from relay.registry.store import RegistryStore
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from tests.support.hosted_registry import signer
 from tests.support.programs import Network, Site, network, payload
 from tests.support.relay import metric

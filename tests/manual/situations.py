@@ -19,7 +19,7 @@ from redis.asyncio import Redis
 from rmb_peer.bridges.s3 import trash_keys
 from rmb_peer.embedded.nats import EmbeddedNats
 from rmb_peer.embedded.seaweed import ACCESS_KEY
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from tests.manual.examples import examples_of
 from tests.manual.placeholders import OTHER_HOST, RELAY
 from tests.manual.world import HOME

@@ -4,8 +4,8 @@ import pytest
 
 from rmb_peer.protocol.boundaries import check_boundaries
 from rmb_peer.protocol.challenge import challenge
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import Displaced
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 
 def request(command: str, payload: bytes = b"{}", **fields: str) -> Envelope:

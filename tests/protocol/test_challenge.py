@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 
 from rmb_peer.protocol.challenge import challenge, challenge_text
-from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from tests.support.envelopes import envelopes, slow_challenge_text
 from tests.support.vectors import VECTORS, envelope_of, signed_vector
 

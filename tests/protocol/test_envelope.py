@@ -12,7 +12,6 @@ from rmb_peer.protocol.challenge import challenge, challenge_text
 from rmb_peer.protocol.envelope import (
     MESSAGE_BYTES_MAX,
     MESSAGE_BYTES_MIN,
-    Envelope,
     destination_of,
     error_reply,
     is_fail_fast,
@@ -33,6 +32,7 @@ from rmb_peer.protocol.errors import (
     SenderHasNoPublicKey,
 )
 from rmb_peer.protocol.lifetime import envelope_ttl_s
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
 from tests.support.envelopes import changed, envelopes, slow_challenge_text
 from tests.support.vectors import VECTORS, envelope_of, identity_of, signed_vector

@@ -7,9 +7,9 @@ from rmb_peer.bao.core.errors import BadRangeSpec, Damage, HashMismatch, Truncat
 from rmb_peer.protocol import errors
 from rmb_peer.protocol.compression import BadCompression
 from rmb_peer.protocol.directory.keys import OtherRecoveryKey
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import LocalError, PeerError, RmbError
 from rmb_peer.protocol.link.outcomes import LinkBroken
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.token import InvalidToken
 
 DAMAGE = Damage("truncated", "header")

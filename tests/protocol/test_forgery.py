@@ -6,7 +6,6 @@ from random import Random
 
 import pytest
 
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.forgery import (
     PLAINTEXT_TAG,
     contains_header,
@@ -14,8 +13,8 @@ from rmb_peer.protocol.forgery import (
     is_simple_session,
     safe_uid,
     tag_plaintext,
-    without_command,
 )
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 
 @pytest.mark.parametrize("times", ["170000000060", "01700000060", "999999999999999999", "1700000000" + "9" * 19])
@@ -54,11 +53,6 @@ def test_the_ids_of_all_implementations_are_accepted():
 )
 def test_sessions(session, safe, simple):
     assert (is_safe_to_repeat("u", session, 7), is_simple_session(session)) == (safe, simple)
-
-
-@pytest.mark.parametrize(("command", "shown"), [("s3.get", "s3.get"), ("42reboot", "..."), ("4x" * 200, "...")])
-def test_errors_do_not_repeat_a_twin_id_with_a_command(command, shown):
-    assert without_command(f"unknown command '{command[:255]}'", command) == f"unknown command '{shown}'"
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from rmb_peer.protocol.encryption import NONCE_BYTES
-from rmb_peer.protocol.envelope import Envelope, open_payload, parse_envelope, seal_and_sign, verify_envelope
+from rmb_peer.protocol.envelope import open_payload, parse_envelope, seal_and_sign, verify_envelope
 from rmb_peer.protocol.errors import CannotDecrypt, InvalidPayloadData, InvalidSignature, MessageExpired
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.large_envelope import (
@@ -21,6 +21,7 @@ from rmb_peer.protocol.large_envelope import (
     verify_large,
 )
 from rmb_peer.protocol.large_fields import cut
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 NOW_S = 1_700_000_000
 PAYLOAD = os.urandom(LARGE_BYTES + 1)

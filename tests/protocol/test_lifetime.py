@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.lifetime import (
     ERROR_LIFETIME_S,
     LIFETIME_S_DEFAULT,
@@ -18,6 +17,7 @@ from rmb_peer.protocol.lifetime import (
     stamp_envelope,
     ttl_s,
 )
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from tests.support.envelopes import U64
 from tests.support.vectors import VECTORS
 

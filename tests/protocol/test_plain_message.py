@@ -3,7 +3,7 @@
 import pytest
 
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.plain_message import PlainMessage
 
 KINDS = [

@@ -13,8 +13,9 @@ from rmb_peer.px import node
 from rmb_peer.px.commands.backup import check_folder
 from rmb_peer.px.core import acceptor
 from rmb_peer.px.core.rejoin import GRACE_BEATS
-from rmb_peer.px.node import JournalError, Node, NodeError
+from rmb_peer.px.node import Node, NodeError
 from rmb_peer.px.storage import history, origin, sync
+from rmb_peer.px.storage.reader import JournalError
 from tests.px.test_writer import flip
 from tests.support.waiting import until
 

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.px.api.formats import LineSplitter
 from rmb_peer.px.cli import main
 from rmb_peer.px.commands import control
 from rmb_peer.px.core import clients
+from rmb_peer.runtime.files.line_splitter import LineSplitter
 from tests.px.members import Members
 from tests.px.test_processes import px
 from tests.support.waiting import until

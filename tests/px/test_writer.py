@@ -20,9 +20,9 @@ from rmb_peer.px.core.messages import Chosen
 from rmb_peer.px.recovery import Recovery, keep_what_is_whole
 from rmb_peer.px.storage import blocks
 from rmb_peer.px.storage.history import Missing, onlooker, replay
-from rmb_peer.px.storage.reader import BEGINNING, Archive
+from rmb_peer.px.storage.reader import BEGINNING, Archive, Damaged, JournalError
 from rmb_peer.px.storage.verify import check
-from rmb_peer.px.storage.writer import Damaged, Journal, JournalError
+from rmb_peer.px.storage.writer import Journal
 
 BALLOT = Ballot(3, "a#1")
 

@@ -18,8 +18,8 @@ from rmb_peer.gateway.cancellation.cancel_marks import CancelMarks
 from rmb_peer.gateway.cancellation.cancelled import Cancelled
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import CancelRequest
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import NoRoom
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.messages import incoming_request
 from rmb_peer.queues.database.retrying_store import RetryingStore

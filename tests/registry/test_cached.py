@@ -8,8 +8,8 @@ import pytest
 
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.cached import NOT_CACHED, WARNING_PAUSE_S, CachedRegistry
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.hosted_registry import signer
 from tests.support.waiting import PATIENCE_S, until

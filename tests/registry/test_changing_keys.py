@@ -10,7 +10,7 @@ from relay.registry.store import RegistryStore
 from relay.store.keys import REGISTRY_KEYS
 from rmb_peer.protocol.twin_record import sign_twin
 from rmb_peer.protocol.working_keys import with_new_key, with_new_root, without_keys
-from rmb_peer.registry.base import RegistryRefused, TwinChanged
+from rmb_peer.registry.errors import RegistryRefused, TwinChanged
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.persistent_cache import decode_twin, encode_twin
 from rmb_peer.registry.pins import Contradiction, RecordPins, until_restart

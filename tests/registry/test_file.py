@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from rmb_peer.protocol.ss58 import encode_account
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.file import FileRegistry
 from tests.support.hosted_registry import Listener, signer
 from tests.support.waiting import PATIENCE_S, until

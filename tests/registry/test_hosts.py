@@ -2,8 +2,8 @@
 
 import pytest
 
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.discovered import DiscoveredRegistry
+from rmb_peer.registry.errors import RegistryUnavailable
 from tests.support.hosted_registry import Listener, record, scripted_host
 from tests.support.waiting import until
 

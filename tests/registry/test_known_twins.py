@@ -19,8 +19,8 @@ from rmb_peer.cli import main
 from rmb_peer.protocol.fingerprint import fingerprint
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry import known_twins
-from rmb_peer.registry.base import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.discovered import DiscoveredRegistry
+from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.known_twins import KNOWN_TWINS, KnownTwins
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from tests.commands.conftest import redis as redis

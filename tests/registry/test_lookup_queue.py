@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.lookup_queue import WAITING_BYTES_MAX, WAITING_ITEMS_MAX, LookupQueue, LookupResult
 from tests.support.relay import Directory
 from tests.support.waiting import PATIENCE_S

@@ -6,9 +6,8 @@ import json
 import pytest
 
 from rmb_peer.cli import main
-from rmb_peer.registry.base import TwinChanged
 from rmb_peer.registry.configured_names import ConfiguredNames
-from rmb_peer.registry.errors import UnknownName
+from rmb_peer.registry.errors import TwinChanged, UnknownName
 from rmb_peer.registry.known_twins import FILE
 from rmb_peer.registry.pin_tables import FilePinTable
 from rmb_peer.registry.site_names import RECHECK_S

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.discovered import DiscoveredRegistry, registry_of_relay
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.file import FileRegistry
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.opening import open_registry

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import STALE_S, CachedRegistry
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.registry.persistent_cache import WRITE_AGAIN_S, PersistentTwinCache, decode_twin, encode_twin
 from tests.support.hosted_registry import signer

@@ -19,10 +19,11 @@ from hypothesis import strategies as st
 
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin, sign_twin
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.change_feed import HELD_BACK_S
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.opening import open_registry
-from rmb_peer.registry.relay_hosted import HELD_BACK_S, RelayHostedRegistry
+from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from tests.support.hosted_registry import Listener, ScriptedHost, hosted, record, scripted_host, signer
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S, until

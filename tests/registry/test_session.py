@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.http import JsonClient
 from tests.support.certificates import plain_pair
 from tests.support.forward_proxy import ForwardProxy, forget_proxies, hang_up

@@ -8,7 +8,8 @@ from dataclasses import replace
 
 import pytest
 
-from relay.registry.store import NameConflict, RegistryStore
+from relay.registry.errors import NameConflict
+from relay.registry.store import RegistryStore
 from relay.store.keys import REGISTRY_NAMES, REGISTRY_RECORDS
 from rmb_peer.cli import main
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
@@ -16,8 +17,7 @@ from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.site_names import check_site_name
 from rmb_peer.protocol.twin_record import VERSION_MAX, sign_twin
 from rmb_peer.protocol.working_keys import with_new_key, with_new_root, without_keys
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable, TwinChanged
-from rmb_peer.registry.errors import UnknownName
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable, TwinChanged, UnknownName
 from rmb_peer.registry.file import FileRegistry
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry

@@ -11,8 +11,9 @@ import aiohttp
 import pytest
 from websockets.asyncio.client import connect
 
-from relay.app import RelayApp, StartFailed
+from relay.app import RelayApp
 from relay.settings.config import RelayConfig, default_domains
+from relay.start_failed import StartFailed
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.token import make_token

@@ -17,8 +17,9 @@ from relay.routing.exchange import Exchange
 from relay.routing.rmb1_intake import Rmb1Intake
 from relay.signin.token import SignInRefused, sign_in
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, parse_envelope
+from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from tests.support.memory_mailboxes import MemoryMailboxes
 from tests.support.relay import DOMAIN, Directory
 from tests.support.relay_delivery import plain_delivery

@@ -18,7 +18,8 @@ from relay.routing_rules import (
     uses_this_relay,
 )
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, is_fail_fast
+from rmb_peer.protocol.envelope import is_fail_fast
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
 
 OURS = frozenset({"relay.test", "relay.test:8080"})

@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
-from relay.app import RelayApp, StartFailed
+from relay.app import RelayApp
 from relay.settings.config import RelayConfig
+from relay.start_failed import StartFailed
 from tests.store.test_client import Answer, commands, scripted
 from tests.support.waiting import PATIENCE_S
 

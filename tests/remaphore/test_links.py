@@ -14,10 +14,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from rmb_peer.embedded.folder import free_port
 from rmb_peer.remaphore import links
 from rmb_peer.remaphore.links import Connection, Denied, Dialer, LinkError, Lost
 from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.runtime.network.ports import free_port
 from tests.support.nats_login import make_operator
 from tests.support.remaphore import nats
 from tests.support.silent_address import silent

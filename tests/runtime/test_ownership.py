@@ -10,7 +10,8 @@ from rmb_peer.cli import main as peer_main
 from rmb_peer.commands import join
 from rmb_peer.commands.joining.directory import SiteDirectory
 from rmb_peer.embedded.folder import EmbeddedServerFailed, make_folder
-from rmb_peer.embedded.valkey import EmbeddedValkey, url_in
+from rmb_peer.embedded.valkey import EmbeddedValkey
+from rmb_peer.embedded.valkey_socket import url_in
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.runtime.configuration.site_files import nearby_config

@@ -18,7 +18,7 @@ from rmb_peer.commands.diagnostics.relay import examine_relay
 from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.tls_pins import pin_of_certificate
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.http import JsonClient
 from rmb_peer.runtime.network.relay_trust import PinMismatch, RelayTrust
 from rmb_peer.transport.dialling import dial

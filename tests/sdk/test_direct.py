@@ -13,7 +13,8 @@ from redis.asyncio import Redis
 
 from relay.limits.settings import LimitSettings
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, relay_error
+from rmb_peer.protocol.envelope import relay_error
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.registry.known_twins import KNOWN_TWINS
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.sdk import (

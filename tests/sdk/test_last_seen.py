@@ -9,12 +9,11 @@ from typing import Any
 import pytest
 
 from rmb_peer.cli import main
-from rmb_peer.commands.call.timeouts import service_state
 from rmb_peer.protocol.discovery import CommandList, OfferedCommand
 from rmb_peer.queues import keys
 from rmb_peer.queues.records.journal_chunks import pack
 from rmb_peer.sdk import NoAnswer, client, last_seen
-from rmb_peer.sdk.last_seen import TimeoutExplainer
+from rmb_peer.sdk.last_seen import TimeoutExplainer, service_state
 from rmb_peer.sdk.pushing import push
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient

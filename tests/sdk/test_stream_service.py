@@ -13,8 +13,9 @@ from typing import Any
 import pytest
 from redis.asyncio import Redis
 
+from rmb_peer.protocol.credit import PART_BYTES_MAX, Credit
 from rmb_peer.queues import keys
-from rmb_peer.queues.codec.stream_credit import PART_BYTES_MAX, Credit, credit_json
+from rmb_peer.queues.codec.stream_credit import credit_json
 from rmb_peer.sdk import Payload, Request, Service, ServiceError, leasing, part_writer
 from rmb_peer.sdk.part_sizes import BulkOutput
 from tests.sdk.test_service import serving

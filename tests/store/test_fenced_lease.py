@@ -13,7 +13,8 @@ from redis import exceptions
 
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
-from rmb_peer.store.fenced_lease import CannotFence, RedisLease, members_of, members_text
+from rmb_peer.store.fenced_lease import CannotFence, RedisLease
+from rmb_peer.store.lease_members import members_of, members_text
 from rmb_peer.store.library import open_redis
 from rmb_peer.store.replica_setting import with_replicas
 from tests.support.holding_proxy import holding_proxy

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from rmb_peer.store.fenced_lease import Member
 from rmb_peer.store.handover import Handover, differing_rules, member_problems
+from rmb_peer.store.lease_members import Member
 from rmb_peer.transport.retries import Retries
 from tests.support.seeds import mostly_slow
 

@@ -24,7 +24,7 @@ from rmb_peer.store.backup import BackupScope
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import StoreConnection, pack
 from rmb_peer.store.library import open_redis, open_synchronous_redis
-from rmb_peer.store.replica_setting import split_replicas, with_replicas
+from rmb_peer.store.replica_setting import REPLICAS_FIELD, split_replicas, with_replicas
 from rmb_peer.store.replicas import MARKER, CannotConfirm, TooFewReplicas, own_marker
 from rmb_peer.store.server import ask_server
 from rmb_peer.store.slots import slot_of
@@ -323,7 +323,7 @@ async def test_doctor_reports_replicas_and_a_backup_leaves_out_the_marker(scene:
 async def test_without_its_replica_a_gateway_is_not_reported_as_stopped(scene: Scene) -> None:
     """A gateway keeps no connection to such a Redis, so nothing shows whether it runs."""
     url = scene.group.primary.url
-    await scene.admin.hset(keys.STATUS, replicas.REPLICAS_FIELD, 1)
+    await scene.admin.hset(keys.STATUS, REPLICAS_FIELD, 1)
     scene.hold()
     ended = await run_here(status.main, "--redis", url)
     assert ended.code == status.EXIT_STORE_REFUSES
@@ -339,7 +339,7 @@ async def test_commands_that_repair_report_missing_replicas(scene: Scene, tmp_pa
     url, file = scene.group.primary.url, str(tmp_path / "backup")
     for _ in range(2):
         await scene.admin.xadd(keys.DEAD, {"kind": "request", "raw": "{}"})
-    await scene.admin.hset(keys.STATUS, replicas.REPLICAS_FIELD, 1)
+    await scene.admin.hset(keys.STATUS, REPLICAS_FIELD, 1)
     assert (await run_here(backup.main, file, "--redis", url, "--pause-s", "60")).code == 0
     assert (await run_here(restore.main, file, "--redis", f"{url}/1?replicas=1")).code == 0
     assert (await run_here(dead.main, "purge", "--all", "--redis", f"{url}/1")).code == 0

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 from redis import exceptions
 
-from rmb_peer.store.server import StoreServer, eviction_problem, server_when_ready
+from rmb_peer.store.advice import eviction_problem
+from rmb_peer.store.server import StoreServer, server_when_ready
 from tests.store.test_client import client_of, commands, scripted
 from tests.support.services import valkey
 

@@ -8,8 +8,9 @@ from itertools import count
 
 import pytest
 
+from rmb_peer.protocol.credit import FIRST_CREDIT, PART_BYTES_MAX
 from rmb_peer.queues import keys
-from rmb_peer.queues.codec.stream_credit import FIRST_CREDIT, PART_BYTES_MAX, credit_of, read_credit
+from rmb_peer.queues.codec.stream_credit import credit_of, read_credit
 from rmb_peer.streaming.core.limits import TWIN_STREAMS_MAX, WINDOW_BYTES
 from tests.support.programs import payload
 from tests.support.shared_network import shared_network, tidy_network

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.names import STREAM_UID_PREFIX
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.pb.stream_pb2 import StreamAck, StreamFrame, StreamPart, StreamParts
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest

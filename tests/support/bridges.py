@@ -9,11 +9,11 @@ from pathlib import Path
 
 from nacl.signing import SigningKey
 
-from rmb_peer.bridges.configuration.subscription import CopyOptions
+from rmb_peer.bridges.configuration.subscription import CopyOptions, Publication
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import Record, from_stored
 from rmb_peer.bridges.core.requests import MessagesRequest
-from rmb_peer.bridges.messages.message_server import MessageServer, Publication
+from rmb_peer.bridges.messages.message_server import MessageServer
 from rmb_peer.bridges.messages.subscriber import Follower, Subscription
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage

@@ -6,10 +6,11 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.endpoint.endpoint import Endpoint, Handler, Relays
+from rmb_peer.endpoint.endpoint import Endpoint, Handler
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.policy import ALL_OWN_SITES, Policy
+from rmb_peer.endpoint.relays import Relays
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.registry.cached import CachedRegistry

@@ -11,8 +11,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from rmb_peer.endpoint.endpoint import Endpoint, Relays
+from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.policy import NOBODY
+from rmb_peer.endpoint.relays import Relays
 from rmb_peer.endpoint.workers.pool import Workers
 from rmb_peer.gateway.access_control.known_commands import KnownCommands
 from rmb_peer.gateway.configuration.config import GatewayConfig
@@ -24,8 +25,9 @@ from rmb_peer.gateway.receiving.inbound import Inbound
 from rmb_peer.gateway.sending.outbound import Outbound
 from rmb_peer.gateway.sending.outbox_writer import OutboxWriter
 from rmb_peer.gateway.site_store import SiteStore
-from rmb_peer.protocol.envelope import Envelope, seal_and_sign
+from rmb_peer.protocol.envelope import seal_and_sign
 from rmb_peer.protocol.identity import Identity
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.signatures import KeyType
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import keys

@@ -10,10 +10,11 @@ from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed
 
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, parse_envelope
+from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.link.fragments import Conversation
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import IS_SAFE, SUBPROTOCOL, LinkOutcome, OutcomeCode, Window
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from tests.support.federation import Node
 from tests.support.relay import TestBed, request
 from tests.support.waiting import PATIENCE_S

@@ -16,12 +16,13 @@ from relay.federation.settings import FederationSettings
 from relay.settings.config import RelayConfig
 from relay.store.keys import JOINS, PROCESSES
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, parse_envelope
+from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.token import make_token
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import NOT_CACHED, NotCached
+from rmb_peer.registry.errors import RegistryUnavailable
 from tests.support.hosted_registry import signer
 from tests.support.proxy import Proxy
 from tests.support.services import valkey

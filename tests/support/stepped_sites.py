@@ -33,9 +33,9 @@ from rmb_peer.gateway.features.durable_setup import DurableMessages, local_side
 from rmb_peer.inspection.health import _published_problems
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import read_cancel_request
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import TakenItem
 from rmb_peer.queues.codec.messages import parse_request, parse_response

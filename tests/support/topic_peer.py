@@ -4,13 +4,13 @@ import asyncio
 from contextlib import asynccontextmanager
 
 from rmb_peer.endpoint.answers import ErrorAnswer
-from rmb_peer.endpoint.sender import Draft
+from rmb_peer.endpoint.drafts import Draft
 from rmb_peer.gossip.core import codec
 from rmb_peer.gossip.core.identity import signed_bytes
 from rmb_peer.gossip.core.messages import Gossip, HistoryRequest, Join, Message, Ping, Pong, Stamp, Summary
 from rmb_peer.gossip.core.publication import encode_batch
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import RmbError
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.pb.gossip_pb2 import Bundle
 from rmb_peer.registry.opening import open_registry
 from tests.support.endpoints import running_endpoint

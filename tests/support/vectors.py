@@ -6,8 +6,8 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.identity import Identity
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.signatures import KeyType
 
 VECTORS: dict[str, Any] = json.loads((Path(__file__).parents[1] / "vectors" / "rmb.json").read_text(encoding="utf-8"))

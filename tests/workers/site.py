@@ -14,7 +14,7 @@ from itertools import count
 from hiredis import Reader
 from redis.asyncio import Redis
 
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from tests.support.ports import server_port
 from tests.support.processes import environment
 from tests.support.tcp_proxy import TcpProxy

@@ -19,8 +19,9 @@ from relay.routing.exchange import Exchange
 from relay.routing.policy import Forward, Undecided
 from relay.routing_rules import OFFLINE, RETRY_STORE_MS, WRONG_SOURCE, Refusal, refuse_early
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, destination_of, is_fail_fast
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.protocol.envelope import destination_of, is_fail_fast
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.lookup_queue import LookupResult
 
 if TYPE_CHECKING:

@@ -25,9 +25,10 @@ from relay.routing.routing import Router
 from relay.routing_rules import OFFLINE, SHUTTING_DOWN, Refusal
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.directory.partner_facts import PartnerRelay
-from rmb_peer.protocol.envelope import Envelope, parse_envelope
+from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.link.outcomes import Allowance
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.registry.lookup_queue import LookupResult
 
 NOT_SENT = Refusal("not_sent", "this relay has sent no such request to your network", NOT_SHARED.code)

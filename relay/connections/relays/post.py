@@ -22,12 +22,13 @@ from relay.routing_rules import (
     refuse_early,
     uses_this_relay,
 )
-from rmb_peer.protocol.envelope import Envelope, destination_of, is_fail_fast, parse_envelope, source_of
+from rmb_peer.protocol.envelope import destination_of, is_fail_fast, parse_envelope, source_of
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.lifetime import envelope_ttl_s
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.signatures import SIGNATURE_BYTES
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 
 
 async def accept_post(data: bytes, exchange: Exchange, via: Via | None = None) -> PostAnswer:

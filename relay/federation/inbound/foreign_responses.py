@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from relay.federation.expected_responses import read_response
 from relay.mailboxes.forged import has_signed
 from relay.routing_rules import uses_this_relay
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.lookup import TwinLookup
 
 

@@ -6,7 +6,8 @@ The choice is sticky while that relay is healthy, so that a destination's envelo
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from relay.federation.address_policy import AddressForbidden, AddressPolicy
+from relay.directory.addresses import AddressForbidden
+from relay.federation.address_policy import AddressPolicy
 from relay.federation.outbound.ranker import RELAYS_MAX, Ranker
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay

@@ -14,12 +14,13 @@ from relay.log_lines import log_routed
 from relay.mailboxes.base import MailboxFailed
 from relay.routing_rules import EXPIRED, OFFLINE, UNKNOWN_TWIN, uses_this_relay
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, destination_of, is_fail_fast, parse_envelope
+from rmb_peer.protocol.envelope import destination_of, is_fail_fast, parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.large_envelope import for_routing
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import NotCached
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.lookup import RefreshingLookup
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from relay.delivery.delivery import PACE_S_MAX
-from relay.federation.address_policy import AddressForbidden
+from relay.directory.addresses import AddressForbidden
 from relay.federation.outbound.candidates import Candidates, Tried
 from relay.federation.outbound.destination_quota import DestinationQuota
 from relay.federation.outbound.known_relays import KnownRelays
@@ -16,8 +16,8 @@ from relay.federation.outbound.outbox_records import OutboxFailed, OutboxFull
 from relay.federation.outbound.partner_shares import PartnerShares, flow_counter, flow_counter_of
 from relay.federation.settings import FederationSettings
 from relay.routing_rules import RETRY_STORE_MS, Refusal, is_foreign
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.large_envelope import for_routing
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.runtime.lru import Lru

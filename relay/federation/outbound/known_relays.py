@@ -10,7 +10,6 @@ from relay.federation.outbound.health import BreakerState, RelayHealth, read_hea
 from relay.federation.outbound.outbox_records import OutboxView
 from relay.federation.outbound.ranker import Ranker
 from relay.federation.settings import FederationSettings
-from rmb_peer.protocol.causes import MAILBOX_FULL as MAILBOX_FULL
 from rmb_peer.protocol.causes import Cause, relay_cause
 from rmb_peer.runtime.lru import Lru
 

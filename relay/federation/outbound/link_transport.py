@@ -22,7 +22,7 @@ from typing import TypeGuard
 from websockets.exceptions import ConnectionClosed, InvalidStatus, NegotiationError, WebSocketException
 from websockets.frames import CloseCode
 
-from relay.federation.address_policy import AddressForbidden
+from relay.directory.addresses import AddressForbidden
 from relay.federation.outbound.certificate import certificate_failure
 from relay.federation.outbound.post_responses import REJECTED, wait_s
 from relay.federation.outbound.post_transport import twin_of

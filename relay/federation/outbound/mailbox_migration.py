@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from relay.delivery.delivery import MailboxDelivery
-from relay.federation.address_policy import AddressForbidden
+from relay.directory.addresses import AddressForbidden
 from relay.federation.outbound.candidates import Candidates
 from relay.federation.outbound.outbox import LIFETIME_S_MAX, Outboxes
 from relay.federation.outbound.outbox_records import MovedEnvelope, OutboxFailed, OutboxFull
@@ -30,8 +30,8 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import NotCached
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger

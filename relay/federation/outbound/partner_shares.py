@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING
 from relay.federation.outbound.known_relays import KnownRelays
 from relay.federation.outbound.outbox_records import OutboxFull
 from relay.federation.settings import FederationSettings
-from rmb_peer.protocol.envelope import Envelope, is_fail_fast
+from rmb_peer.protocol.envelope import is_fail_fast
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 if TYPE_CHECKING:
     from relay.directory.border import Border

@@ -6,10 +6,11 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from ipaddress import IPv4Address, IPv6Address
 
+from relay.directory.addresses import AddressForbidden
 from relay.directory.border import Border
 from relay.directory.partner_addresses import PartnerAddress
 from relay.directory.sent_requests import KEPT_MAX
-from relay.federation.address_policy import AddressForbidden, AddressPolicy
+from relay.federation.address_policy import AddressPolicy
 from relay.federation.outbound.transport import (
     PostResult,
     QueuedEnvelope,

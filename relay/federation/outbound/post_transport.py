@@ -12,7 +12,8 @@ from typing import Any
 import aiohttp
 from aiohttp import hdrs
 
-from relay.federation.address_policy import AddressForbidden, AddressPolicy
+from relay.directory.addresses import AddressForbidden
+from relay.federation.address_policy import AddressPolicy
 from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.outbound.certificate import certificate_failure
 from relay.federation.outbound.post_responses import REJECTED, outcome_of

@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from relay.federation.address_policy import AddressForbidden
+from relay.directory.addresses import AddressForbidden
 from relay.federation.outbound.candidates import Candidates
 from relay.federation.outbound.mailbox_migration import TWINS_MAX, LocalMailboxes, MailboxMigrator
 from relay.federation.outbound.outbox_records import OutboxFailed
@@ -19,9 +19,10 @@ from relay.mailboxes.base import START, MailboxFailed
 from relay.routing_rules import PROBE_UID
 from relay.store.client import STORE_ERRORS
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import FAIL_FAST, relay_error
+from rmb_peer.protocol.envelope import relay_error
+from rmb_peer.protocol.names import FAIL_FAST
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.runtime.lru import Lru

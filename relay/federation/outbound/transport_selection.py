@@ -14,7 +14,8 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
-from relay.federation.address_policy import AddressForbidden, AddressPolicy
+from relay.directory.addresses import AddressForbidden
+from relay.federation.address_policy import AddressPolicy
 from relay.federation.expected_responses import ExpectedResponses
 from relay.federation.identity import RelayIdentity
 from relay.federation.link_signature import NONCE_BYTES, sign_link

@@ -13,7 +13,8 @@ from typing import Any
 import aiohttp
 import orjson
 
-from relay.federation.address_policy import AddressForbidden, AddressPolicy
+from relay.directory.addresses import AddressForbidden
+from relay.federation.address_policy import AddressPolicy
 from relay.federation.outbound.post_transport import read_answer
 from relay.federation.peers import FAILED_S, KeyUnknown
 from rmb_peer.runtime.network.http_response import HttpResponse

@@ -31,7 +31,8 @@ from relay.network.partners.link_state import OTHER_PARTNERSHIP, LinkState, Link
 from relay.network.pending_withdrawals import OTHERS_UNCHANGED, RECORDED, Withdrawal, record_withdrawal
 from relay.network.since_restore import restored_version, were_lost
 from relay.store.client import Store
-from rmb_peer.protocol.directory.facts import COMMON, Fact, fact_of
+from rmb_peer.protocol.directory.facts import Fact, fact_of
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.directory.partner_facts import SHARED_MAX, Partner, PartnerRelay, Share
 from rmb_peer.protocol.directory.state import Directory

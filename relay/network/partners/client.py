@@ -7,8 +7,8 @@ from typing import Any
 import aiohttp
 import orjson
 
+from relay.directory.addresses import AddressForbidden
 from relay.directory.partner_addresses import PartnerAddress, PartnerAddresses
-from relay.federation.address_policy import AddressForbidden
 from relay.federation.resolver import CheckedResolver
 from relay.federation.web_proxy import RelayConnector
 from relay.network.connection_errors import why_relay_is_unreachable

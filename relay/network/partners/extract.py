@@ -5,7 +5,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from rmb_peer.protocol.directory.entry import Entry, Version
-from rmb_peer.protocol.directory.facts import COMMON, Relay, Retirement, fact_of
+from rmb_peer.protocol.directory.facts import Relay, Retirement, fact_of
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.keys import NetworkKeys, OtherRecoveryKey
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE
 from rmb_peer.protocol.directory.partner_facts import PARTNER_RELAYS_MAX, Export, Partner

@@ -4,8 +4,8 @@ from collections.abc import Collection, Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
+from relay.directory.addresses import AddressForbidden
 from relay.directory.partner_addresses import check_partner_relay
-from relay.federation.address_policy import AddressForbidden
 from relay.network.partners.extract import Extract
 from rmb_peer.protocol.directory.partner_facts import (
     PARTNER_RELAYS_KEPT_MAX,

@@ -16,7 +16,7 @@ from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
-from rmb_peer.registry.base import RegistryRefused
+from rmb_peer.registry.errors import RegistryRefused
 
 _SLICE = 50
 """Number of signatures that are verified before other tasks may run."""

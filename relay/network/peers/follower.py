@@ -23,12 +23,13 @@ from relay.registry.mirror.follower import COMPARE_EVERY_S, PAUSE_S, POLL_S, RET
 from relay.registry.mirror.pages import PAGE, list_in, position_in, read_page, read_twins
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.directory.entry import DIGEST_MODULUS, Entry, is_channel
-from rmb_peer.protocol.directory.facts import COMMON, Relay
+from rmb_peer.protocol.directory.facts import Relay
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin_record import SignedTwin
-from rmb_peer.registry.base import NotAdmitted, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.errors import NotAdmitted, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.network.relay_entries import fetch_relay_entries, return_entry
 from rmb_peer.registry.read_limits import failing_alone
 from rmb_peer.runtime.logs import event, get_logger

@@ -26,7 +26,7 @@ from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.invitation import Invitation, read_invitation
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.signatures import Ed25519Signer
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.http import Reply
 from rmb_peer.registry.network.referrals import successors
 from rmb_peer.registry.network.relay_entries import send_invited

@@ -28,7 +28,7 @@ from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
-from rmb_peer.registry.base import NotAdmitted, RegistryUnavailable
+from rmb_peer.registry.errors import NotAdmitted, RegistryUnavailable
 from rmb_peer.registry.network.relay_entries import fetch_relay_entries
 from rmb_peer.registry.read_limits import failing_alone
 from rmb_peer.registry.urls import REGISTRY_PATH

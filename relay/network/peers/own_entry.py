@@ -24,7 +24,7 @@ from relay.store.keys import REPLACED_KEYS
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Fact, Relay
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.network.failures import unexpected

@@ -23,7 +23,7 @@ from rmb_peer.protocol.directory.relay_entries import NONCE_BYTES, referral, sig
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.signatures import ACCOUNT_BYTES, Signer
 from rmb_peer.protocol.twin_record import hex_field
-from rmb_peer.registry.base import RegistryRefused
+from rmb_peer.registry.errors import RegistryRefused
 from rmb_peer.registry.urls import REGISTRY_PATH
 from rmb_peer.runtime.logs import event, get_logger
 

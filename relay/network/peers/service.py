@@ -36,8 +36,8 @@ from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.twin_record import SignedTwin
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.credentials import proven_account
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.read_limits import PageBudget
 from rmb_peer.registry.urls import REGISTRY_PATH
 from rmb_peer.runtime.concurrency.tasks import TaskGroup, end_tasks

@@ -12,9 +12,10 @@ from relay.directory.store import DirectoryStore, Merged, Position
 from relay.network.replicated import entries as network_entries
 from relay.network.replicated.entries import MERGED_MAX, Found, Merge, NetworkEntry, NewName
 from relay.network.replicated.replica import agreed_network
+from relay.registry.changes import Changes
 from relay.registry.exclusions import ExclusionStore
 from relay.registry.replicated.registry import ReplicatedRegistry
-from relay.registry.store import Changes, RegistryStore
+from relay.registry.store import RegistryStore
 from relay.settings.config import TWINS_MAX
 from relay.store import keys
 from relay.store.answers import answer_of

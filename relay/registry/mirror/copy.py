@@ -12,9 +12,10 @@ from typing import Any, cast
 import orjson
 
 from relay.monitoring.registry_copy import CopyState
-from relay.registry.errors import IdNotYours, TwinDeleted, answer_of
+from relay.registry.errors import IdNotYours, TwinDeleted
 from relay.registry.store import RegistryStore
 from relay.store import keys
+from relay.store.answers import answer_of
 from relay.store.client import Store
 from relay.store.lua import read_lua
 from relay.store.script_keys import SCRIPT_KEYS

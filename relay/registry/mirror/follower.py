@@ -20,8 +20,8 @@ from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin_record import SignedTwin
-from rmb_peer.registry.base import NotAdmitted, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.change_feed import EXCLUDED_MAX
+from rmb_peer.registry.errors import NotAdmitted, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.exclusions import DELETED, Exclusion
 from rmb_peer.registry.http import JsonClient
 from rmb_peer.registry.read_limits import failing_alone

@@ -4,8 +4,8 @@ import asyncio
 from http import HTTPStatus
 from typing import Any
 
-from rmb_peer.registry.base import NotAdmitted, RegistryUnavailable
 from rmb_peer.registry.change_feed import RECORD_BYTES_MAX
+from rmb_peer.registry.errors import NotAdmitted, RegistryUnavailable
 from rmb_peer.registry.http import JsonClient
 
 PAGE = 500

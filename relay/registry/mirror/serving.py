@@ -17,11 +17,12 @@ from relay.registry.mirror.copy import RegistryCopy
 from relay.registry.responses import json_response
 from relay.signin.membership import AdmissionControl
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.change_feed import HELD_BACK_S
 from rmb_peer.registry.copies import first_success
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.exclusions import ACTIVE, Exclusion, Exclusions
 from rmb_peer.registry.http import JsonClient
-from rmb_peer.registry.relay_hosted import HELD_BACK_S, RelayHostedRegistry
+from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 
 LOOK_S = 1.0

@@ -12,7 +12,7 @@ from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest, RmbError
 from rmb_peer.protocol.signatures import ACCOUNT_BYTES
 from rmb_peer.protocol.twin_record import SignedTwin
-from rmb_peer.registry.base import RegistryRefused
+from rmb_peer.registry.errors import RegistryRefused
 
 FORMAT = "registry/1"
 """Version of the rules for applying registry log entries; px members with another version are rejected.

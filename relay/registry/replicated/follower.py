@@ -6,13 +6,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from relay.registry.reader import until_happened
 from relay.registry.replicated.log import RegistryLog
 from relay.registry.replicated.migration import bring_in_earlier
 from relay.registry.replicated.replica import BadCheckpoint, Position, RegistryReplica, checksum_of, position_of
-from relay.registry.store import answer_of, until_happened
 from relay.store import keys
+from relay.store.answers import answer_of
 from rmb_peer.px.node import Node
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.errors import StoreCause, store_cause
 

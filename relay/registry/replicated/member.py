@@ -20,9 +20,9 @@ from relay.store.client import Store
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.px.api.socket_client import MemberUnavailable, connected
 from rmb_peer.px.certs import Credentials
-from rmb_peer.px.node import FolderDeleted, JournalError, Node, NodeError
+from rmb_peer.px.node import FolderDeleted, Node, NodeError
 from rmb_peer.px.settings import Settings, read_settings
-from rmb_peer.px.storage.reader import Archive
+from rmb_peer.px.storage.reader import Archive, JournalError
 from rmb_peer.px.storage.writer import Journal
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.files.directory_owner import STAY_ROOT, open_output, owner_of

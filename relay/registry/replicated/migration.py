@@ -14,8 +14,9 @@ import orjson
 
 from relay.registry.replicated import entries
 from relay.registry.replicated.replica import DATA_KEYS, EARLIER, PIECE, RegistryReplica, pages
-from relay.registry.store import RegistryStore, answer_of
+from relay.registry.store import RegistryStore
 from relay.store import keys
+from relay.store.answers import answer_of
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.ss58 import encode_account

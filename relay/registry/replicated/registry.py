@@ -10,20 +10,23 @@ from pathlib import Path
 from typing import Any, Never, TypeVar
 
 from relay.monitoring.problems import MemberState
+from relay.registry.changes import Changes
 from relay.registry.errors import NoAgreement
+from relay.registry.reader import WATCH_POLL_S
 from relay.registry.replicated import entries
 from relay.registry.replicated.follower import RETRY_S
 from relay.registry.replicated.replica import position_of
-from relay.registry.store import WATCH_POLL_S, Changes, Claimed, RegistryStore, StoreScript, answer_of
+from relay.registry.store import Claimed, RegistryStore, StoreScript
 from relay.settings.config import TWINS_MAX
 from relay.store import keys
+from relay.store.answers import answer_of
 from relay.store.client import Store
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.px.api.socket_client import Forgotten, MemberSocket, MemberUnavailable, connected
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.urls import SHARED_FEED_PREFIX
 from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 

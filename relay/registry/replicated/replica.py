@@ -13,13 +13,14 @@ from typing import Any, NamedTuple
 import orjson
 
 from relay.registry.replicated import entries
-from relay.registry.store import RegistryStore, StoreScript, answer_of
+from relay.registry.store import RegistryStore, StoreScript
 from relay.store import keys
+from relay.store.answers import answer_of
 from relay.store.client import Store
 from relay.store.lua import read_lua
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.twin_record import SignedTwin
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.urls import SHARED_FEED_PREFIX
 
 OUTCOME_S = 60

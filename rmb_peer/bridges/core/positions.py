@@ -162,7 +162,3 @@ def recovered(
     if is_kept and len(latest) > WINDOW:
         position = replace(position, sequence=max(position.sequence, latest[-1]))
     return position, frozenset(sequence for sequence in sequences if sequence > position.sequence)
-
-
-Answer = VerifiedResponse
-"""Deprecated alias of `VerifiedResponse`, a batch of stream messages decoded from another bridge's response."""

@@ -45,8 +45,9 @@ from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.processes.service_manager import READY, tell
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.fence import Fence
-from rmb_peer.store.fenced_lease import CannotFence, RedisLease, members_text
+from rmb_peer.store.fenced_lease import CannotFence, RedisLease
 from rmb_peer.store.lease import BaseLease
+from rmb_peer.store.lease_members import members_text
 from rmb_peer.store.library import AWAY, open_redis
 
 POLL_S = 0.25

@@ -20,10 +20,11 @@ from rmb_peer.bridges.identity.author_search import AUTHOR
 from rmb_peer.bridges.identity.earlier_keys import add_earlier_key, earlier_keys
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.state.positions import Positions
-from rmb_peer.bridges.transports.transport import BridgeTransport, UnknownAccount
+from rmb_peer.bridges.transports.transport import BridgeTransport
+from rmb_peer.bridges.transports.transport_common import UnknownAccount
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import NoAnswer, OtherError, RmbError
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
 from rmb_peer.runtime.logs import event, get_logger
 

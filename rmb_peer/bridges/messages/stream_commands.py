@@ -3,7 +3,7 @@
 from rmb_peer.bridges.core.start import Start
 from rmb_peer.bridges.messages.subscriber import Follower
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
-from rmb_peer.bridges.nats.cursor import StreamGone
+from rmb_peer.bridges.nats.pulls import StreamGone
 from rmb_peer.bridges.nats.target import NotStored
 from rmb_peer.protocol.errors import BadRequest, RmbError
 

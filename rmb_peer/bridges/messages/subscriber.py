@@ -40,7 +40,7 @@ from rmb_peer.bridges.messages.sources import REMOVED
 from rmb_peer.bridges.messages.stream_copy import StreamCopy
 from rmb_peer.bridges.messages.stream_record import note_beginning, saved_streams
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
-from rmb_peer.bridges.nats.cursor import StreamGone
+from rmb_peer.bridges.nats.pulls import StreamGone
 from rmb_peer.bridges.nats.stream import streams_with
 from rmb_peer.bridges.nats.target import MustWait, NotStored, Target
 from rmb_peer.bridges.nats.target_fitness import why_unfit
@@ -65,8 +65,6 @@ WAIT_S = 15.0
 RESPONSE_TIMEOUT_S = 20.0
 """Seconds that a subscriber waits for a response beyond the long-poll duration, to allow for transit and signing."""
 
-PATIENCE_S = RESPONSE_TIMEOUT_S
-"""Compatibility alias of `RESPONSE_TIMEOUT_S`: seconds to wait for a response beyond the long-poll duration."""
 
 OVERDUE_S = 3.0
 SILENCE_S = 25.0

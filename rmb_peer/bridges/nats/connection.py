@@ -17,8 +17,7 @@ from rmb_peer.bridges.nats.budget import Budget
 from rmb_peer.bridges.nats.login import NatsLogin, public
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.transport.nats_client import CONNECT_ERRORS, Client, Denial, Node, wait_for_call
-from rmb_peer.transport.nats_client import Raw as Raw
+from rmb_peer.transport.nats_client import CONNECT_ERRORS, Client, Denial, Node, Raw, wait_for_call
 
 T = TypeVar("T")
 

@@ -16,8 +16,7 @@ from rmb_peer.bridges.core.headers import Headers, parse_stored
 from rmb_peer.bridges.core.subjects import common_filter, matches, overlap
 from rmb_peer.bridges.nats.budget import BUDGET_BYTES
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
-from rmb_peer.bridges.nats.pulls import Pulls
-from rmb_peer.bridges.nats.pulls import StreamGone as StreamGone
+from rmb_peer.bridges.nats.pulls import Pulls, StreamGone
 from rmb_peer.transport.nats_client import Raw
 
 BATCH_MESSAGES = 2000

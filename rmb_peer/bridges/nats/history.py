@@ -9,7 +9,7 @@ from typing import NamedTuple
 from rmb_peer.bridges.core.positions import Position
 from rmb_peer.bridges.core.start import Start
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection
-from rmb_peer.bridges.nats.cursor import StreamGone
+from rmb_peer.bridges.nats.pulls import StreamGone
 from rmb_peer.bridges.nats.stamps import headers_across_leaf, message_at
 from rmb_peer.bridges.nats.stream import StreamFacts, keeps_creation_time
 

@@ -23,8 +23,8 @@ from rmb_peer.bridges.nats.connection import NO_MESSAGE, NO_STREAM, JetStreamRef
 from rmb_peer.bridges.nats.members import MemberList
 from rmb_peer.bridges.nats.stamps import message_at
 from rmb_peer.protocol.errors import OtherError
-from rmb_peer.store.fenced_lease import Member
 from rmb_peer.store.lease import LEASE_S, BaseLease
+from rmb_peer.store.lease_members import Member
 from rmb_peer.transport.nats_client import Denial
 
 STREAM = "RMB_BRIDGE"

@@ -6,7 +6,8 @@ No clocks are compared: a process counts as heard when its entry has changed.
 import json
 from typing import Any
 
-from rmb_peer.store.fenced_lease import FORGET_S, Member, process_details
+from rmb_peer.store.fenced_lease import process_details
+from rmb_peer.store.lease_members import FORGET_S, Member
 
 
 class MemberList:

@@ -13,7 +13,8 @@ from typing import Any, Protocol
 from rmb_peer.bridges.core.headers import parse_stored
 from rmb_peer.bridges.core.subjects import covers
 from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection, NatsUnavailable
-from rmb_peer.bridges.nats.cursor import Cursor, StreamGone, StreamMessage
+from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
+from rmb_peer.bridges.nats.pulls import StreamGone
 from rmb_peer.bridges.nats.stream import StreamFacts, nanoseconds
 from rmb_peer.transport.nats_client import INVALID_BYTE, Client
 

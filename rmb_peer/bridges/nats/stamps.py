@@ -11,7 +11,8 @@ from typing import NamedTuple
 from rmb_peer.bridges.core.headers import parse_stored
 from rmb_peer.bridges.core.records import from_stored
 from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection, NatsDenied
-from rmb_peer.bridges.nats.cursor import Cursor, StreamGone, StreamMessage
+from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
+from rmb_peer.bridges.nats.pulls import StreamGone
 from rmb_peer.bridges.nats.stream import nanoseconds, stream_facts
 
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from rmb_peer.bridges.core.stores import is_object_stream
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection
-from rmb_peer.bridges.nats.cursor import StreamGone
+from rmb_peer.bridges.nats.pulls import StreamGone
 
 HOLES_MAX = 100_000
 """Maximum number of a stream's removed sequences that are listed. Beyond that, all of them count."""

@@ -9,7 +9,8 @@ from rmb_peer.bridges.core.parts import GROUP_BYTES, PUT_BYTES_MAX, SMALL_BYTES
 from rmb_peer.bridges.core.sidecars import outboard_key
 from rmb_peer.bridges.objects.hashing import ObjectHasher
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
-from rmb_peer.bridges.s3.store import Headers, ObjectGone, S3Store, Version
+from rmb_peer.bridges.s3.headers import Headers
+from rmb_peer.bridges.s3.store import ObjectGone, S3Store, Version
 
 
 class LocalObjects:

@@ -23,16 +23,8 @@ from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.local import LocalObjects
 from rmb_peer.bridges.objects.subscriber_db import HELD, IS_KEPT, WANTED, PendingObject, SubscribedBucket
 from rmb_peer.bridges.s3 import trash_keys
-from rmb_peer.bridges.s3.headers import has_headers
-from rmb_peer.bridges.s3.store import (
-    AccessDenied,
-    Headers,
-    ObjectArchived,
-    ObjectChanged,
-    ObjectGone,
-    StoreError,
-    Version,
-)
+from rmb_peer.bridges.s3.headers import Headers, has_headers
+from rmb_peer.bridges.s3.store import AccessDenied, ObjectArchived, ObjectChanged, ObjectGone, StoreError, Version
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.logs import event, get_logger
 

@@ -15,7 +15,8 @@ from pathlib import Path
 from rmb_peer.bridges.core.changes import GONE, Change
 from rmb_peer.bridges.core.sidecars import Meta
 from rmb_peer.bridges.objects.database import Database
-from rmb_peer.bridges.s3.store import Headers, Version
+from rmb_peer.bridges.s3.headers import Headers
+from rmb_peer.bridges.s3.store import Version
 
 FILE = "published.sqlite"
 

@@ -24,9 +24,9 @@ from rmb_peer.bridges.core.sidecars import (
     outboard_key,
 )
 from rmb_peer.bridges.s3 import trash_keys
+from rmb_peer.bridges.s3.headers import Headers
 from rmb_peer.bridges.s3.store import (
     AccessDenied,
-    Headers,
     ObjectArchived,
     ObjectChanged,
     ObjectGone,

@@ -18,7 +18,7 @@ from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.publisher_db import KEEP_GONE_S
 from rmb_peer.bridges.objects.repair_default import mark_earlier_subscriptions, repair_of
 from rmb_peer.bridges.objects.tombstones import Tombstones
-from rmb_peer.bridges.s3.store import Headers
+from rmb_peer.bridges.s3.headers import Headers
 
 FILE = "subscribed.sqlite"
 

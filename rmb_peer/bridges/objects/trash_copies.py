@@ -9,16 +9,8 @@ from contextlib import suppress
 
 from rmb_peer.bridges.core.parts import COPY_BYTES_MAX, PART_BYTES, part_bytes, pieces
 from rmb_peer.bridges.s3 import trash_keys
-from rmb_peer.bridges.s3.store import (
-    CopyRejected,
-    Headers,
-    ObjectChanged,
-    ObjectGone,
-    Part,
-    S3Store,
-    StoreError,
-    Version,
-)
+from rmb_peer.bridges.s3.headers import Headers
+from rmb_peer.bridges.s3.store import CopyRejected, ObjectChanged, ObjectGone, Part, S3Store, StoreError, Version
 
 
 async def copy_to_trash(

@@ -26,20 +26,22 @@ from rmb_peer.direct.twin_links import TwinLinks
 from rmb_peer.direct.twins import ADDRESSES
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.endpoint.endpoint import Endpoint, Relays
+from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.own_twin import KNOWN_TIMEOUT_S, found_or_cached, recall_own_twin, request_own_twin
 from rmb_peer.endpoint.plan_selection import plan_relays
 from rmb_peer.endpoint.relay_plan import RelayPolicy, Role
+from rmb_peer.endpoint.relays import Relays
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.startup import starting_endpoint
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.identity import Identity
+from rmb_peer.protocol.names import FAIL_FAST
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged
+from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import CachedRegistry, stale_s_of
 from rmb_peer.registry.configured_ids import ConfiguredIds
+from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.name_changes import NameChanges
 from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.registry.stored_records import StoredRecords

@@ -13,8 +13,6 @@ from typing import TYPE_CHECKING, Protocol
 
 from rmb_peer.bridges.configuration.settings import BridgeSettings
 from rmb_peer.bridges.transports.admission import Admission
-from rmb_peer.bridges.transports.transport_common import PREFIX as PREFIX
-from rmb_peer.bridges.transports.transport_common import UnknownAccount as UnknownAccount
 from rmb_peer.direct.dispatcher import Handler
 from rmb_peer.direct.errors import CannotListen
 from rmb_peer.direct.links import Links
@@ -211,7 +209,7 @@ async def open_bridge_registry(
     stack.push_async_callback(registry.close)
     registry.remember(known)
     if settings.redis is None and (view := registry.network()) is not None:
-        from rmb_peer.embedded.valkey import url_in
+        from rmb_peer.embedded.valkey_socket import url_in
 
         view.gateway_store = url_in(settings.data)
     if (pins := registry.known_twins()) is not None:

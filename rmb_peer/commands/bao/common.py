@@ -22,7 +22,7 @@ from rmb_peer.bao.core.engines import Engine
 from rmb_peer.bao.core.engines.constants import CHUNK_BYTES
 from rmb_peer.bao.files.parallel import THREADS_DEFAULT
 from rmb_peer.commands.shared.file_kinds import SECRET, kind_of
-from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.files.directory_owner import open_output
 from rmb_peer.runtime.files.output_files import replacing
 

@@ -15,7 +15,7 @@ from rmb_peer.bao.files.encoding import CollectedPairs, PlacedPairs, encode_file
 from rmb_peer.bao.files.reading import FileBytes, stream_pieces
 from rmb_peer.commands.bao.common import PIECE_BYTES, PROG, STREAM, JsonReport, engine_of, output, pwrite, threads_of
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
-from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.display.progress import progress
 
 

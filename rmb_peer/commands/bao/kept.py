@@ -14,7 +14,7 @@ from pathlib import Path
 from rmb_peer.bao.files.reading import FileBytes
 from rmb_peer.commands.bao.common import PIECE_BYTES, PROG
 from rmb_peer.commands.shared.command_line import complain
-from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.files.directory_owner import open_output
 from rmb_peer.runtime.files.disk_sync import sync_file
 

@@ -10,7 +10,7 @@ from rmb_peer.bao.core.geometry import HEADER_BYTES, pairs_bytes
 from rmb_peer.bao.core.layout import Order
 from rmb_peer.bao.files.reading import FileBytes
 from rmb_peer.commands.bao.common import STREAM
-from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.display.printable import printable
 
 SAMPLES = 64
 SAMPLE_BYTES = 64 * PAIR_BYTES

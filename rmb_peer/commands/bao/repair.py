@@ -30,7 +30,7 @@ from rmb_peer.commands.bao.kept import KeptFile
 from rmb_peer.commands.bao.outboard import is_proven, require_outboard
 from rmb_peer.commands.bao.stored import open_stored
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
-from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.display.progress import progress
 
 

@@ -14,7 +14,7 @@ from rmb_peer.bao.core.engines.constants import PAIR_BYTES
 from rmb_peer.bao.core.geometry import CHUNK_LOG_MAX, HEADER_BYTES, group_bytes, pairs_bytes
 from rmb_peer.bao.files.reading import FileBytes
 from rmb_peer.commands.bao.common import source_name
-from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.display.printable import printable
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,12 +4,12 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
-from rmb_peer.commands.shared.command_line import print_table
-from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.protocol.site_names import twin_label, twin_labels
 from rmb_peer.runtime.display.amounts import bytes_text
 from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.display.tables import print_table
 
 _COUNTS = {
     "left_out": "left out",

@@ -10,7 +10,7 @@ import json
 from pathlib import Path
 
 from rmb_peer.commands.shared.command_line import EXIT_OK
-from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.display.printable import printable
 
 FLAGS = {
     "rewind": ("subject", "stream", "source", "lost", "to"),

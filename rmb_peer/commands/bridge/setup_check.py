@@ -8,7 +8,7 @@ from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.setup_check import Entry, examine_streams
 from rmb_peer.commands.bridge.buckets import source_text
 from rmb_peer.commands.bridge.status import site_names
-from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.display.printable import printable
 
 
 async def print_setup(settings: BridgeSettings, *, with_cautions: bool) -> bool:

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.bridge.buckets import print_buckets, print_rows, readers_text, source_text, source_twin
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain, redis_unreachable
-from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.monitoring.offers import Selection
 from rmb_peer.protocol.site_names import twin_label
 from rmb_peer.runtime.display.durations import span_text
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.problems import Severity, is_healthy
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 from rmb_peer.commands.bridge.buckets import print_buckets
 from rmb_peer.commands.bridge.status import EXIT_TROUBLE, running_status
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, EXIT_USAGE, complain
-from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.runtime.display.amounts import bytes_text
+from rmb_peer.runtime.display.printable import printable
 
 if TYPE_CHECKING:
     from collections.abc import Callable

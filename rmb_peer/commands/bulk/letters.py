@@ -4,7 +4,7 @@ import argparse
 
 from rmb_peer.commands.bulk.selection import Selection
 from rmb_peer.inspection.dead_groups import ending_texts, fields_of, sites_of
-from rmb_peer.inspection.store_reader import Letter
+from rmb_peer.inspection.dead_letter import Letter
 
 
 def is_selected(letter: Letter, selection: Selection) -> bool:

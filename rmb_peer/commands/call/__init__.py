@@ -22,9 +22,7 @@ from rmb_peer.commands.shared.command_line import (
     make_parser,
     redis_unreachable,
 )
-from rmb_peer.commands.shared.payload_text import as_text, for_eyes, json_field, one_line, printable
-from rmb_peer.commands.shared.request_arguments import DATA_BYTES_MAX as DATA_BYTES_MAX
-from rmb_peer.commands.shared.request_arguments import DESTINATIONS_MAX as DESTINATIONS_MAX
+from rmb_peer.commands.shared.payload_text import as_text, for_eyes, json_field, one_line
 from rmb_peer.commands.shared.request_arguments import (
     add_request_arguments,
     read_data,
@@ -33,6 +31,7 @@ from rmb_peer.queues.keys import LOCAL_REQUESTS
 from rmb_peer.runtime.configuration.quantities import read_duration
 from rmb_peer.runtime.configuration.settings import flag_type
 from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.display.printable import printable
 
 if TYPE_CHECKING:
     from rmb_peer.sdk.calls import Answer, Call, Outcome

@@ -11,8 +11,9 @@ import sys
 from collections.abc import Callable, Iterator
 
 from rmb_peer.commands.shared.output_pipe import write_in_thread
-from rmb_peer.commands.shared.payload_text import one_line, printable
+from rmb_peer.commands.shared.payload_text import one_line
 from rmb_peer.queues.codec.program_side import JSON_SCHEMA
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.sdk.calls import Answer
 from rmb_peer.sdk.streams import Stream
 

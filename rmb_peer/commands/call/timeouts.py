@@ -7,8 +7,7 @@ from contextlib import suppress
 from rmb_peer.protocol.causes import Cause
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.errors import NoAnswer, RelayError, RmbSdkError
-from rmb_peer.sdk.last_seen import AT_GATEWAY, SITES_MAX, add_finding
-from rmb_peer.sdk.last_seen import service_state as service_state
+from rmb_peer.sdk.last_seen import AT_GATEWAY, SITES_MAX, add_finding, service_state
 
 ASK_S = 2.0
 """Seconds that a site has to list its commands."""

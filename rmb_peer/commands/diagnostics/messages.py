@@ -7,7 +7,6 @@ import time
 from collections.abc import AsyncIterator, Sequence
 
 from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wrong
-from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.relay_facts import NoEcho, greet_ourselves
 from rmb_peer.commands.shared.site_registry import resolve_name
 from rmb_peer.gateway.configuration.config import GatewayConfig
@@ -18,9 +17,10 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.site_names import is_full_name
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
-from rmb_peer.registry.errors import AccountDeleted, UnknownName
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.errors import AccountDeleted, RegistryRefused, RegistryUnavailable, UnknownName
 from rmb_peer.registry.tfchain.records import chain_relays
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.direct import DirectClient
 from rmb_peer.sdk.errors import (

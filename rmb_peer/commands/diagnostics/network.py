@@ -7,14 +7,15 @@ from dataclasses import replace
 
 from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wrong
 from rmb_peer.commands.diagnostics.relay import examine_relay
-from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.relay_facts import ask_relay, facts_of
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.inspection.network_text import network_text
 from rmb_peer.protocol.names import relay_of_url
-from rmb_peer.registry.base import Registry, RegistryUnavailable
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.network.relays import addresses_of
 from rmb_peer.registry.network_view import NetworkView, name_mismatch
+from rmb_peer.runtime.display.printable import printable
 
 _STRANDED = (
     "if the relays have moved or were replaced, run `rmb-peer join` with the output of `rmb-relay invite --address`, "

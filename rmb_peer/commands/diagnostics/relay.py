@@ -9,10 +9,10 @@ from collections.abc import AsyncIterator
 from urllib.parse import urlsplit
 
 from rmb_peer.commands.diagnostics.findings import Finding, doubtful, good, wrong
-from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.relay_facts import ask_relay, facts_of
 from rmb_peer.protocol.names import relay_of_url
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.network.authorities import client_context
 from rmb_peer.runtime.network.failures import why_unreachable
 from rmb_peer.runtime.network.proxies import ProxyFailed, proxy_for

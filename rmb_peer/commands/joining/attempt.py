@@ -15,7 +15,6 @@ from rmb_peer.commands.joining.enrolment import Enrolment, enrol
 from rmb_peer.commands.joining.network import NoMember, enrol_in_network
 from rmb_peer.commands.joining.store_check import check_store
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_TIMEOUT, EXIT_USAGE
-from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.relay_facts import ask_relay
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import BadRequest, LocalError, OtherError
@@ -24,6 +23,7 @@ from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.registry.errors import NameTaken, NotAdmitted, RateLimited, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.network.referrals import successors
 from rmb_peer.registry.network.relay_entries import InvitationEnded, present_pin
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.network.relay_trust import PinMismatch, is_untrusted
 from rmb_peer.sdk.errors import RelayUnavailable
 

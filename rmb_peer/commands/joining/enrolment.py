@@ -15,8 +15,9 @@ from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.protocol.site_names import is_site_name
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import NotAdmitted, Registry, RegistryRefused
+from rmb_peer.registry.base import Registry
 from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.errors import NotAdmitted, RegistryRefused
 from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.urls import parse_registry_url, scheme_of
 from rmb_peer.sdk.direct import DirectClient

@@ -13,7 +13,8 @@ from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.name_patterns import check_match, is_match
 from rmb_peer.protocol.names import RELAYS_MAX, relay_of_url
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import NotAdmitted, Registry, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.errors import NotAdmitted, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.network.own_file import saved_site, write_own_file
 from rmb_peer.registry.network.relays import addresses_of
 from rmb_peer.registry.network_view import name_mismatch

@@ -5,11 +5,11 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.commands.joining.enrolment import Enrolment
-from rmb_peer.commands.shared.payload_text import printable
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.runtime.configuration.relay_values import relay_url
 from rmb_peer.runtime.configuration.setting_values import listen_address
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.network.address import address_text
 from rmb_peer.store.url import is_embedded, is_open_to_all, public_url
 from rmb_peer.transport.tickets import Tickets

@@ -93,7 +93,7 @@ async def _change(
     arguments: argparse.Namespace, plan: "Callable[[argparse.Namespace, Twin, Identity, int], _Change]"
 ) -> int:
     from rmb_peer.protocol.ss58 import encode_account
-    from rmb_peer.registry.base import EntryToEdit, RegistryRefused
+    from rmb_peer.registry.errors import EntryToEdit, RegistryRefused
 
     root = read_identity(arguments)
     registry = open_named(arguments, arguments.relay or default_relays(), root, writes=True)
@@ -127,7 +127,7 @@ async def _write(change: _Change, registry: "Registry", arguments: argparse.Name
     """
     from rmb_peer.protocol.errors import BadSecret
     from rmb_peer.protocol.twin_record import sign_twin
-    from rmb_peer.registry.base import EntryToEdit, RegistryRefused, RegistryUnavailable
+    from rmb_peer.registry.errors import EntryToEdit, RegistryRefused, RegistryUnavailable
 
     if change.mnemonic is not None:
         try:
@@ -149,7 +149,7 @@ async def _write(change: _Change, registry: "Registry", arguments: argparse.Name
 
 async def _check_not_undone(registry: "Registry", before: "Twin", written: "Twin") -> None:
     """Raise `RegistryRefused` if a later record lacks a key that was added, or has one that was removed."""
-    from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+    from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 
     try:
         present = await registry.get(written.id)

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 
 from rmb_peer.commands.keys.change import PROG, add_twin_flags
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
-from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.twin.common import default_relays, open_named, optional_identity, told_failures
+from rmb_peer.runtime.display.printable import printable
 
 if TYPE_CHECKING:
-    from rmb_peer.protocol.envelope import Envelope
+    from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 REQUEST_BYTES_MAX = 64 * 1024 * 1024
 """Maximum bytes read from standard input for the request whose signature is to be verified.
@@ -75,8 +75,8 @@ def _read(raw: bytes) -> "tuple[Envelope, bytes, bytes]":
     Returns the request as an envelope, and the sender's signature and public key from its `proof` field.
     """
     from rmb_peer.protocol.address import Address
-    from rmb_peer.protocol.envelope import Envelope
     from rmb_peer.protocol.errors import BadRequest
+    from rmb_peer.protocol.pb.envelope_pb2 import Envelope
     from rmb_peer.queues.codec import lenient_json
     from rmb_peer.queues.codec.json_fields import U64_MAX, integer, optional_text, payload, text
 

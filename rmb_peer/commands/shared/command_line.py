@@ -10,12 +10,11 @@ from pathlib import Path
 from types import FrameType
 from typing import Never
 
-from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.queues.database.redis_url import REDIS_DEFAULT, REDIS_VARIABLE
 from rmb_peer.runtime.configuration.arguments import DiscreetParser, SuggestingParser
 from rmb_peer.runtime.configuration.settings import flag_type
 from rmb_peer.runtime.display.error_text import without_wire_prefix
-from rmb_peer.runtime.display.tables import print_table as print_table
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.processes.signal_copies import without_copies
 from rmb_peer.store.advice import UNKNOWN_REPLY_ADVICE, advice_if_full
 from rmb_peer.store.errors import StoreCause, is_unknown_reply, store_cause

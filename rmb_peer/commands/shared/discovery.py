@@ -4,8 +4,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_TIMEOUT, EXIT_USAGE, complain, redis_unreachable
-from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE
+from rmb_peer.runtime.display.printable import printable
 
 if TYPE_CHECKING:
     from rmb_peer.sdk.sync import SyncClient

@@ -3,9 +3,9 @@
 from collections.abc import Callable, Sequence
 
 from rmb_peer.commands.shared.command_line import EXIT_USAGE, complain, redis_unreachable
-from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.store import EXIT_NO_STORE
 from rmb_peer.protocol.groups import is_marked_group
+from rmb_peer.runtime.display.printable import printable
 
 
 def with_members(prog: str, url: str, sites: Sequence[int | str], work: Callable[[Sequence[int | str]], int]) -> int:

@@ -7,7 +7,7 @@ import base64
 import json
 from typing import Any, Never
 
-from rmb_peer.runtime.display.printable import printable as printable
+from rmb_peer.runtime.display.printable import printable
 
 
 def as_text(payload: bytes) -> str | None:

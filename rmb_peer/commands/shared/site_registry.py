@@ -13,7 +13,8 @@ from rmb_peer.gateway.configuration.config import GatewayConfig, load_site
 from rmb_peer.protocol.errors import BadRequest, BadSecret
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.site_names import split_sites
-from rmb_peer.registry.base import NotAdmitted, Registry, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.errors import NotAdmitted, RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.configuration.site_files import named_config, nearby_config

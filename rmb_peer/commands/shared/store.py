@@ -50,7 +50,7 @@ def with_store(prog: str, url: str, work: "Callable[[StoreReader], int]") -> int
 
 def is_confirmed(prog: str, store: "StoreReader", url: str) -> bool:
     """Wait until the required replicas have this connection's changes. If they do not, print an error."""
-    from rmb_peer.commands.shared.payload_text import printable
+    from rmb_peer.runtime.display.printable import printable
     from rmb_peer.store.replica_setting import split_replicas
     from rmb_peer.store.replicas import UNCONFIRMED
 

@@ -29,7 +29,7 @@ from rmb_peer.commands.systemd.programs import (
     Kind,
     Program,
 )
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from rmb_peer.px.settings import read_settings
 from rmb_peer.runtime.configuration.settings import read_toml
 from rmb_peer.runtime.files.ownership import is_trusted

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from rmb_peer.commands.shared.command_line import EXIT_OK, add_redis_flag, complain
-from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.runtime.configuration.setting_values import plain
 from rmb_peer.runtime.configuration.settings import path_type
+from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.files.secret_output import add_output_flag, print_secret, warn_if_readable
 from rmb_peer.runtime.network.address import address_text, parse_address
 from rmb_peer.runtime.processes.signal_copies import without_copies

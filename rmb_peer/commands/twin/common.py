@@ -9,7 +9,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_TIMEOUT, EXIT_USAGE, complain, print_fields
-from rmb_peer.commands.shared.payload_text import printable
 from rmb_peer.commands.shared.secret import SECRET_VARIABLE, add_secret_flags, read_secret
 from rmb_peer.commands.shared.site import add_site_defaults
 from rmb_peer.protocol.signatures import KEY_TYPES
@@ -18,6 +17,7 @@ from rmb_peer.runtime.configuration.relay_values import relay_url
 from rmb_peer.runtime.configuration.setting_values import plain, several, variable
 from rmb_peer.runtime.configuration.settings import Several, list_type, path_type
 from rmb_peer.runtime.configuration.site_files import own_file, relay_file
+from rmb_peer.runtime.display.printable import printable
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.identity import Identity
@@ -196,8 +196,7 @@ def told_failures(action: Callable[[], Coroutine[Any, Any, int]], prog: str = PR
     import logging
 
     from rmb_peer.protocol.errors import BadRequest, BadSecret
-    from rmb_peer.registry.base import NotAdmitted, RegistryRefused, RegistryUnavailable, TwinChanged
-    from rmb_peer.registry.errors import RateLimited
+    from rmb_peer.registry.errors import NotAdmitted, RateLimited, RegistryRefused, RegistryUnavailable, TwinChanged
     from rmb_peer.registry.tfchain.errors import OutcomeUnknown
 
     log = logging.getLogger("rmb.chain")

@@ -34,7 +34,7 @@ def create(arguments: argparse.Namespace) -> int:
 
 async def _create(arguments: argparse.Namespace) -> int:
     from rmb_peer.protocol.errors import BadRequest
-    from rmb_peer.registry.base import RegistryRefused
+    from rmb_peer.registry.errors import RegistryRefused
     from rmb_peer.registry.tfchain.registry import TfchainRegistry
     from rmb_peer.registry.tfchain.terms import Terms
 

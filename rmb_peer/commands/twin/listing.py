@@ -7,9 +7,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.shared.command_line import EXIT_OK, print_table
-from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.commands.shared.command_line import EXIT_OK
 from rmb_peer.commands.twin.common import add_registry_flags, chain_urls, told_failures, twin_fields
+from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.display.tables import print_table
 
 if TYPE_CHECKING:
     from rmb_peer.protocol.twin import Twin

@@ -4,9 +4,10 @@ import argparse
 import json
 from typing import TYPE_CHECKING
 
-from rmb_peer.commands.shared.command_line import EXIT_OK, print_table
+from rmb_peer.commands.shared.command_line import EXIT_OK
 from rmb_peer.commands.twin.accept import name_fields, with_pins
 from rmb_peer.runtime.display.printable import printable
+from rmb_peer.runtime.display.tables import print_table
 
 if TYPE_CHECKING:
     from rmb_peer.registry.known_twins import KnownTwins

@@ -87,7 +87,7 @@ async def _look_up(arguments: argparse.Namespace) -> "Twin | None":
     import asyncio
 
     from rmb_peer.commands.shared.site_registry import with_pins_of
-    from rmb_peer.registry.base import RegistryUnavailable
+    from rmb_peer.registry.errors import RegistryUnavailable
 
     registry = open_named(
         arguments, list(several(arguments.relay or default_relays()[:1])), optional_identity(arguments)

@@ -25,7 +25,7 @@ def update(arguments: argparse.Namespace) -> int:
 
 
 async def _update(arguments: argparse.Namespace) -> int:
-    from rmb_peer.registry.base import RegistryRefused
+    from rmb_peer.registry.errors import RegistryRefused
 
     identity = read_identity(arguments)
     registry = open_named(arguments, arguments.relay or default_relays(), identity, writes=True)

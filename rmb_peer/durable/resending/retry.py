@@ -18,8 +18,9 @@ from rmb_peer.durable.quota import copy_bytes_by_twin
 from rmb_peer.durable.resending.waiting_cancellations import WaitingCancellations
 from rmb_peer.embedded.disk_space import DiskSpace
 from rmb_peer.inspection.dead_groups import fields_of, sites_of
+from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.inspection.dead_stream import FILE_GONE, KEY_TAKEN, LATE_COPY, NO_TARGET
-from rmb_peer.inspection.store_reader import PAGE, Letter, StoreReader
+from rmb_peer.inspection.store_reader import PAGE, StoreReader
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.durable_fields import durability_of

@@ -18,9 +18,10 @@ from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.endpoint.sealing.keyring import Contact, Keyring
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.causes import Cause, relay_cause
-from rmb_peer.protocol.envelope import FAIL_FAST, Envelope
 from rmb_peer.protocol.errors import InvalidSignature, RmbError
 from rmb_peer.protocol.forgery import safe_uid
+from rmb_peer.protocol.names import FAIL_FAST
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.sealed.epochs import ReceivingEpoch
 from rmb_peer.protocol.shares import ShareOf, share_of
 from rmb_peer.runtime.logs import event, get_logger

@@ -38,10 +38,10 @@ from rmb_peer.endpoint.workers.jobs import (
 from rmb_peer.endpoint.workers.stage import BATCH_JOBS, JobScheduler
 from rmb_peer.monitoring import prometheus
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.lifetime import stamp_envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.logs import event, get_logger

@@ -10,8 +10,8 @@ import orjson
 
 from rmb_peer.endpoint.answers import Answer, ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.endpoint.endpoint import TOO_MANY, Endpoint
-from rmb_peer.protocol.causes import OFFLINE as OFFLINE
+from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.endpoint.replies import TOO_MANY
 from rmb_peer.protocol.causes import Cause
 from rmb_peer.protocol.discovery import (
     LOOKUP_S_MAX,
@@ -23,9 +23,10 @@ from rmb_peer.protocol.discovery import (
     read_group,
     read_query,
 )
-from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.protocol.errors import BadRequest, NoAnswer, NotAllowed, RmbError, UnknownBuiltin
-from rmb_peer.registry.base import Registry, RegistryUnavailable
+from rmb_peer.protocol.names import FAIL_FAST
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.exclusions import DELETED
 from rmb_peer.registry.group_members import GroupMembers
 from rmb_peer.registry.site_names import SiteNames

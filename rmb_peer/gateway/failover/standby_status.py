@@ -10,8 +10,8 @@ from rmb_peer.gateway.monitoring.status import GatewayComponents, Readiness, Sta
 from rmb_peer.monitoring import prometheus
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.problems import Problem, Severity
-from rmb_peer.store.fenced_lease import members_text
 from rmb_peer.store.handover import differing_rules, member_problems
+from rmb_peer.store.lease_members import members_text
 from rmb_peer.store.shortages import shortage
 
 

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gateway.features.durable_setup import Queues
 from rmb_peer.queues.dead.departed import DepartedRequests
-from rmb_peer.registry.base import Registry, RegistryUnavailable
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.exclusions import DELETED
 from rmb_peer.runtime.logs import event, get_logger
 

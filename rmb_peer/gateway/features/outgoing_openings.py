@@ -9,13 +9,13 @@ from functools import partial
 from rmb_peer.connections.core.frames import End, Kind, message_head
 from rmb_peer.connections.switch import Send
 from rmb_peer.endpoint.checks import Arrival
+from rmb_peer.endpoint.drafts import Draft
 from rmb_peer.endpoint.endpoint import Endpoint
-from rmb_peer.endpoint.sender import Draft
 from rmb_peer.gateway.receiving.inbound import STALE_RECORD_CODES
 from rmb_peer.gateway.sending.envelopes import request_envelope
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import OtherError, RefusedByRelay, RmbError
 from rmb_peer.protocol.names import check_command
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.queues.codec.messages import incoming_response, parse_request
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.name_queue import NameQueue

@@ -16,13 +16,14 @@ from rmb_peer.durable.link import EndpointLink
 from rmb_peer.durable.sending.audit import still_awaited
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gateway.cancellation.cancel_marks import CancelMarks
-from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.partner_facts import VOID
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.dead.withheld import Letter, WithheldLetters
 from rmb_peer.queues.lists.cancel_search import mark_of, twin_of
-from rmb_peer.registry.base import Registry, RegistryUnavailable
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within
 from rmb_peer.runtime.logs import event, get_logger

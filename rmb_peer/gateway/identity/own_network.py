@@ -7,7 +7,8 @@ from typing import Any
 
 from rmb_peer.gateway.identity.own_name import RETRY_S, OwnName
 from rmb_peer.protocol.signatures import Signer
-from rmb_peer.registry.base import Registry, RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.network_view import NetworkView, name_mismatch
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.logs import event, get_logger

@@ -12,8 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from rmb_peer.endpoint.own_twin import KNOWN_TIMEOUT_S as KNOWN_TIMEOUT_S
-from rmb_peer.endpoint.own_twin import found_or_cached, recall_own_twin
+from rmb_peer.endpoint.own_twin import KNOWN_TIMEOUT_S, found_or_cached, recall_own_twin
 from rmb_peer.gateway.identity.own_name import OwnName
 from rmb_peer.gateway.identity.registration import DesiredRecord, decide, settle_own_record
 from rmb_peer.protocol.backoff import Backoff
@@ -22,8 +21,8 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.protocol.names import RELAYS_MAX
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues.base import LocalQueues
-from rmb_peer.registry.base import Registry, RegistryUnavailable
-from rmb_peer.registry.errors import AccountDeleted
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.errors import AccountDeleted, RegistryUnavailable
 from rmb_peer.registry.exclusions import Exclusions
 from rmb_peer.registry.persistent_cache import decode_twin, encode_twin
 from rmb_peer.registry.tfchain.errors import WrongChain
@@ -39,10 +38,6 @@ RETRY_S_MAX = 15.0
 The first delay is short because relays and gateways are often started together.
 """
 
-KNOWN_PATIENCE_S = KNOWN_TIMEOUT_S
-"""Compatibility alias of `KNOWN_TIMEOUT_S`, the seconds that startup waits for the registry before using a cached
-record.
-"""
 
 LOOK_S = 1.0
 """Seconds between checks of whether a relay connection has changed state.

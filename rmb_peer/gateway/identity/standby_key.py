@@ -11,7 +11,8 @@ from redis.exceptions import RedisError
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.queues import keys
-from rmb_peer.registry.base import Registry, RegistryUnavailable
+from rmb_peer.registry.base import Registry
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.persistent_cache import decode_twin
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient

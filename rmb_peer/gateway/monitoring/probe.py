@@ -6,9 +6,9 @@ from dataclasses import dataclass
 
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.endpoint import Endpoint
-from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.protocol.errors import NoAnswer, RmbError
 from rmb_peer.protocol.forgery import safe_uid
+from rmb_peer.protocol.names import FAIL_FAST
 
 PROBE_S_MAX = 5.0
 """Seconds that the gateway waits for the response to the health-check request that it sends to itself.

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from rmb_peer.protocol.backoff import Backoff
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
-from rmb_peer.registry.discovered import WELL_KNOWN_PATH, registry_of_relay
+from rmb_peer.registry.discovered import registry_of_relay
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.http import JsonClient
-from rmb_peer.registry.urls import http_of_relay, parse_registry_url
+from rmb_peer.registry.urls import WELL_KNOWN_PATH, http_of_relay, parse_registry_url
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.logs import event, get_logger
 

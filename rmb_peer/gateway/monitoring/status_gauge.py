@@ -8,7 +8,8 @@ from redis.exceptions import RedisError
 
 from rmb_peer.gateway.monitoring.status import StatusProvider
 from rmb_peer.inspection.health import gateway_problems
-from rmb_peer.inspection.store_reader import Queue, StoreReader
+from rmb_peer.inspection.queue_summary import Queue
+from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.monitoring import prometheus
 from rmb_peer.runtime.problems import Problem, problems_gauge
 from rmb_peer.store.errors import reason_of

@@ -14,9 +14,10 @@ from rmb_peer.gateway.monitoring.status_tables import Activity
 from rmb_peer.gateway.monitoring.status_view import SERIES, numbers_of, view_of
 from rmb_peer.inspection.answer import search
 from rmb_peer.inspection.dead_groups import letter_groups
+from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.inspection.recent_messages import recent_messages
 from rmb_peer.inspection.retries import SAMPLE_MAX, with_later
-from rmb_peer.inspection.store_reader import Queue, StoreReader
+from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.inspection.timeline import as_json
 from rmb_peer.monitoring.status_page.routes import Source, SourceUnavailable
 from rmb_peer.monitoring.status_page.view import View

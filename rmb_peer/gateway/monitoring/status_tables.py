@@ -5,9 +5,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from rmb_peer.inspection.dead_groups import LetterGroup
+from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.inspection.durable_messages import queue_label
+from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.inspection.recent_messages import RecentMessage
-from rmb_peer.inspection.store_reader import DurableQueue, Letter, Queue
+from rmb_peer.inspection.store_reader import DurableQueue
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, shortened
 from rmb_peer.queues import keys
 from rmb_peer.runtime.display.durations import span_text

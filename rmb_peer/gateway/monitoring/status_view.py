@@ -4,9 +4,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from rmb_peer.gateway.monitoring.status_tables import ROWS_MAX as ROWS_MAX
-from rmb_peer.gateway.monitoring.status_tables import STALE_S as STALE_S
 from rmb_peer.gateway.monitoring.status_tables import (
+    ROWS_MAX,
     Activity,
     activity_tables,
     dead_group_tables,
@@ -16,7 +15,7 @@ from rmb_peer.gateway.monitoring.status_tables import (
 )
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.inspection.network_text import age_text
-from rmb_peer.inspection.store_reader import Queue
+from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.monitoring.status_page.history import Series
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, View, shortened
 from rmb_peer.runtime.display.durations import span_text

@@ -22,7 +22,6 @@ from rmb_peer.gateway.receiving.incoming_openings import IncomingOpenings, is_op
 from rmb_peer.gateway.receiving.unstored_openings import UnstoredOpenings
 from rmb_peer.gateway.sending.outbox_writer import OutboxWriter
 from rmb_peer.gateway.sending.pending import PendingRequests
-from rmb_peer.protocol.envelope import NEED_WORKER, Envelope
 from rmb_peer.protocol.errors import (
     CannotDecrypt,
     InvalidSignature,
@@ -35,7 +34,8 @@ from rmb_peer.protocol.errors import (
     TooLargeForReceiver,
 )
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
-from rmb_peer.protocol.names import STREAM_UID_PREFIX, check_command
+from rmb_peer.protocol.names import NEED_WORKER, STREAM_UID_PREFIX, check_command
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.trace_context import traceparent_of
 from rmb_peer.queues.base import (
     DamagedRecord,

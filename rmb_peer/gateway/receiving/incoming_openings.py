@@ -16,8 +16,9 @@ from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
 from rmb_peer.gateway.builtin_commands.offered_commands import read_offered
 from rmb_peer.gateway.monitoring.command_calls import NOT_TAKEN, CommandCalls, failure_of
-from rmb_peer.protocol.envelope import NEED_WORKER, Envelope
 from rmb_peer.protocol.errors import NoRoom
+from rmb_peer.protocol.names import NEED_WORKER
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.queues.codec.messages import MalformedMessage, parse_response
 from rmb_peer.queues.leasing.leases import LeaseList
 from rmb_peer.queues.lists.cancel_search import mark_of

@@ -7,10 +7,10 @@ from functools import lru_cache
 from typing import NamedTuple, TypeVar
 
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import BadRequest, RequestExpired
 from rmb_peer.protocol.large_envelope import LARGE_BYTES
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX, RESPONSE_LIFETIME_S, cap, stamp, ttl_s
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.plain_message import PlainMessage
 from rmb_peer.queues.base import TakenItem
 from rmb_peer.queues.codec.large_json import LightMessage, cut_dat, cut_json

@@ -10,8 +10,8 @@ from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.gateway.builtin_commands.peers import is_offline
 from rmb_peer.gateway.sending.deadlines import EVERY_S, GRACE_S
 from rmb_peer.protocol.discovery import COMMANDS_COMMAND, CommandList, read_commands
-from rmb_peer.protocol.envelope import FAIL_FAST
 from rmb_peer.protocol.errors import RmbError
+from rmb_peer.protocol.names import FAIL_FAST
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import PendingRequest
 from rmb_peer.queues.database.retrying_store import RetryingStore

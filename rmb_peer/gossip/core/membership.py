@@ -502,7 +502,3 @@ class HyParView:
         self.passive.pop(peer, None)
         if data:
             self._peer_data.pop(peer, None)
-
-
-Request = NeighborRequest
-"""Deprecated alias of `NeighborRequest`, our pending request to become a peer's neighbor."""

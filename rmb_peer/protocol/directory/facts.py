@@ -9,8 +9,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from rmb_peer.protocol.directory.entry import Entry, Place, Version
-from rmb_peer.protocol.directory.fields import COMMON as COMMON
-from rmb_peer.protocol.directory.fields import read_hash, read_id, read_key
+from rmb_peer.protocol.directory.fields import COMMON, read_hash, read_id, read_key
 from rmb_peer.protocol.directory.keys_fact import Keys, parse_keys
 from rmb_peer.protocol.directory.partner_facts import PartnerFact, parse_partner_fact
 from rmb_peer.protocol.errors import BadRequest

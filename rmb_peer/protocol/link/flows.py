@@ -3,10 +3,10 @@
 from collections.abc import Hashable
 from typing import NamedTuple
 
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.large_envelope import readable
 from rmb_peer.protocol.link.fragments import UNORDERED_BYTES_MIN
 from rmb_peer.protocol.names import BULK_UID_PREFIX, FAIL_FAST, PIECE_UID_PREFIX, STREAM_UID_PREFIX
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 _OWN_FLOWS = ("rmb-durable-", "topic-")
 """The uid prefixes of durable messages and of topics."""

@@ -66,7 +66,3 @@ class PartAssembler:
         self._parts = []
         self._bytes = 0
         return whole
-
-
-Joining = PartAssembler
-"""Deprecated alias of `PartAssembler`."""

@@ -145,7 +145,3 @@ class LinkReceiver:
             messages += 1
             held_bytes += size_bytes
         return True
-
-
-Incoming = LinkReceiver
-"""Deprecated alias of `LinkReceiver`."""

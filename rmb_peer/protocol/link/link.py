@@ -379,7 +379,3 @@ def _write_run(run: Run, message: pb.Outcome) -> None:
         message.reason = outcome.reason.encode()[:REASON_BYTES_MAX].decode(errors="ignore")
         message.retry_after_ms = min(outcome.retry_after_ms, 2**32 - 1)
         message.deferred = outcome.deferred
-
-
-Heard = FrameContents
-"""Deprecated alias of `FrameContents`."""

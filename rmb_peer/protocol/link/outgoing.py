@@ -279,7 +279,3 @@ def announced(messages: int, size_bytes: int) -> Window:
     if messages == 0 or size_bytes == 0:
         raise LinkBroken("the announced window is zero")
     return Window(messages, size_bytes)
-
-
-Outgoing = LinkSender
-"""Deprecated alias of `LinkSender`."""

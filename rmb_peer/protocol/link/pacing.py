@@ -63,7 +63,3 @@ class AckTimer:
     def said(self) -> None:
         """Reset the timer after all pending acknowledgements have been sent."""
         self._since_s = None
-
-
-Pacing = AckTimer
-"""Deprecated alias of `AckTimer`."""

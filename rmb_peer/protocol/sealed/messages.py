@@ -15,10 +15,12 @@ from google.protobuf.message import DecodeError
 from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.compression import BadCompression, decompress
 from rmb_peer.protocol.encryption import NONCE_BYTES
-from rmb_peer.protocol.envelope import FAIL_FAST, Envelope, has_fail_fast
+from rmb_peer.protocol.envelope import has_fail_fast
 from rmb_peer.protocol.errors import CannotDecrypt
 from rmb_peer.protocol.large_envelope import CIPHER_FIELD
 from rmb_peer.protocol.large_fields import head_of
+from rmb_peer.protocol.names import FAIL_FAST
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.pb.sealed_pb2 import Box
 from rmb_peer.protocol.plain_message import PlainMessage
 from rmb_peer.protocol.sealed.epochs import EPOCH_S, ReceivingEpoch, SendingEpoch

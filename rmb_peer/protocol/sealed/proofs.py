@@ -3,7 +3,8 @@
 import hashlib
 
 from rmb_peer.protocol.delimited import delimited
-from rmb_peer.protocol.envelope import Envelope, destination_of, source_of
+from rmb_peer.protocol.envelope import destination_of, source_of
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.signatures import verify
 
 

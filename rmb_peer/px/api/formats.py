@@ -9,11 +9,10 @@ from operator import contains
 
 import orjson
 
-from rmb_peer.px.api.lines import json_line as json_line
+from rmb_peer.px.api.lines import json_line
 from rmb_peer.px.core.entries import name_of
 from rmb_peer.px.core.events import Deliver
 from rmb_peer.px.storage.history import Missing, News
-from rmb_peer.runtime.files.line_splitter import LineSplitter as LineSplitter
 from rmb_peer.runtime.logs import event, get_logger
 
 _log = get_logger("px")

@@ -9,13 +9,15 @@ from typing import Any, Protocol
 import orjson
 
 from rmb_peer.px.api.clients import Clients, Lines, Outcome
-from rmb_peer.px.api.formats import LineSplitter, as_json, json_line
+from rmb_peer.px.api.formats import as_json
+from rmb_peer.px.api.lines import json_line
 from rmb_peer.px.core.events import Agreed, Busy
 from rmb_peer.px.core.state import Era
 from rmb_peer.px.core.submissions import BATCH_MAX
 from rmb_peer.px.settings import Settings
 from rmb_peer.px.storage.history import History
 from rmb_peer.px.transport.streams import a_task_each
+from rmb_peer.runtime.files.line_splitter import LineSplitter
 from rmb_peer.runtime.network.unix_socket import socket_address
 
 READ_BYTES = 256 << 10

@@ -13,8 +13,9 @@ from typing import IO
 from rmb_peer.px.recovery import Recovery
 from rmb_peer.px.settings import Settings
 from rmb_peer.px.storage.blocks import HASH_BYTES, sync_path
+from rmb_peer.px.storage.data_directory import IDENTITY
 from rmb_peer.px.storage.file_sets import new_directory
-from rmb_peer.px.storage.reader import IDENTITY, NUMBERED, SEGMENT, SNAPSHOT, Archive, JournalError, file_name
+from rmb_peer.px.storage.reader import NUMBERED, SEGMENT, SNAPSHOT, Archive, JournalError, file_name
 from rmb_peer.px.storage.verify import Content, check, recovered_from
 from rmb_peer.px.storage.writer import ROOM_BYTES, Journal
 from rmb_peer.runtime.display.progress import progress

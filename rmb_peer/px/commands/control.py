@@ -324,8 +324,3 @@ def describe(answer: dict[str, Any]) -> list[str]:
     lines += [f"a reader of the {way} is {count} messages behind" for way, count in unread.items() if count]
     lines += [f"{name} answers pings within {ms} ms" for name, ms in answer["guests_ms"].items()]
     return lines + problems
-
-
-PATIENCE_S = TIMEOUT_S
-"""Deprecated alias of `TIMEOUT_S`, the seconds that a command waits for a member's response or for a membership change.
-"""

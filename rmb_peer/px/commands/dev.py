@@ -158,7 +158,3 @@ def _free_ports(count: int) -> list[int]:
             if port not in ports:
                 ports.append(port)
     return ports
-
-
-PATIENCE_S = TIMEOUT_S
-"""Deprecated alias of `TIMEOUT_S`."""

@@ -115,7 +115,3 @@ def rounds_until_timeout(round_trip_s: float, interval_s: float) -> int:
     """
     slack_s = min(TIMEOUT_ROUND_TRIPS * round_trip_s, TIMEOUT_S_MAX)
     return TIMEOUT_ROUNDS + max(0, int(slack_s / interval_s) - 1)
-
-
-PATIENCE = TIMEOUT_ROUNDS
-"""Deprecated alias of `TIMEOUT_ROUNDS`."""

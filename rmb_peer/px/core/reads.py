@@ -124,7 +124,3 @@ class Readers:
         due = [query for needed, query in self._marked if needed <= mark]
         self._marked = [pair for pair in self._marked if pair[0] > mark]
         return due
-
-
-MarkQuestions = ReadIndexRequests
-"""Deprecated alias of `ReadIndexRequests`."""

@@ -151,7 +151,3 @@ class Queue:
         self._submissions.clear()
         self._last.clear()
         self._bytes = 0
-
-
-Waiting = PendingSubmissions
-"""Deprecated alias of `PendingSubmissions`."""

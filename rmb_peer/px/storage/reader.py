@@ -18,7 +18,7 @@ from rmb_peer.px.core.events import Checkpoint, Record
 from rmb_peer.px.core.validation import is_name, is_valid
 from rmb_peer.px.errors import PxError
 from rmb_peer.px.storage.blocks import NO_HASH, has_block, read_block, read_up_to
-from rmb_peer.px.storage.data_directory import IDENTITY as IDENTITY
+from rmb_peer.px.storage.data_directory import IDENTITY
 
 FORMAT = 2
 """The version of the on-disk format of px's write-ahead log.

@@ -15,8 +15,8 @@ from rmb_peer.px.application import Application
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.entries import size_bytes
 from rmb_peer.px.settings import Settings
-from rmb_peer.px.storage.reader import Start
-from rmb_peer.px.storage.writer import NO_ROOM, Journal, JournalError
+from rmb_peer.px.storage.reader import JournalError, Start
+from rmb_peer.px.storage.writer import NO_ROOM, Journal
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.logs import event, get_logger
 

@@ -17,10 +17,10 @@ import orjson
 from rmb_peer.px.codec import encode_checkpoint, encode_records
 from rmb_peer.px.core.events import Checkpoint, Record
 from rmb_peer.px.storage.blocks import HASH_BYTES, NO_HASH, pack, sync_path, write_all, write_durably
+from rmb_peer.px.storage.data_directory import IDENTITY
 from rmb_peer.px.storage.reader import (
     BEGINNING,
     FORMAT,
-    IDENTITY,
     SEGMENT,
     SNAPSHOT,
     SNAPSHOT_HEAD,
@@ -48,8 +48,6 @@ such preallocated space is a third faster than syncing an append.
 """
 
 _log = get_logger("px")
-
-__all__ = ["NO_ROOM", "Damaged", "Journal", "JournalError", "new_storage_id"]
 
 
 def new_storage_id() -> str:

@@ -4,10 +4,8 @@ from typing import Any
 
 import orjson
 
-from rmb_peer.protocol.credit import CREDIT_SILENCE_S, FIRST_CREDIT, PART_BYTES_MAX, Credit
+from rmb_peer.protocol.credit import Credit
 from rmb_peer.queues.codec import json_fields
-
-__all__ = ["CREDIT_SILENCE_S", "FIRST_CREDIT", "PART_BYTES_MAX", "Credit", "credit_json", "credit_of", "read_credit"]
 
 
 def credit_json(credit: Credit) -> bytes:

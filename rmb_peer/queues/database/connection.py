@@ -10,11 +10,12 @@ from redis.asyncio import Redis
 
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.store.advice import NOT_PERSISTENT, PERSISTENCE_ADVICE
 from rmb_peer.store.connection import ANSWER_S_MAX
 from rmb_peer.store.errors import Refused, StoreCause, cannot_save, is_refusal, reason_of, store_cause
 from rmb_peer.store.fence import Fence
 from rmb_peer.store.library import open_redis
-from rmb_peer.store.server import IN_CLUSTER_MODE, NOT_PERSISTENT, PERSISTENCE_ADVICE, ask_server, when_confirmed
+from rmb_peer.store.server import IN_CLUSTER_MODE, ask_server, when_confirmed
 from rmb_peer.store.url import public_url
 
 CONNECTIONS_MAX = 8

@@ -35,7 +35,6 @@ from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.database.rollbacks import Rollbacks
 from rmb_peer.queues.dead.dead_letters import DeadLetterLimits, DeadLetterTrimmer
 from rmb_peer.queues.deliver_script import DELIVER, DELIVER_DESPITE_FULL, REJECTIONS, deliver_arguments
-from rmb_peer.queues.deliver_script import MARKS_SPARE_S as MARKS_SPARE_S
 from rmb_peer.queues.lists.dequeue import Dequeuer
 from rmb_peer.queues.lists.quotas import WaitingLimits
 from rmb_peer.queues.lists.service_lists import ServiceLists
@@ -50,7 +49,8 @@ from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES
 from rmb_peer.store.facts import NOTHING_STATED, StatedMemory
 from rmb_peer.store.full import call_of, pipeline_despite_full, run_despite_full
-from rmb_peer.store.replicas import REPLICAS_FIELD, required_replicas
+from rmb_peer.store.replica_setting import REPLICAS_FIELD
+from rmb_peer.store.replicas import required_replicas
 from rmb_peer.store.script import Script
 
 PROBE_S_MAX = 5.0

@@ -1,7 +1,5 @@
 """The error for a request that needs a worker and finds none."""
 
-from rmb_peer.protocol.causes import is_without_worker as is_without_worker
-
 NO_WORKER = 404
 """The error code for a request with the tag `need-worker` that no worker is there to take."""
 

@@ -19,8 +19,7 @@ from orjson import OPT_APPEND_NEWLINE, JSONEncodeError, dumps
 
 from rmb_peer.protocol.cancellation import CANCELLED
 from rmb_peer.queues.base import JournalFailed, JournalLimits, LocalQueues
-from rmb_peer.queues.records.journal_chunks import NAMED_MAX as NAMED_MAX
-from rmb_peer.queues.records.journal_chunks import pack_json
+from rmb_peer.queues.records.journal_chunks import NAMED_MAX, pack_json
 from rmb_peer.runtime.logs import event, get_logger
 
 CODES = {

@@ -8,7 +8,8 @@ from contextlib import suppress
 from typing import Any
 
 from rmb_peer.protocol.directory.entry import Entry
-from rmb_peer.protocol.directory.facts import COMMON, Primary, Relay, Removal, Retirement, Suspension, fact_of
+from rmb_peer.protocol.directory.facts import Primary, Relay, Removal, Retirement, Suspension, fact_of
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.keys import OtherRecoveryKey
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE, Keys
 from rmb_peer.protocol.directory.relay_entries import about_relays

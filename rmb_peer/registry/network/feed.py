@@ -8,7 +8,7 @@ from contextlib import suppress
 from itertools import compress
 from typing import Any
 
-from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.registry.change_feed import HELD_BACK_PAUSE_S, HELD_BACK_S, METERED_POLL_S, POLL_S, FeedClient, Page
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.http import Reply

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Collection
 from typing import NamedTuple
 
 from rmb_peer.protocol.directory.entry import Entry
-from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.site_names import is_full_name
 from rmb_peer.protocol.twin import Twin

@@ -5,7 +5,7 @@ Each message explains what to do.
 
 from collections.abc import Sequence
 
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.tfchain.urls import shown_url
 
 

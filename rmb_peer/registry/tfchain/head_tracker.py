@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from rmb_peer.registry.tfchain.header import Header
-from rmb_peer.registry.tfchain.urls import CATCHUP_BLOCKS_MAX as CATCHUP_BLOCKS_MAX
+from rmb_peer.registry.tfchain.urls import CATCHUP_BLOCKS_MAX
 
 BLOCK_TIME_S = 6.0
 """The chain's block interval (spec tfchain 1)."""

@@ -1,6 +1,6 @@
 """Mapping of chain errors to registry errors with actionable messages (spec tfchain 3, "Errors"). No I/O."""
 
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.tfchain.errors import (
     ChainUnavailable,
     NodeRefused,

@@ -16,8 +16,9 @@ from urllib.parse import urlsplit
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import Registry, RegistryUnavailable, TwinChanged
+from rmb_peer.registry.base import Registry
 from rmb_peer.registry.chain_memory import ChainMemory
+from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.registry.tfchain.batching import Batcher
 from rmb_peer.registry.tfchain.connection import WORK_S_MAX, ChainConnection

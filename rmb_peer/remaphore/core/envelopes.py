@@ -38,9 +38,6 @@ class MessageDraft:
     signer: bytes | None = None  # `-p`
 
 
-Draft = MessageDraft  # alias for backward compatibility
-
-
 def check_draft(settings: Settings, draft: MessageDraft) -> Identity:
     """Validate an unsigned message, and return the configured key pair (identity) that will sign it.
 

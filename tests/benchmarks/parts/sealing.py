@@ -6,7 +6,8 @@ from functools import partial
 
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.endpoint.workers.jobs import open_here, seal_here
-from rmb_peer.protocol.envelope import Envelope, parse_envelope
+from rmb_peer.protocol.envelope import parse_envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.sealed.messages import BOXED_BYTES_MAX, open_box, payload_of, seal_body, seal_message
 from rmb_peer.protocol.twin import Twin
 from tests.benchmarks.parts.part import Part

@@ -23,9 +23,9 @@ from dataclasses import asdict
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from rmb_peer.commands.shared.command_line import print_table
 from rmb_peer.queues import keys
 from rmb_peer.runtime.concurrency.tasks import Stopped, until_stopped
+from rmb_peer.runtime.display.tables import print_table
 from tests.benchmarks.machine import cpu_s, descriptors, resident_bytes
 from tests.benchmarks.readme_network import CALLER, RECEIVER, ReadmeNetwork
 from tests.benchmarks.soak.judge import REST_S, Sample, judge

@@ -24,7 +24,7 @@ from tempfile import TemporaryDirectory
 
 from redis import RedisError
 
-from rmb_peer.commands.shared.command_line import print_table
+from rmb_peer.runtime.display.tables import print_table
 from tests.benchmarks.helper import BenchmarkFailed
 from tests.benchmarks.wan.link import obstacle
 from tests.benchmarks.wan.sharing_scenarios import SCENARIOS, Verdict

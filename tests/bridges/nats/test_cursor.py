@@ -7,8 +7,9 @@ from nats.aio.client import ServerVersion
 from nats.protocol.command import hpub_cmd, pub_cmd
 
 from rmb_peer.bridges.core.headers import serialize
-from rmb_peer.bridges.nats.cursor import BATCH_MESSAGES, Cursor, StreamGone, place_of
+from rmb_peer.bridges.nats.cursor import BATCH_MESSAGES, Cursor, place_of
 from rmb_peer.bridges.nats.login import NatsLogin
+from rmb_peer.bridges.nats.pulls import StreamGone
 from rmb_peer.bridges.nats.stream import nanoseconds, stream_facts
 from tests.support.nats import connected, make_stream, nats_server
 from tests.support.waiting import NEVER_S, PATIENCE_S

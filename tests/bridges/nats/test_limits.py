@@ -8,9 +8,10 @@ from nats.protocol.command import hpub_cmd
 from rmb_peer.bridges.core.records import Record, decode, encode, why_unstorable
 from rmb_peer.bridges.nats.budget import BUDGET_BYTES, UNSENT_BYTES, Budget
 from rmb_peer.bridges.nats.connection import NatsDenied, NatsUnavailable
-from rmb_peer.bridges.nats.cursor import WAITING_BYTES, Cursor, StreamGone
+from rmb_peer.bridges.nats.cursor import WAITING_BYTES, Cursor
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.nats.peeker import reader
+from rmb_peer.bridges.nats.pulls import StreamGone
 from rmb_peer.bridges.nats.stream import stream_facts
 from tests.bridges.nats.test_cursor import read_all
 from tests.support.nats import connected, make_stream, nats_server

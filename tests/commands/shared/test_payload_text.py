@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.commands.shared.payload_text import as_text, compact_json, for_eyes, json_field, one_line, printable
+from rmb_peer.commands.shared.payload_text import as_text, compact_json, for_eyes, json_field, one_line
+from rmb_peer.runtime.display.printable import printable
 
 
 @given(st.binary() | st.text().map(str.encode))

@@ -7,7 +7,7 @@ from nacl.signing import SigningKey
 
 from rmb_peer.bridges.configuration.rules import Rules
 from rmb_peer.bridges.configuration.settings import BridgeSettings, DirectLinks, SubscriptionSettings
-from rmb_peer.bridges.messages.message_server import Publication
+from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.endpoint.answers import ErrorAnswer

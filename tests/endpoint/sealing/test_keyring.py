@@ -12,8 +12,8 @@ from rmb_peer.endpoint.checks import examine, mark_of_format_2
 from rmb_peer.endpoint.sealing.format_pins import FormatPins
 from rmb_peer.endpoint.sealing.keyring import Keyring
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.errors import CannotDecrypt, InvalidSignature, MessageExpired
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.pb.sealed_pb2 import FormatPin
 from rmb_peer.protocol.sealed.messages import open_box, seal_message
 from rmb_peer.protocol.sealed.prekeys import prekey_id

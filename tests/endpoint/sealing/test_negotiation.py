@@ -11,7 +11,8 @@ import pytest
 from rmb_peer.endpoint.sealing import negotiation, own_prekeys
 from rmb_peer.endpoint.sealing.offline_receivers import OfflineReceivers
 from rmb_peer.endpoint.workers.pool import open_workers
-from rmb_peer.protocol.envelope import Envelope, relay_error
+from rmb_peer.protocol.envelope import relay_error
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.registry.memory import MemoryRegistry
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.direct_peer import direct_peer

@@ -21,9 +21,10 @@ from rmb_peer.endpoint.workers.jobs import (
     result_of,
     seal_job,
 )
-from rmb_peer.protocol.envelope import Envelope, open_payload, parse_envelope, seal_and_sign, verify_envelope
+from rmb_peer.protocol.envelope import open_payload, parse_envelope, seal_and_sign, verify_envelope
 from rmb_peer.protocol.errors import CannotEncrypt, MessageExpired, RmbError, SenderHasNoPublicKey
 from rmb_peer.protocol.identity import Identity
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
 from tests.support.gateways import new_identity
 

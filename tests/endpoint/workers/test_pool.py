@@ -17,8 +17,9 @@ from rmb_peer.endpoint.workers.jobs import OPEN, Result
 from rmb_peer.endpoint.workers.pool import COMMAND, JOB_BYTES_MAX, Workers, open_workers
 from rmb_peer.gateway import app
 from rmb_peer.gateway.configuration.config import GatewayConfig
-from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, Envelope, parse_envelope, seal_and_sign, verify_envelope
+from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX, parse_envelope, seal_and_sign, verify_envelope
 from rmb_peer.protocol.errors import BadRequest, CannotDecrypt, CannotEncrypt, InvalidSignature, SenderHasNoPublicKey
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
 from tests.support.gateways import new_identity
 from tests.support.waiting import PATIENCE_S, until

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from redis.asyncio import Redis
 
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from rmb_peer.queues import keys
 from tests.faults.backlogs.programs import OFFICE
 from tests.faults.backlogs.row import Row

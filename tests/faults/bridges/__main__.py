@@ -19,7 +19,7 @@ from pathlib import Path
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
-from rmb_peer.commands.shared.command_line import print_table
+from rmb_peer.runtime.display.tables import print_table
 from tests.faults.bridges.campaign import Campaign, Plan, Report
 from tests.faults.bridges.catalog import NAMES, TRACKS
 from tests.faults.bridges.processes import SetupFailed

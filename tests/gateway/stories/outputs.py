@@ -8,7 +8,7 @@ from aiohttp import request
 
 from rmb_peer.commands import status
 from rmb_peer.commands.diagnostics.store import examine_store
-from rmb_peer.commands.shared.payload_text import printable
+from rmb_peer.runtime.display.printable import printable
 from tests.support.processes import ROOT, run_here
 from tests.support.status_token import BEARER
 

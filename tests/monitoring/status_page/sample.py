@@ -12,9 +12,10 @@ from relay.settings.operations import OperationSettings
 from rmb_peer.gateway.monitoring.status_tables import Activity
 from rmb_peer.gateway.monitoring.status_view import SERIES, view_of
 from rmb_peer.inspection.dead_groups import letter_groups
+from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.inspection.dead_offers import failure_facts
+from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.inspection.recent_messages import RecentMessage
-from rmb_peer.inspection.store_reader import Letter, Queue
 from rmb_peer.monitoring.http import serve_pages
 from rmb_peer.monitoring.status_page.access import TokenFile
 from rmb_peer.monitoring.status_page.history import STEPS, History

@@ -5,16 +5,8 @@ import random
 import pytest
 
 from rmb_peer.protocol.directory.entry import digest_of
-from rmb_peer.protocol.directory.facts import (
-    COMMON,
-    SITES,
-    Membership,
-    Primary,
-    Removal,
-    Site,
-    group_channel,
-    sign_fact,
-)
+from rmb_peer.protocol.directory.facts import SITES, Membership, Primary, Removal, Site, group_channel, sign_fact
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from tests.support.directory import GROUPS, NAMES, NETWORK, TWINS, entry, key_of, random_fact
 from tests.support.seeds import mostly_slow

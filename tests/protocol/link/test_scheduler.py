@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.flows import Flow, flow_by_destination
 from rmb_peer.protocol.link.fragments import PART_BYTES_MAX
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outgoing import UNSCHEDULED_BYTES_MAX
 from rmb_peer.protocol.link.scheduler import Scheduler, Waiting
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from tests.protocol.link.test_unordered import WIDE, Wire
 
 OWN_FLOWS = ("rmb-stream:a", "rmb-stream:b", "rmb-durable-1", "topic-1")

@@ -4,10 +4,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.flows import flow_by_destination
 from rmb_peer.protocol.link.link import CAPACITY_CHECK_S, Link
 from rmb_peer.protocol.link.outcomes import IS_SAFE, Window
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 
 WIDE = Window(1000, 100_000_000)
 

@@ -9,8 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, destination_of, parse_envelope, source_of
+from rmb_peer.protocol.envelope import destination_of, parse_envelope, source_of
 from rmb_peer.protocol.errors import CannotDecrypt, CannotEncrypt, InvalidSignature, PeerError
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.pb.sealed_pb2 import Epoch, Prekey
 from rmb_peer.protocol.sealed import epochs
 from rmb_peer.protocol.sealed.messages import NONCE, open_box, payload_of, seal_body, seal_message

@@ -4,7 +4,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.sealed.epochs import ReceivingEpoch, SendingEpoch
 from rmb_peer.protocol.sealed.messages import open_box, seal_message
 

@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from rmb_peer.protocol.directory.facts import COMMON, Removal, Suspension
+from rmb_peer.protocol.directory.facts import Removal, Suspension
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.keys_fact import Keys
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.exclusions import Exclusion, Exclusions

@@ -6,7 +6,8 @@ from itertools import count
 
 import pytest
 
-from rmb_peer.protocol.directory.facts import COMMON, Site, Suspension
+from rmb_peer.protocol.directory.facts import Site, Suspension
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.partner_facts import Export, Guest, Partner
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.tfchain.batching import Batcher
 
 

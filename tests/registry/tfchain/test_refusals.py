@@ -3,7 +3,7 @@
 import pytest
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.tfchain.errors import (
     ChainUnavailable,
     NodeFailed,

@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from rmb_peer.protocol.signatures import KEY_TYPES, KeyType
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.tfchain.errors import (
     ChainUnavailable,
     NoAccount,

@@ -6,8 +6,8 @@ import socket
 import pytest
 
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.errors import RegistryUnavailable, TwinChanged
 from rmb_peer.registry.known_twins import KnownTwins
 from rmb_peer.registry.pin_tables import MemoryPinTable
 from rmb_peer.registry.tfchain import worker

@@ -15,7 +15,7 @@ from relay.entrance.own_certificate import NEW_KEY_FILE, new_key, open_own_certi
 from relay.settings.config import RelayConfig
 from relay.settings.flags import parse_arguments
 from relay.settings.location import write_location
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from rmb_peer.protocol.invitation import read_invitation
 from tests.support.processes import run_here
 from tests.support.services import emptied

@@ -2,8 +2,8 @@
 
 import pytest
 
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from tests.support.link_client import LinkClient, link_client
 from tests.support.relay import TestBed, request
 

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from websockets.exceptions import ConnectionClosed
 
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.outcomes import LinkOutcome, OutcomeCode, Window
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from tests.support.link_client import Ended, LinkClient, link_client
 from tests.support.relay import Directory, TestBed, receive, relay, request, send
 from tests.support.waiting import until

@@ -10,9 +10,9 @@ from relay.connections.frames import frame_bytes_max
 from relay.connections.rmb2 import IN_FLIGHT
 from relay.limits.windows import RateLimit
 from relay.mailboxes.base import ENTRIES_MAX, PAGE_ENTRIES_MAX
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome, OutcomeCode, Window
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from tests.support.link_client import link_client
 from tests.support.relay import Directory, TestBed, metric, next_is_marker, receive, relay, request, response, send
 from tests.support.steady_clock import steady_clock

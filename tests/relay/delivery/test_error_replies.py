@@ -13,8 +13,9 @@ from relay.federation.inbound.settings import InboundSettings
 from relay.mailboxes.base import START
 from relay.monitoring.metrics import Metrics
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, destination_of, parse_envelope
+from rmb_peer.protocol.envelope import destination_of, parse_envelope
 from rmb_peer.protocol.errors import LocalError
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.twin import Twin
 from tests.support.memory_mailboxes import MemoryMailboxes
 from tests.support.relay import DOMAIN, Directory, receive, relay, request, response

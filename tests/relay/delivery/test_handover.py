@@ -21,10 +21,10 @@ from relay.routing.policy import ClientPolicy
 from relay.routing.rmb2_intake import Rmb2Intake
 from relay.routing_rules import Refusal
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.link import Link
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, LinkOutcome, Window
 from rmb_peer.protocol.names import BULK_UID_PREFIX
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from tests.support.memory_mailboxes import MemoryMailboxes
 from tests.support.relay import DOMAIN, Directory, request
 from tests.support.relay_delivery import plain_delivery

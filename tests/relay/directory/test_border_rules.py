@@ -6,9 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from relay.directory.addresses import AddressForbidden
 from relay.directory.border import NOT_SHARED, OLD_PROGRAM, Border, outbox_name
 from relay.directory.relays import NetworkRelays
-from relay.federation.address_policy import AddressForbidden, AddressPolicy
+from relay.federation.address_policy import AddressPolicy
 from rmb_peer.protocol.directory.facts import Relay, Removal, Site
 from rmb_peer.protocol.directory.partner_facts import Guest, Partner, PartnerRelay
 from rmb_peer.protocol.directory.state import Directory

@@ -6,7 +6,7 @@ import time
 from relay.directory import sent_requests
 from relay.directory.sent_requests import SentRequests
 from relay.store import keys
-from rmb_peer.protocol.envelope import Envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.services import emptied
 from tests.support.waiting import until

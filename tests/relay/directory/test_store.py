@@ -10,7 +10,8 @@ from relay.directory.identity import NetworkIdentity, keep_network, read_network
 from relay.directory.store import EVERY_CHANNEL, DirectoryStore
 from relay.directory.writer import DirectoryWriter, NotPrimary
 from rmb_peer.protocol.directory.entry import Entry, Version
-from rmb_peer.protocol.directory.facts import COMMON, Relay, Removal, Retirement, Site
+from rmb_peer.protocol.directory.facts import Relay, Removal, Retirement, Site
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.registry.network.stored import StoredDirectory
 from rmb_peer.registry.pin_tables import MemoryPinTable

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relay.federation.address_policy import AddressForbidden, AddressPolicy, is_at_home
+from relay.directory.addresses import AddressForbidden
+from relay.federation.address_policy import AddressPolicy, is_at_home
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import normalize_relay
 

@@ -10,7 +10,8 @@ import pytest
 from relay.federation.expected_responses import ExpectedResponses
 from relay.store.keys import AWAITED
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, challenge, relay_error
+from rmb_peer.protocol.envelope import challenge, relay_error
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from tests.support.federation import Node, nodes
 from tests.support.relay import receive, request, response, send, signer
 from tests.support.rmb_rs_relay import RmbRsRelay, rmb_rs_relay

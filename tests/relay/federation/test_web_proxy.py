@@ -8,8 +8,9 @@ from functools import partial
 import aiohttp
 import pytest
 
+from relay.directory.addresses import AddressForbidden
 from relay.federation import web_proxy
-from relay.federation.address_policy import AddressForbidden, AddressPolicy
+from relay.federation.address_policy import AddressPolicy
 from relay.federation.outbound.post_transport import open_session
 from relay.network.partners.client import PartnerClient
 from rmb_peer.registry.errors import RegistryUnavailable

@@ -14,11 +14,10 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 from relay.limits.client_address import LOOPBACK
 from relay.limits.settings import LimitSettings
 from relay.signin.admission import hash_of
-from rmb_peer.protocol.envelope import Envelope
 from rmb_peer.protocol.link.outcomes import OutcomeCode
-from rmb_peer.runtime.network.http_response import REFUSAL_HEADER
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
+from rmb_peer.runtime.network.http_response import REFUSAL_HEADER, TICKET_HEADER
 from rmb_peer.runtime.token_bucket import Rate
-from rmb_peer.transport.handshake_errors import TICKET_HEADER
 from tests.support.certificates import authority_pem, issue
 from tests.support.link_client import link_client
 from tests.support.relay import Directory, TestBed, receive, receive_error, relay, request, send

@@ -11,7 +11,8 @@ from relay.mailboxes.base import START, Mailboxes, MailboxFailed, StoredEnvelope
 from relay.mailboxes.expiry import ExpiringMailboxes, Expiry, ExpiryFilter
 from relay.monitoring.metrics import Metrics
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, parse_envelope
+from rmb_peer.protocol.envelope import parse_envelope
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from tests.support.memory_mailboxes import MemoryMailboxes
 from tests.support.relay import DOMAIN, Directory, request
 from tests.support.relay_delivery import plain_delivery

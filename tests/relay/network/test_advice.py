@@ -6,7 +6,7 @@ import pytest
 
 from relay.network.peer_state import PeerStates
 from rmb_peer.inspection.health import gateway_problems
-from rmb_peer.protocol.directory.facts import COMMON
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.registry.errors import RegistryUnavailable
 from tests.relay.network import test_relays
 from tests.relay.network.test_replace_key import directory_of, founded, now, result

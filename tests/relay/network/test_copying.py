@@ -14,7 +14,7 @@ from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin
-from rmb_peer.registry.base import RegistryRefused
+from rmb_peer.registry.errors import RegistryRefused
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
 from tests.protocol.test_name_record import A, B

@@ -10,9 +10,9 @@ import pytest
 from websockets.uri import parse_uri
 from yarl import URL
 
+from relay.directory.addresses import AddressForbidden
 from relay.directory.application import Application, NameTaken, listed_as
 from relay.directory.partner_addresses import PartnerAddress, check_partner_relay, looks_private
-from relay.federation.address_policy import AddressForbidden
 from relay.federation.identity import RelayIdentity
 from relay.network.partners.extract import read_extract
 from relay.network.partners.imports import import_page

@@ -13,9 +13,10 @@ from websockets.asyncio.client import connect
 from websockets.exceptions import InvalidStatus
 
 from relay.app import RelayApp
+from relay.directory.addresses import AddressForbidden
 from relay.directory.application import ALIASES_MAX, Application, NameTaken, listed_as
 from relay.directory.relays import NetworkRelays
-from relay.federation.address_policy import AddressForbidden, AddressPolicy
+from relay.federation.address_policy import AddressPolicy
 from relay.federation.identity import RelayIdentity
 from relay.federation.outbound import sender, transport_selection
 from relay.network.peer_state import PeerStates
@@ -29,9 +30,10 @@ from relay.store import keys
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.directory.facts import Membership, Relay, Site
 from rmb_peer.protocol.directory.state import Directory
-from rmb_peer.protocol.envelope import Envelope, parse_envelope
+from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.invitation import Invitation
 from rmb_peer.protocol.name_record import SignedName
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.protocol.token import make_token
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin

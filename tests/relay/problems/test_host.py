@@ -13,7 +13,7 @@ import pytest
 from relay.app import RelayApp
 from relay.monitoring.untrusted_proxies import REPORTED_S
 from relay.settings.flags import parse_arguments
-from rmb_peer.embedded.valkey import url_in
+from rmb_peer.embedded.valkey_socket import url_in
 from tests.support.named_network import NamedRelay
 from tests.support.ports import server_port
 from tests.support.relay import request, send

@@ -22,8 +22,8 @@ from rmb_peer.cli import main
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin
-from rmb_peer.registry.base import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.opening import open_registry
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url

@@ -22,9 +22,10 @@ from relay.limits.address_rates import AddressRates
 from relay.limits.client_address import LOOPBACK
 from relay.registry import parsing
 from relay.registry.api import add_registry_routes
+from relay.registry.changes import Changes
 from relay.registry.parsing import BODY_BYTES_MAX, IDS_MAX
 from relay.registry.reads import PAGE_MAX, WAIT_S_MAX
-from relay.registry.store import Changes, RegistryStore
+from relay.registry.store import RegistryStore
 from relay.signin.admission import Admission, AdmissionRule
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.errors import BadRequest

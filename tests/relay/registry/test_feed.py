@@ -18,7 +18,7 @@ from relay.registry.store import RegistryStore
 from relay.store import keys
 from rmb_peer.endpoint.sealing.own_prekeys import OwnPrekeys
 from rmb_peer.protocol.address import Address
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.support.hosted_registry import Listener, record, serve, signer

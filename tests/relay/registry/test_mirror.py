@@ -21,8 +21,8 @@ from relay.signin.admission import AdmissionRule
 from relay.signin.membership import AdmissionControl
 from relay.store import keys
 from rmb_peer.protocol.name_record import SignedName
-from rmb_peer.registry.base import NotAdmitted, RegistryUnavailable
 from rmb_peer.registry.credentials import Credentials
+from rmb_peer.registry.errors import NotAdmitted, RegistryUnavailable
 from rmb_peer.registry.exclusions import Exclusion, Exclusions
 from rmb_peer.registry.http import JsonClient
 from rmb_peer.registry.opening import open_registry

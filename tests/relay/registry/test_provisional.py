@@ -11,8 +11,8 @@ from relay.store import keys
 from rmb_peer.cli import main
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import sign_twin
-from rmb_peer.registry.base import RegistryUnavailable
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.opening import open_registry
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url

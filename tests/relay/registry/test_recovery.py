@@ -7,7 +7,7 @@ from relay.settings.flags import parse_arguments
 from relay.signin.admission import hash_of
 from relay.signin.invitations import InvitationRecord
 from rmb_peer.protocol.ss58 import encode_account
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from tests.commands.conftest import redis as redis
 from tests.commands.conftest import redis_url as redis_url
 from tests.relay.registry.test_access import host as host

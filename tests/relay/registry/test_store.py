@@ -11,12 +11,13 @@ import pytest
 import pytest_asyncio
 from redis.asyncio import Redis
 
-from relay.registry.store import Claimed, IdNotYours, RegistryFull, RegistryStore, VersionNotGreater
+from relay.registry.errors import IdNotYours, RegistryFull, VersionNotGreater
+from relay.registry.store import Claimed, RegistryStore
 from relay.store import keys
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.errors import InvalidSignature
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from tests.support.hosted_registry import Listener, record, signer
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S, until

@@ -11,8 +11,9 @@ from relay.limits.windows import RateLimit
 from relay.mailboxes.base import ENTRIES_MAX, SLACK_S
 from relay.mailboxes.scripts import KEEP_LONGER_S
 from relay.routing_rules import SESSION_CHARS_MAX
-from rmb_peer.protocol.envelope import Envelope, parse_envelope
+from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.held_pongs import PINGS_HELD_MAX
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from tests.support.relay import (
     Directory,
     LogLines,

@@ -9,7 +9,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 from relay.limits.settings import LimitSettings
 from relay.signin import invitations as module
 from relay.signin.invitations import InvitationRecord, Invitations, TooMany
-from rmb_peer.transport.handshake_errors import TICKET_HEADER
+from rmb_peer.runtime.network.http_response import TICKET_HEADER
 from tests.support.relay import Directory, TestBed, relay
 
 

@@ -21,9 +21,10 @@ from relay.federation.settings import FederationSettings
 from relay.federation.signature import sign_post
 from relay.mailboxes.base import ENTRIES_MAX
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.envelope import Envelope, relay_error
+from rmb_peer.protocol.envelope import relay_error
 from rmb_peer.protocol.heartbeat import KeepaliveSettings
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, IS_SAFE, OutcomeCode
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from tests.relay.connections.test_link_noise import mutilated
 from tests.support.calling_relay import CallingRelay, calling_relay
 from tests.support.link_client import link_client

@@ -11,7 +11,8 @@ import pytest_asyncio
 
 from relay.federation.inbound.settings import InboundSettings
 from relay.limits.settings import LimitSettings
-from rmb_peer.protocol.envelope import Envelope, parse_envelope, relay_error
+from rmb_peer.protocol.envelope import parse_envelope, relay_error
+from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from tests.support.relay import Directory, TestBed, empty, raw_http, receive, relay, request, response
 from tests.support.waiting import until
 

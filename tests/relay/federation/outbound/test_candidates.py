@@ -4,7 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relay.federation.address_policy import AddressForbidden, AddressPolicy
+from relay.directory.addresses import AddressForbidden
+from relay.federation.address_policy import AddressPolicy
 from relay.federation.outbound.candidates import CANDIDATES_MAX, Candidates, Tried
 from relay.federation.outbound.ranker import Ranker
 from rmb_peer.protocol.twin import Twin

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from relay.federation.address_policy import AddressForbidden
+from relay.directory.addresses import AddressForbidden
 from relay.federation.outbound.link_transport import LinkRefused, LinkTarget, RelayLinkTransport
 from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, TryAgain
 from rmb_peer.protocol.heartbeat import KeepaliveSettings

@@ -8,7 +8,8 @@ from typing import Any
 import aiohttp
 import pytest
 
-from relay.federation.address_policy import AddressForbidden, AddressPolicy
+from relay.directory.addresses import AddressForbidden
+from relay.federation.address_policy import AddressPolicy
 from relay.federation.outbound.post_transport import FAILURES_MAX, PostTransport, open_session
 from relay.federation.outbound.transport import Accepted, PostResult, QueuedEnvelope, Rejected, TryAgain
 from relay.federation.resolver import CheckedResolver

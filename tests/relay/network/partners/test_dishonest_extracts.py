@@ -8,8 +8,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
+from relay.directory.addresses import AddressForbidden
 from relay.directory.partner_addresses import check_partner_host
-from relay.federation.address_policy import AddressForbidden
 from relay.network.partners import importer
 from relay.network.partners.extract import Extract
 from relay.network.partners.follower import DELAYED

@@ -9,8 +9,8 @@ import aiohttp
 import pytest
 from websockets.exceptions import InvalidStatus
 
+from relay.directory.addresses import AddressForbidden
 from relay.directory.border import NOT_SHARED, outbox_name
-from relay.federation.address_policy import AddressForbidden
 from relay.federation.identity import RelayIdentity
 from relay.federation.outbound.outbox_records import OutboxFull
 from relay.federation.outbound.partner_shares import PartnerShares

@@ -14,7 +14,8 @@ from relay.settings.flags import parse_arguments
 from relay.store import keys
 from rmb_peer.endpoint.sealing.own_prekeys import OwnPrekeys
 from rmb_peer.protocol.address import Address
-from rmb_peer.protocol.directory.facts import COMMON, Membership, Site
+from rmb_peer.protocol.directory.facts import Membership, Site
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.invitation import read_invitation
 from rmb_peer.protocol.link.outcomes import OutcomeCode
 from tests.support.cluster import cluster, tolerate_stalls

@@ -9,7 +9,8 @@ from relay.network.partners import exports, guest_records, imports
 from relay.network.partners.extract import Extract, read_extract
 from relay.store import keys
 from rmb_peer.protocol.directory import partners as index
-from rmb_peer.protocol.directory.facts import COMMON, Relay, fact_of
+from rmb_peer.protocol.directory.facts import Relay, fact_of
+from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.directory.partner_facts import SHARED_MAX, Export, Partner, PartnerRelay
 from rmb_peer.protocol.directory.state import Directory

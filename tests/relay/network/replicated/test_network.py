@@ -16,7 +16,8 @@ from relay.start_failed import StartFailed
 from relay.store import keys
 from rmb_peer.protocol.name_record import SignedName
 from rmb_peer.px.api.socket_client import connected
-from rmb_peer.px.node import JournalError, Node
+from rmb_peer.px.node import Node
+from rmb_peer.px.storage.reader import JournalError
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.network.registry import NetworkRegistry
 from rmb_peer.runtime.concurrency.tasks import end_tasks

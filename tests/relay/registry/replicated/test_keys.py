@@ -6,7 +6,7 @@ import pytest
 
 from relay.registry.replicated.replica import DATA_KEYS
 from relay.store import keys
-from rmb_peer.registry.base import RegistryRefused
+from rmb_peer.registry.errors import RegistryRefused
 from tests.registry import test_changing_keys as hosted
 from tests.support import hosted_registry
 from tests.support.agreed_registry import agreed

@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from relay.commands import twins
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from tests.px.campaigns.cluster import THREE, Member, havoc, wired
 from tests.support.hosted_registry import signer

@@ -10,9 +10,10 @@ import orjson
 import pytest
 from redis.asyncio import Redis
 
+from relay.registry.errors import RegistryFull
 from relay.registry.replicated import entries, log, registry
 from relay.registry.replicated.replica import BadCheckpoint, RegistryReplica, position_of
-from relay.registry.store import Claimed, RegistryFull, RegistryStore
+from relay.registry.store import Claimed, RegistryStore
 from relay.store import keys
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.twin import Twin
@@ -20,7 +21,7 @@ from rmb_peer.protocol.twin_record import SignedTwin, sign_twin
 from rmb_peer.px.core import acceptor
 from rmb_peer.px.node import Node
 from rmb_peer.px.storage import history, sync
-from rmb_peer.registry.base import RegistryUnavailable
+from rmb_peer.registry.errors import RegistryUnavailable
 from tests.relay.registry import test_store as hosted
 from tests.support.agreed_registry import agreed
 from tests.support.cluster import cluster
