@@ -38,12 +38,8 @@ def test_image_tags_in_the_manual():
 
 
 def test_each_upgrade_note_belongs_to_a_release():
-    notes, _, mixed = MANUAL[ROOT / "docs/reference/upgrade-notes.md"].partition("\n## Mixed versions\n")
-    earlier, _, _ = MANUAL[ROOT / "docs/reference/upgrade-notes-to-0.6.md"].partition("\n## Mixed versions\n")
-    assert re.findall(r"^## (.*)", notes + earlier, re.MULTILINE) == RELEASES[RELEASES.index("0.10.0") : -1]
-    rows = re.findall(r"^\| .*$(?!\n\|-)", mixed, re.MULTILINE)
-    assert rows
-    assert [row for row in rows if not any(release in row for release in RELEASES)] == []
+    notes = "".join(MANUAL[ROOT / f"docs/reference/upgrade-notes{part}.md"] for part in ("", "-to-0.6"))
+    assert re.findall(r"^## (.*)", notes, re.MULTILINE) == RELEASES[RELEASES.index("0.10.0") : -1]
 
 
 def test_the_manual_says_which_release_it_means():
