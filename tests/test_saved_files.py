@@ -131,7 +131,6 @@ SAVED: dict[str, Callable[[str], bytes]] = {
     "UTF-8 with a byte order mark": lambda text: text.encode("utf-8-sig"),
     "UTF-16, as older PowerShell redirects": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
     "UTF-16, big-endian": lambda text: b"\xfe\xff" + text.encode("utf-16-be"),
-    "UTF-16 without a mark": lambda text: text.encode("utf-16-le"),
     "line ends of Windows": lambda text: text.replace("\n", "\r\n").encode(),
     "line ends of old Macs": lambda text: text.replace("\n", "\r").encode(),
     "two kinds of line ends": lambda text: text.replace("\n", "\r\n", 1).encode(),

@@ -142,5 +142,5 @@ def _read_private(path: Path) -> str:
         raise IdentityFailed(f"the key file {path} is longer than {KEY_FILE_BYTES_MAX} bytes: is it the right file?")
     try:
         return secret_text(decode_text(data))
-    except NotText:
-        raise IdentityFailed(f"the key file {path} is not text: expected words or 64 hex digits") from None
+    except NotText as error:
+        raise IdentityFailed(f"the key file {path} {error}") from None

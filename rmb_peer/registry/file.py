@@ -38,9 +38,9 @@ from rmb_peer.protocol.twin_record import SignedTwin, keys_to_json, with_keys_of
 from rmb_peer.protocol.working_keys import why_not_valid
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.errors import EntryToEdit, RegistryRefused, RegistryUnavailable
-from rmb_peer.runtime.configuration.copied_text import parse_copied, parse_toml
 from rmb_peer.runtime.configuration.relay_values import relay_name
 from rmb_peer.runtime.configuration.setting_values import plain, several, whole_number
+from rmb_peer.runtime.configuration.toml_text import parse_toml
 from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 from rmb_peer.runtime.logs import event, get_logger
 
@@ -222,7 +222,7 @@ def _load(path: Path, bytes_max: int) -> _Content:
     except NotText as error:
         raise BadRequest(error.reason) from None
     try:
-        document = parse_copied(orjson.loads, text) if _is_json(path) else parse_toml(text)
+        document = orjson.loads(text) if _is_json(path) else parse_toml(text)
     except orjson.JSONDecodeError as error:
         raise BadRequest(f"line {error.lineno}, column {error.colno}: {error.msg}") from None
     except ValueError as error:

@@ -57,6 +57,9 @@ def read_file(path: str, bytes_max: int) -> bytes:
         return raw if len(raw) > bytes_max else to_bytes(decode_text(raw, "surrogateescape"))
     except NotText as error:
         raise BadConfig(f"{path} {error}") from None
+    except UnicodeDecodeError as error:
+        line = 1 + error.object.count(b"\n", 0, error.start)
+        raise BadConfig(f"{path} is not text: line {line}: not UTF-16; save it as UTF-8") from None
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) and error.strerror else "invalid argument"
         raise BadConfig(f"open {path}: {reason[:1].lower()}{reason[1:]}") from None

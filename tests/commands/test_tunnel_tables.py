@@ -128,7 +128,7 @@ def test_an_unknown_setting_is_rejected_even_without_tables(file):
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_the_way_of_saving_changes_no_entry_and_no_line(file, encoding):
     before = [(entry, entry.table.lines) for entry in read_entries(file)]
-    text = VALID.replace('"ssh"', "\u201cssh\u201d").replace("pass-", "  Pass_").replace("2222", '"2222"')
+    text = VALID.replace("pass-", "  Pass_").replace("2222", '"2222"')
     text = text.replace('User", "X', "User, X").replace("false", '""')
     file.write_text(text.replace("[[forward]]", " [[ Forward ]]"), encoding, newline="\r\n")
     assert [(entry, entry.table.lines) for entry in read_entries(file)] == before

@@ -1,5 +1,6 @@
 """Values as people write them: what has one meaning is taken, the rest is refused."""
 
+from argparse import ArgumentTypeError
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -9,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rmb_peer.runtime.configuration import setting_values as values
+from rmb_peer.runtime.configuration.settings import path_type
 
 WORDS = "garage dad improve reunion girl saddle theory know label reason fantasy deputy"
 
@@ -19,18 +21,20 @@ WORDS = "garage dad improve reunion girl saddle theory know label reason fantasy
         "a b",
         ' "a b" ',
         "'a b'",
-        "\u201ca b\u201d",
-        "\u201ea b\u201c",
-        "\u2018a b\u2019",
-        "\u00aba b\u00bb",
         "'\"a b\"'",
-        "\ufeffa b\r\n",
-        "\xa0a b\u200b",
+        "a b\r\n",
+        "\xa0a b",
     ],
 )
 def test_quotes_and_blanks_around_a_value(text: str) -> None:
     """They belong to the file or shell that the value came from."""
     assert values.plain(text) == "a b"
+
+
+@pytest.mark.parametrize("text", ["\u201ca\u201d", "'\u2018a\u2019'", "`a`", "\ufeffa", "a\u200b\n"])
+def test_pasted_characters_never_become_part_of_a_setting(text: str) -> None:
+    with pytest.raises(ArgumentTypeError, match="typographic quotes"):
+        path_type(text)
 
 
 @pytest.mark.parametrize("text", ['"a', 'a"', '"', '"a" "b"', "'a'b'"])
@@ -159,14 +163,12 @@ def test_seeds() -> None:
     assert values.secret_text("aB" * 32) == f"0x{'aB' * 32}"
 
 
-@given(
-    st.text(), st.sampled_from(["", " ", "\t", "\r\n", "\ufeff", "\xa0"]), st.sampled_from(["''", '""', "\u201c\u201d"])
-)
+@given(st.text(), st.sampled_from(["", " ", "\t", "\r\n", "\xa0"]), st.sampled_from(["''", '""']))
 def test_a_value_survives_what_is_put_around_it(text: str, blank: str, quotes: str) -> None:
     """Reading twice changes nothing, and quotes around a value without any are no part of it."""
     value = values.plain(text)
     assert values.plain(value) == value
-    if not set(value) & set("".join(values._QUOTES)):
+    if not set(value) & set("'\""):
         assert values.plain(f"{blank}{quotes[0]}{value}{quotes[1]}{blank}") == value
 
 

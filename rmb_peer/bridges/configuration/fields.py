@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from rmb_peer.protocol.live_sets import LiveSet
 from rmb_peer.runtime.configuration.config_tables import ConfigTable
-from rmb_peer.runtime.configuration.setting_values import file_path, plain, several, switch, whole_number
+from rmb_peer.runtime.configuration.setting_values import file_path, not_pasted, plain, several, switch, whole_number
 
 T = TypeVar("T")
 W = TypeVar("W", bound=str)
@@ -47,7 +47,10 @@ class Fields(ConfigTable):
     def text(self, name: str, default: T) -> str | T:
         """Return a string setting without surrounding whitespace and quotes. Numbers are converted to strings."""
         value = self.secret(name)
-        return default if value is None else plain(value) or default
+        try:
+            return default if value is None else plain(not_pasted(value)) or default
+        except ValueError as error:
+            raise self.wrong(name, str(error)) from None
 
     def secret(self, name: str) -> str | None:
         """Return a string setting, such as a password, without surrounding whitespace but with any quotes kept."""

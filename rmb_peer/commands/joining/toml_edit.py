@@ -5,8 +5,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.configuration.copied_text import parse_toml, toml_statements
 from rmb_peer.runtime.configuration.setting_values import setting_name
+from rmb_peer.runtime.configuration.toml_text import parse_toml, toml_statements
 
 Value = str | bool | list[str]
 

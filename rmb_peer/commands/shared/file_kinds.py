@@ -6,8 +6,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from rmb_peer.protocol.pasted import words_of
-from rmb_peer.runtime.configuration.copied_text import parse_toml
 from rmb_peer.runtime.configuration.setting_values import secret_text
+from rmb_peer.runtime.configuration.toml_text import parse_toml
 from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 from rmb_peer.store.archive import backup_of
 

@@ -110,8 +110,8 @@ def _read_file(path: Path) -> str:
         raise BadSecret(
             f"the mnemonic file {path} is longer than {SECRET_BYTES_MAX} bytes: is it the right file?"
         ) from None
-    except NotText:
-        raise BadSecret(f"the mnemonic file {path} is not text: expected words or a 0x seed") from None
+    except NotText as error:
+        raise BadSecret(f"the mnemonic file {path} {error}") from None
     if stat.S_ISREG(mode) and mode & (stat.S_IRGRP | stat.S_IROTH):
         event(_LOG, logging.WARNING, "the mnemonic file is readable by others: chmod 600 it", file=str(path))
     return text

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.configuration.setting_values import plain, secret_text
+from rmb_peer.runtime.configuration.setting_values import not_pasted, plain, secret_text
 from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 
 TOKEN_CHARS_MIN = 16
@@ -161,11 +161,13 @@ def read_token(path: Path | None) -> str | None:
     if path is None:
         return None
     try:
-        token = plain(read_text_file(path, TOKEN_BYTES_MAX))
+        token = plain(not_pasted(read_text_file(path, TOKEN_BYTES_MAX)))
     except OSError as error:
         raise BadRequest(f"cannot read the token file {path}: {error.strerror}") from None
     except (NotText, TooLarge) as error:
         raise BadRequest(f"the token file {path} {error}") from None
+    except ValueError as error:
+        raise BadRequest(f"the token file {path}: {error}") from None
     if len(token) < TOKEN_CHARS_MIN:
         raise BadRequest(
             f"the token in {path} needs {TOKEN_CHARS_MIN} characters: make one with `openssl rand -hex 32`"

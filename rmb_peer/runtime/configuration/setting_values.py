@@ -7,20 +7,14 @@ the caller adds the setting's name and origin.
 
 import os
 import re
-import string
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
 from rmb_peer.runtime.network.address import parse_address
 
-_BLANKS = (
-    string.whitespace
-    + "\x1c\x1d\x1e\x1f\x85\xa0\u1680\u2028\u2029\u202f\u205f\u3000"
-    + "".join(map(chr, range(0x2000, 0x200E)))  # Unicode spaces and zero-width characters
-    + "\u2060\ufeff"
-)
-_QUOTES = ('"\u201c\u201d\u201e\u00ab\u00bb', "'\u2018\u2019\u201a`")
+_QUOTED = re.compile(r"""'[^']*'|"[^"]*\"""")
+_PASTED = re.compile(r"\A[\u2018-\u201e\xab\xbb`\u200b-\u200d\u2060\ufeff]|[\u200b-\u200d\u2060\ufeff]\Z")
 _BETWEEN_VALUES = re.compile(r"[,;]*\s[,;\s]*|[,;]+")
 _BETWEEN_URLS = re.compile(
     r"\s*[,;]+\s[,;\s]*|[,;\s]+(?=[\"']?[^/,;\s]*://|$)"
@@ -36,10 +30,18 @@ _DIGITS_MAX = 18  # fits into 64 bits
 
 def plain(text: str) -> str:
     """Strip surrounding whitespace and enclosing quotes from `text`."""
-    text = text.strip(_BLANKS)
-    for quotes in _QUOTES:
-        if len(text) > 1 and text[0] in quotes and text[-1] in quotes and not set(quotes) & set(text[1:-1]):
-            return plain(text[1:-1])
+    text = text.strip()
+    return plain(text[1:-1]) if _QUOTED.fullmatch(text) else text
+
+
+def not_pasted(text: str) -> str:
+    """Return `text`, unless a word processor or a chat has put characters around it that would change the value.
+
+    Raises:
+        ValueError: it begins with a typographic quote, or has an invisible character at either end.
+    """
+    if _PASTED.search(plain(text)):
+        raise ValueError("remove the typographic quotes or invisible characters around the value")
     return text
 
 

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
-from rmb_peer.runtime.configuration.copied_text import parse_toml
 from rmb_peer.runtime.configuration.quantities import read_duration, read_integer
-from rmb_peer.runtime.configuration.setting_values import file_path, plain, several
+from rmb_peer.runtime.configuration.setting_values import file_path, not_pasted, plain, several
+from rmb_peer.runtime.configuration.toml_text import parse_toml
 from rmb_peer.runtime.files.text_file import NotText, read_text_file
 
 Value = TypeVar("Value")
@@ -75,7 +75,7 @@ def flag_type(read: Callable[..., Value], *limits: float, **options: bool) -> Ca
         from rmb_peer.protocol.errors import LocalError  # imports protobuf, which `--help` does not need
 
         try:
-            return read(plain(text), *limits, **options)
+            return read(plain(not_pasted(text)), *limits, **options)
         except (LocalError, ValueError) as error:
             raise argparse.ArgumentTypeError(str(error)) from None
 
@@ -90,7 +90,7 @@ def list_type(read: Callable[[str], Value]) -> Callable[[str], tuple[Value, ...]
 def path_type(text: str) -> Path:
     """Parse a path argument for argparse, expanding `~` as `file_path` does."""
     try:
-        return file_path(text)
+        return file_path(not_pasted(text))
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 

@@ -10,9 +10,9 @@ from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.names import check_command
-from rmb_peer.runtime.configuration.copied_text import parse_toml, toml_statements
 from rmb_peer.runtime.configuration.retired import migrated
 from rmb_peer.runtime.configuration.setting_values import plain, setting_name, several
+from rmb_peer.runtime.configuration.toml_text import parse_toml, toml_statements
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 
 KINDS = SERVE, FORWARD, PROXY = "serve", "forward", "proxy"

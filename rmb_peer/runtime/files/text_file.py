@@ -1,17 +1,31 @@
 """Reading of hand-edited text files: settings, secrets and lists.
 
-Accepts UTF-8 with or without a byte order mark, UTF-16 (from older PowerShell and some editors), and any line endings.
-Errors give a line number and never quote the file.
+Accepts UTF-8, UTF-16 with a byte order mark, and any line endings. Errors give a line number and never quote the file.
 """
 
-import codecs
 import re
-from itertools import count
 from pathlib import Path
+
+import webencodings  # type: ignore[import-untyped]
 
 from rmb_peer.runtime.files.directory_owner import reading_settings
 
-_BEFORE_COMMENT = re.compile(r"""(?:"[^"]*"|'[^']*'|[^"'#]|(?<=\S)#)*""")
+_COMMENT_OR_VALUE = re.compile(
+    r"""
+      (?P<comment> (?<![^\s"'\]]) \# .* )
+    | "{3} [\s\S]*? "{3} | '{3} [\s\S]*? '{3}
+    | (?: "(?:\\.|[^"\\\n])*+" | '[^'\n]*+' ) (?: ,\s*+ (?P<next_quote> [\u2018-\u201e] ) )?
+    | (?: [=:] [ \t]*+ | \[ \s*+ | ^ [ \t]*+ -[ ] ) (?P<quote> [\u2018-\u201e\xab\xbb] )
+    | \ufffd | \0
+    """,
+    re.VERBOSE | re.MULTILINE,
+)
+"""Matches a comment, a string in straight quotes, a typographic quote that begins a value, or an undecodable byte."""
+
+_FAULTS = {
+    "\0": "a zero byte, as in UTF-16 without a byte order mark; save it as UTF-8",
+    "\ufffd": "not UTF-8; save it as UTF-8",
+}
 
 
 class TooLarge(ValueError):
@@ -25,10 +39,10 @@ class TooLarge(ValueError):
 
 
 class NotText(ValueError):
-    """A file is neither UTF-8 nor UTF-16. The error text starts with "is", so that callers can prepend the file name.
+    """A file is not plain text. The error text starts with "is", so that callers can prepend the file name.
 
     Attributes:
-        reason: the number of the undecodable line, and advice.
+        reason: the line's number, the cause, and advice.
     """
 
     def __init__(self, reason: str) -> None:
@@ -50,55 +64,28 @@ def read_text_file(path: Path, bytes_max: int) -> str:
     return decode_text(data)
 
 
-def decode_text(data: bytes, errors: str = "strict") -> str:
+def decode_text(data: bytes, errors: str = "replace") -> str:
     """Decode a file's content as UTF-8 or UTF-16 and normalize its line endings to `\\n`.
 
     Args:
         data: the whole content.
-        errors: `surrogateescape` keeps invalid UTF-8 bytes, for formats that allow them.
+        errors: `surrogateescape` keeps invalid UTF-8 bytes, for formats that allow them. Invalid UTF-16 may then raise
+            `UnicodeDecodeError`.
 
     Raises:
-        NotText: the content has invalid bytes outside `#` comments.
+        NotText: there is an invalid byte outside `#` comments, or a value begins with a typographic quote.
     """
-    encoding, mark = _encoding_of(data)
-    body = data[len(mark) :]
-    try:
-        text = body.decode(encoding, errors if encoding == "utf-8" else "strict")
-    except UnicodeDecodeError as error:
-        line = 1 + body.count("\n".encode(encoding), 0, error.start)
-        if encoding != "utf-8":
-            raise NotText(f"line {line}: not UTF-16; save it as UTF-8") from None
-        text = "\n".join(map(_readable, body.decode(errors="surrogateescape").split("\n"), count(1)))
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+    text: str = webencodings.decode(data, webencodings.UTF8, errors)[0]
+    text = text.replace("\r\n", "\n").replace("\r", "\n")
+    for match in _COMMENT_OR_VALUE.finditer(text):
+        if match.lastgroup in ("quote", "next_quote"):
+            raise _fault(text, match.end(), 'a typographic quote; replace it with a straight one (")')
+        for character, cause in _FAULTS.items():
+            if character in match[0] and (character == "\0" or not match["comment"]):
+                raise _fault(text, text.index(character, match.start()), cause)
+    return text
 
 
-def _readable(line: str, number: int) -> str:
-    """Return a line with any invalid UTF-8 in its `#` comment replaced; older Windows editors write such bytes.
-
-    Raises:
-        NotText: there is invalid UTF-8 outside the comment. The message gives the line `number`.
-    """
-    before = _BEFORE_COMMENT.match(line)
-    assert before is not None
-    comment = line[before.end() :]
-    if comment.startswith("#"):
-        line = before[0] + comment.encode(errors="surrogateescape").decode(errors="replace")
-    if not line.isascii() and any("\udc80" <= char <= "\udcff" for char in line):
-        raise NotText(f"line {number}: not UTF-8; save it as UTF-8")
-    return line
-
-
-def _encoding_of(data: bytes) -> tuple[str, bytes]:
-    """Detect whether `data` is UTF-8 or UTF-16; return the encoding's name and the byte order mark, if any.
-
-    Without a mark, exactly one zero among the first two bytes means UTF-16. The heuristic is from RFC 4627, 3.
-    """
-    if data.startswith(codecs.BOM_UTF8):
-        return "utf-8", codecs.BOM_UTF8
-    for encoding, mark in (("utf-16-le", codecs.BOM_UTF16_LE), ("utf-16-be", codecs.BOM_UTF16_BE)):
-        if data.startswith(mark):
-            return encoding, mark
-    first = data[:2]
-    if len(first) == 2 and first.count(0) == 1:
-        return "utf-16-be" if first[0] == 0 else "utf-16-le", b""
-    return "utf-8", b""
+def _fault(text: str, position: int, cause: str) -> NotText:
+    line = 1 + text.count("\n", 0, position)
+    return NotText(f"line {line}: {cause}")

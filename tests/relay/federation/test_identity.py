@@ -125,7 +125,7 @@ def test_a_key_file_that_only_its_owner_reads(tmp_path: Path) -> None:
         (SEED[:-1].encode(), "holds no key: a mnemonic has"),
         (f"{SEED}//1".encode(), "holds no key: derivation paths"),
         (b"legal winner secretword", "holds no key: a mnemonic has"),
-        (b"\xff", "is not text: expected words or 64 hex digits"),
+        (b"\xff", "is not text: line 1: not UTF-8"),
         (b"a" * 4097, "is longer than 4096 bytes"),
     ],
 )
