@@ -30,7 +30,6 @@ def request(**changes: Any) -> bytes:
         USUAL.decode().encode("utf-16-le"),
         USUAL.decode().encode("utf-16-be"),
         USUAL + b"\0",
-        json.dumps(USUAL.decode()).encode(),
         request(ver="1", exp="60", now="1700000000", dst=["7"]),
         request(ver=1.0, exp=60.0, now=1_700_000_000.25, dst=[7.0]),
         request(exp=59.3),
@@ -53,12 +52,6 @@ def test_numbers_are_texts_where_a_text_is_wanted() -> None:
     assert (read.reference, read.reply_to, read.command) == ("18446744073709551615", "17", "5")
     with pytest.raises(MalformedMessage, match="`ref` must be a string or null"):
         parse_request(request(ref=10**30))
-
-
-def test_halves_that_belong_together_are_joined() -> None:
-    """Java and some databases write both halves of an emoji as characters of their own (CESU-8)."""
-    raw = request(ref="party").replace(b"party", "\ud83c\udf89".encode("utf-8", "surrogatepass"))
-    assert parse_request(raw).reference == "\U0001f389"
 
 
 @given(st.binary(min_size=1), st.integers(1, 80), st.sampled_from(["\n", "\r\n", "\n\t"]), st.booleans())

@@ -50,7 +50,7 @@ def test_the_text_of_a_value_is_unchanged_at_every_step(value: bytes) -> None:
 
 def test_a_short_request_may_have_any_encoding_that_a_long_one_may_have() -> None:
     text = short_request(b"1.10").decode()
-    for raw in (text.encode("utf-16"), text.encode("utf-8-sig") + b"\r\n", json.dumps(text).encode()):
+    for raw in (text.encode("utf-16"), text.encode("utf-8-sig") + b"\r\n", text.encode() + b"\0"):
         assert parse_request(raw).payload == b"1.10"
 
 

@@ -75,7 +75,7 @@ def test_both_parsers_agree(parse, required):
 
 @pytest.mark.parametrize(("parse", "required"), FORMS)
 def test_an_ordinary_message_needs_no_lenient_parser(parse, required, monkeypatch):
-    for name in ("object_text", "request_fields", "response_fields"):
+    for name in ("text_of", "request_fields", "response_fields"):
         monkeypatch.delattr(lenient_json, name)
     payload = json.dumps([{"json": 'é"', "ret": [1.5], "dst": None}] * 50)
     for at in range(len(required) + 1):

@@ -26,8 +26,6 @@ _VALUE = r"""(["']?)\s*:\s*(?:"((?:[^"\\]|\\.)*)"|'([^'\\]*)'|([0-9]{1,20}))"""
 
 _BEFORE_A_NAME = ("", "{", ",", " ", "\t", "\r", "\n")
 
-_PADDING = "\ufeff\0 \t\r\n"
-
 _SHORTENED = reprlib.Repr()
 _SHORTENED.maxstring = 1000
 _SHORTENED.maxdict = 10
@@ -39,13 +37,10 @@ Fields = dict[str, Any]
 def object_of(raw: bytes) -> Fields | None:
     """Parse a JSON object leniently; return `None` if that fails.
 
-    Accepts UTF-16 and UTF-32, byte order marks, line breaks inside strings, NaN and infinity, lone surrogates, a
-    trailing NUL byte, and double-encoded JSON.
+    Accepts UTF-16, a byte order mark, line breaks inside strings, NaN and infinity, and a trailing zero byte.
     """
     try:
         value = value_of(raw)
-        if isinstance(value, str):
-            value = _value(value)
     except (ValueError, RecursionError):  # invalid JSON or encoding, too many digits, or too deeply nested
         return None
     return value if isinstance(value, dict) else None
@@ -58,13 +53,12 @@ def value_of(raw: bytes) -> Any:
         ValueError: the bytes are not JSON in any supported encoding.
         RecursionError: the value is nested too deeply.
     """
-    return _value(_decoded(raw))
+    return json.loads(text_of(raw), strict=False)
 
 
-def object_text(raw: bytes) -> str:
-    """Return the text of the JSON object that `object_of` has found in `raw`."""
-    text = _decoded(raw).strip(_PADDING)
-    return _value(text).strip(_PADDING) if text.startswith('"') else text
+def text_of(raw: bytes) -> str:
+    """Decode JSON text as the `json` module would, and drop a trailing zero byte. Raise `ValueError` if that fails."""
+    return raw.decode(json.detect_encoding(raw)).removesuffix("\0")
 
 
 def find_text(raw: bytes, name: str) -> str | None:
@@ -80,7 +74,7 @@ def find_text(raw: bytes, name: str) -> str | None:
             found.add(match[2] or match[3] or match[4] or "")
     try:
         (value,) = found
-        value = readable(_value(f'"{value}"')) or ""
+        value = readable(json.loads(f'"{value}"', strict=False)) or ""
     except ValueError:
         return None
     return None if "\ufffd" in value else value
@@ -102,7 +96,7 @@ def request_fields(fields: Fields) -> Fields:
     """
     changes: dict[str, Callable[[str, Any], Any]] = {
         "ver": _integer, "exp": _lifetime, "now": _unix_time, "dst": _twins, "dat": _base64,
-        "shm": _join_surrogates, "keep": _lifetime,
+        "shm": _encodable, "keep": _lifetime,
         **dict.fromkeys(("ref", "cmd", "tag", "ret", "key", "ordering_key"), _text),
     }  # fmt: skip
     return _changed(fields, changes)
@@ -115,7 +109,7 @@ def response_fields(fields: Fields) -> Fields:
     """
     changes: dict[str, Callable[[str, Any], Any]] = {
         "ver": _integer, "now": _unix_time, "dst": lambda _, value: address(value), "dat": _base64,
-        "ref": _text, "shm": _join_surrogates, "err": _error,
+        "ref": _text, "shm": _encodable, "err": _error,
     }  # fmt: skip
     return _changed(fields, changes)
 
@@ -126,7 +120,7 @@ def topic_fields(fields: Fields) -> Fields:
     A field is converted to the type that the Redis API expects only if its meaning is unambiguous.
     """
     changes: dict[str, Callable[[str, Any], Any]] = {
-        "ver": _integer, "now": _unix_time, "exp": _lifetime, "last": _integer, "dat": _base64, "shm": _join_surrogates,
+        "ver": _integer, "now": _unix_time, "exp": _lifetime, "last": _integer, "dat": _base64, "shm": _encodable,
         **dict.fromkeys(("ref", "top", "ret"), _text),
         **dict.fromkeys(("from", "via"), lambda name, value: value if value is None else _twins(name, value)),
     }  # fmt: skip
@@ -138,7 +132,7 @@ def ordered_fields(fields: Fields) -> Fields:
 
     A field is converted to the type that the Redis API expects only if its meaning is unambiguous.
     """
-    return _changed(fields, {"dat": _base64, "shm": _join_surrogates, **dict.fromkeys(("ref", "grp", "ret"), _text)})
+    return _changed(fields, {"dat": _base64, "shm": _encodable, **dict.fromkeys(("ref", "grp", "ret"), _text)})
 
 
 def readable(value: object) -> str | None:
@@ -161,33 +155,19 @@ def address(value: object) -> str | None:
     return readable(value[0] if isinstance(value, list) and len(value) == 1 else value)
 
 
-def _decoded(raw: bytes) -> str:
-    return raw.decode(json.detect_encoding(raw), "surrogatepass")
-
-
-def _value(text: str) -> Any:
-    return json.loads(text.strip(_PADDING), strict=False)
-
-
 def _changed(fields: Fields, changes: dict[str, Callable[[str, Any], Any]]) -> Fields:
     return {name: changes[name](name, value) if name in changes else value for name, value in fields.items()}
 
 
 def _text(name: str, value: Any) -> Any:
-    return _join_surrogates(name, value) if isinstance(value, str) else readable(value) or value
+    return _encodable(name, value) if isinstance(value, str) else readable(value) or value
 
 
-def _join_surrogates(name: str, value: Any) -> Any:
-    """Combine each UTF-16 surrogate pair in a string into one character; values of other types are returned unchanged.
-
-    An unpaired surrogate raises `BadRequest`, which names the JSON field `name`.
-    """
-    if not isinstance(value, str):
-        return value
-    try:
-        return value.encode("utf-16-le", "surrogatepass").decode("utf-16-le")
-    except UnicodeDecodeError:
-        raise BadRequest(f"`{name}` holds half of a character: was a string cut within an emoji?") from None
+def _encodable(name: str, value: Any) -> Any:
+    """Return the value of the JSON field `name`, or raise `BadRequest` if it is a string with an unpaired surrogate."""
+    if isinstance(value, str) and readable(value) != value:
+        raise BadRequest(f"`{name}` holds half of a character: was a string cut within an emoji?")
+    return value
 
 
 def _integer(_: str, value: Any) -> Any:

@@ -23,7 +23,7 @@ def expanded(fields: dict[str, Any], raw: bytes, defaults: dict[str, Any]) -> di
     Raises:
         BadRequest: `json` is not valid JSON.
     """
-    payload = plain_json.cut_payload(raw, list(fields)) or plain_json.payload_of(lenient_json.object_text(raw))
+    payload = plain_json.cut_payload(raw, list(fields)) or plain_json.payload_of(lenient_json.text_of(raw))
     return {"shm": plain_json.JSON_SCHEMA, **defaults, **_without_nulls(fields), "dat": payload}
 
 
