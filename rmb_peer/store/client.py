@@ -4,6 +4,7 @@ Commands in flight when a connection closes fail with `exceptions.ConnectionErro
 """
 
 import asyncio
+import socket
 import weakref
 from collections.abc import Coroutine, Sequence
 from dataclasses import replace
@@ -12,11 +13,13 @@ from typing import Any
 
 from rmb_peer.runtime.concurrency.tasks import TaskSet, end_tasks
 from rmb_peer.store import demotion, exceptions
-from rmb_peer.store.address import CONNECT_S_MAX, Command, StoreAddress
+from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.connection import ANSWER_S_MAX, Packed, StoreConnection, pack
-from rmb_peer.store.dialling import dial, is_host_name
 from rmb_peer.store.errors import name_script_calls
 from rmb_peer.store.script import Script, with_source
+
+NEXT_ADDRESS_S = 0.25
+"""Seconds after which the next address of a host name is tried as well (RFC 8305, section 5)."""
 
 
 class StoreClient:
@@ -256,8 +259,8 @@ async def _open(connection: StoreConnection, address: StoreAddress) -> asyncio.T
     try:
         if address.host is None:
             transport, _ = await loop.create_unix_connection(lambda: connection, address.path)
-        elif is_host_name(address.host):
-            connected = await dial(address.host, address.port, address.connect_s_max or CONNECT_S_MAX)
+        elif ":" not in address.host and not address.host.replace(".", "").isdigit():  # a name, not an IP address
+            connected = await _dial(address.host, address.port)
             name = address.host if address.tls else None
             transport, _ = await loop.create_connection(
                 lambda: connection, sock=connected, ssl=address.tls, server_hostname=name
@@ -268,6 +271,14 @@ async def _open(connection: StoreConnection, address: StoreAddress) -> asyncio.T
         connection.connection_lost(None)  # uvloop closes the transport without this call, which `close` waits for
         raise
     return transport
+
+
+async def _dial(host: str, port: int) -> socket.socket:
+    """Connect to the address of `host` that answers first. asyncio would spend the whole timeout on a dead one."""
+    from aiohappyeyeballs import start_connection
+
+    found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return await start_connection(found, happy_eyeballs_delay=NEXT_ADDRESS_S)
 
 
 async def _drain_and_close(connection: StoreConnection) -> None:
