@@ -7,7 +7,7 @@ import ssl
 
 from rmb_peer.runtime.network.authorities import client_context
 from rmb_peer.runtime.network.failures import handshake_errors_unwrapped, proxy_unreachable
-from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, TUNNEL_CLOSED, Proxy, ProxyFailed
+from rmb_peer.runtime.network.proxies import TUNNEL_CLOSED, Proxy, ProxyFailed
 from rmb_peer.transport.tcp import connect_tcp
 
 ANSWER_BYTES_MAX = 16 * 1024
@@ -50,11 +50,9 @@ async def connect_through(
 
 
 async def _socks(proxy: Proxy, host: str, port: int) -> socket.socket:
-    try:
-        from python_socks import ProxyConnectionError, ProxyError, ProxyType
-        from python_socks.async_.asyncio import Proxy as SocksProxy
-    except ImportError:
-        raise ProxyFailed(f"a SOCKS proxy needs the package {SOCKS_PACKAGE}") from None
+    from python_socks import ProxyConnectionError, ProxyError, ProxyType
+    from python_socks.async_.asyncio import Proxy as SocksProxy
+
     kind = ProxyType.SOCKS4 if proxy.socks_version == 4 else ProxyType.SOCKS5
     try:
         socks = SocksProxy(kind, proxy.host, proxy.port, proxy.user, proxy.password, rdns=proxy.resolves_names)
@@ -66,7 +64,10 @@ async def _socks(proxy: Proxy, host: str, port: int) -> socket.socket:
 
 
 async def _tunnel(proxy: Proxy, host: str, port: int) -> asyncio.Transport:
-    """Open a tunnel to the relay with HTTP CONNECT (RFC 9110, 9.3.6)."""
+    """Open a tunnel to the relay with HTTP CONNECT (RFC 9110, 9.3.6).
+
+    `python_socks` can do this too, but it fails if the proxy's response arrives in several parts.
+    """
     secure = proxy.scheme == "https"
     name = proxy.host if secure else None
     try:

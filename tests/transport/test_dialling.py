@@ -3,7 +3,6 @@
 import asyncio
 import re
 import ssl
-import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -167,12 +166,3 @@ async def test_a_socks_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
             monkeypatch.setenv("https_proxy", f"socks5h://127.0.0.1:{near.sockets[0].getsockname()[1]}")
             await check_echo("ws://relay.test:1234")
         assert proxy.asked == [b"relay.test"]
-
-
-@pytest.mark.slow
-async def test_socks_without_its_package(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is the failure of a connection, and says what to install."""
-    monkeypatch.setitem(sys.modules, "python_socks", None)
-    monkeypatch.setenv("socks_proxy", f"socks5h://127.0.0.1:{CLOSED}")
-    with pytest.raises(ProxyFailed, match="needs the package aiohttp-socks"):
-        await dial("ws://relay.test", (), MAX)
