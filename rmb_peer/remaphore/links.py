@@ -124,12 +124,12 @@ class Connection:
     @property
     def is_clustered(self) -> bool:
         """Whether the server says that it belongs to a cluster."""
-        return bool(self.client._server_info.get("cluster"))
+        return self.client.is_clustered
 
     @property
     def has_jetstream(self) -> bool:
         """Whether the server says that it runs JetStream itself."""
-        return bool(self.client._server_info.get("jetstream"))
+        return self.client.has_jetstream
 
     async def publish(self, subject: str, payload: bytes) -> None:
         """Queue a message for publishing; call `flush` to confirm that the server received it.

@@ -91,6 +91,16 @@ class SingleUseClient(TlsEnforcingClient):
 
     _is_in_use = False
 
+    @property
+    def is_clustered(self) -> bool:
+        """Whether the server says that it belongs to a cluster."""
+        return bool(self._server_info.get("cluster"))
+
+    @property
+    def has_jetstream(self) -> bool:
+        """Whether the server says that it runs JetStream itself."""
+        return bool(self._server_info.get("jetstream"))
+
     async def open(self, on_error: Callable[[Exception], None], on_closed: Callable[[], None], **options: Any) -> None:
         """Make one attempt to connect and authenticate, and raise its first error; see `CONNECT_ERRORS`.
 
