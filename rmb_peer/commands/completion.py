@@ -1,11 +1,16 @@
 """`rmb-peer completion`: tab completion for bash, zsh and fish."""
 
 import argparse
+import os
 import re
-from collections.abc import Iterator, Sequence
+import sys
+from collections.abc import Iterator
 from contextlib import suppress
 from importlib import import_module
-from itertools import pairwise
+from typing import Any
+
+import argcomplete
+from argcomplete.completers import BaseCompleter, FilesCompleter
 
 from rmb_peer.commands import COMMANDS
 from rmb_peer.commands.shared.command_line import EXIT_OK, make_parser
@@ -16,13 +21,19 @@ ANSWER_S_MAX = 1.0
 """Timeout in seconds for reading completion candidates from Redis, and for a site's list of commands."""
 
 _PLAIN_WORD = re.compile(r"\w[\w.,:/@+-]*")
-"""A word that no shell expands or runs. Other names are not offered, because bash inserts completions unquoted."""
+"""A word that no shell expands or runs. Other names, which other sites choose, are not offered."""
 
 WORDS = "words"
-"""Name of the hidden subcommand that the shell's tab completion scripts call: `completion words INDEX WORD...`.
+"""The hidden subcommand that the shell calls, with the command line in the variables of `argcomplete`."""
 
-It completes the word at position INDEX of the command line.
-"""
+_FUNCTION = "_rmb_peer_words"
+_POSIX_FUNCTION = f"{_FUNCTION}() {{ rmb-peer completion {WORDS}; }}"
+_FUNCTIONS = {
+    "bash": _POSIX_FUNCTION,
+    "zsh": _POSIX_FUNCTION,
+    "fish": f"function {_FUNCTION}; rmb-peer completion {WORDS}; end",
+}
+"""What each shell runs to complete a word. By default `argcomplete` runs the bare program, which starts a gateway."""
 
 _EPILOG = """\
 examples:
@@ -38,147 +49,73 @@ exit codes:
   2  wrong usage
 """
 
-SCRIPTS = {
-    "bash": """\
-_rmb_peer() {
-  local line=${COMP_LINE:0:COMP_POINT} words
-  read -ra words <<< "$line"  # bash's own words also end at : and =
-  [[ $line == *[[:space:]] ]] && words+=("")
-  local last=$((${#words[@]} - 1)) IFS=$'\\n'
-  local kept=$((${#words[last]} - ${#2}))  # the text before such a character is not replaced
-  COMPREPLY=($(rmb-peer completion words $((last - 1)) "${words[@]:1}" 2>/dev/null |
-    cut -f 1 | cut -c $((kept > 0 ? kept + 1 : 1))-))
-}
-complete -o default -F _rmb_peer rmb-peer
-""",
-    "zsh": """\
-#compdef rmb-peer
-_rmb_peer() {
-  local -a found names shown
-  found=("${(@f)$(rmb-peer completion words "$((CURRENT - 2))" "${(@)words[2,-1]}" 2>/dev/null)}")
-  found=("${(@)found:#}")
-  (( $#found )) || { _files; return }
-  names=("${(@)found%%$'\\t'*}")
-  shown=("${(@)found/$'\\t'/  }")
-  compadd -U -l -d shown -a names
-}
-compdef _rmb_peer rmb-peer
-""",
-    "fish": """\
-function __rmb_peer
-  set -l words (commandline -opc) (commandline -ct)
-  set -l found (rmb-peer completion words (math (count $words) - 2) $words[2..-1] 2>/dev/null)
-  if set -q found[1]
-    printf '%s\\n' $found
-  else
-    __fish_complete_path (commandline -ct)
-  end
-end
-complete -c rmb-peer -f -a '(__rmb_peer)'
-""",
-}
-
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of `rmb-peer completion`."""
     parser = make_parser(PROG, "Print a shell completion script for rmb-peer.", _EPILOG)
-    parser.add_argument("shell", choices=SCRIPTS, help="the shell that reads the script")
+    parser.add_argument("shell", choices=_FUNCTIONS, help="the shell that reads the script")
     return parser
 
 
 def main(argv: list[str]) -> int:
     """Run `rmb-peer completion` and return its exit code; the help lists the codes."""
-    if argv[:1] == [WORDS] and len(argv) > 1 and argv[1].isdecimal():
-        index = int(argv[1])
-        words = argv[2:]
-        for name, text in candidates(words[:index], words[index] if index < len(words) else ""):
-            print(f"{name}\t{text}" if text else name)
+    if argv == [WORDS]:
+        parser = _parser_for(os.environ.get("COMP_LINE", ""))
+        argcomplete.autocomplete(
+            parser, always_complete_options=False, exit_method=sys.exit, default_completer=_Values()
+        )
         return EXIT_OK
-    print(SCRIPTS[build_parser().parse_args(argv).shell], end="")
+    shell = build_parser().parse_args(argv).shell
+    print(argcomplete.shellcode(["rmb-peer"], shell=shell, argcomplete_script=_FUNCTION))
+    print(_FUNCTIONS[shell])
     return EXIT_OK
 
 
-def candidates(before: Sequence[str], current: str) -> list[tuple[str, str]]:
-    """Return the completions of the current word, each with a short description.
-
-    Args:
-        before: the words between the program's name and the current one.
-        current: the part of the word typed so far.
-    """
-    return [(name, text) for name, text in _offered(before, current) if name.startswith(current)]
-
-
-def _offered(before: Sequence[str], current: str) -> Iterator[tuple[str, str]]:
-    name, *rest = [*before, ""]
-    if name in COMMANDS:
-        parser: argparse.ArgumentParser = import_module(f"rmb_peer.commands.{name.replace('-', '_')}").build_parser()
-    else:
-        if not before:
-            yield from COMMANDS.items()
-        parser = import_module("rmb_peer.commands.run").build_parser()
-        rest = [*before, ""]
-    flag, given, parser = _read(parser, rest[:-1])
-    if flag is not None:
-        yield from ((str(choice), "") for choice in flag.choices or ())
-        return
-    if current.startswith("-"):
-        for action in parser._actions:
-            if action.help != argparse.SUPPRESS:
-                yield from ((option, _one_line(action)) for option in action.option_strings)
-        return
-    if (name in ("call", "send") and len(given) < 2) or (name == "commands" and not given):
-        found = _call_candidates(before, given, current)
-        yield from ((word, printable(text)) for word, text in found if _PLAIN_WORD.fullmatch(word))
-        return
-    places = [action for action in parser._actions if not action.option_strings]
-    if len(given) < len(places):
-        yield from ((str(choice), "") for choice in places[len(given)].choices or ())
+def _parser_for(line: str) -> argparse.ArgumentParser:
+    """Build a parser that knows the names of all commands, and the arguments of the one in `line`."""
+    first = "".join(line.split()[1:2])
+    if first.startswith("-"):
+        return argparse.ArgumentParser(parents=[_parser_of("run")], add_help=False)
+    parser = argparse.ArgumentParser(add_help=False)
+    commands = parser.add_subparsers()
+    for name, text in COMMANDS.items():
+        commands.add_parser(name, help=text, parents=[_parser_of(name)] if name == first else [], add_help=False)
+    return parser
 
 
-def _read(
-    parser: argparse.ArgumentParser, words: Sequence[str]
-) -> tuple[argparse.Action | None, list[str], argparse.ArgumentParser]:
-    """Scan the command-line `words` typed so far, to find out what tab completion should offer next.
-
-    Return the flag that still needs its value (or None), the positional arguments, and the parser of the subcommand
-    that the words select.
-    """
-    flag: argparse.Action | None = None
-    given: list[str] = []
-    for word in words:
-        if flag is not None:
-            flag = None
-        elif word.startswith("-") and word != "-":
-            action = parser._option_string_actions.get(word)
-            flag = action if action is not None and action.nargs != 0 else None
-        else:
-            given.append(word)
-            for action in parser._actions:
-                if isinstance(action, argparse._SubParsersAction) and word in action.choices:
-                    parser = action.choices[word]
-                    given = []
-    return flag, given, parser
+def _parser_of(command: str) -> argparse.ArgumentParser:
+    parser: argparse.ArgumentParser = import_module(f"rmb_peer.commands.{command.replace('-', '_')}").build_parser()
+    return parser
 
 
-def _call_candidates(before: Sequence[str], given: Sequence[str], current: str) -> Iterator[tuple[str, str]]:
+class _Values(BaseCompleter):
+    """Completes the site and the command of a request, and takes any other value for a file."""
+
+    def __call__(self, *, prefix: str, action: argparse.Action, parser: Any, parsed_args: argparse.Namespace) -> Any:
+        is_request = parser.prog.split()[-1] in ("call", "send", "commands")
+        if not is_request or action.dest not in ("site", "twin", "command"):
+            return FilesCompleter()(prefix)
+        sites = [str(site) for site in parsed_args.twin or ()] if action.dest == "command" else []
+        found = _call_candidates(parsed_args, sites, prefix)
+        return {word: printable(text) for word, text in found if _PLAIN_WORD.fullmatch(word)}
+
+
+def _call_candidates(arguments: argparse.Namespace, sites: list[str], current: str) -> Iterator[tuple[str, str]]:
     """Yield tab completions for `rmb-peer call`, as (word, description) pairs.
 
-    `given` holds the positional arguments typed so far. If it is empty, the words are site names and recently called
-    twin ids in the gateway's Redis. Otherwise they are the commands that the site lists, or else recently called ones.
+    Without `sites`, the words are site names and recently called twin ids in the gateway's Redis. Otherwise they are
+    the commands that the site lists, or else recently called ones.
     """
     from rmb_peer.inspection.recent_calls import RecentCalls, read_asked
     from rmb_peer.sdk.site_redis import site_redis
     from rmb_peer.store.library import AWAY, open_synchronous_redis
 
-    words = [part for word in before for part in word.split("=", 1 if word.startswith("--") else 0)]
-    named = [after for flag, after in pairwise(words) if flag in ("-r", "--redis")]
     asked = RecentCalls()
     with suppress(ValueError, *AWAY):
-        url = site_redis(named[-1] if named else None, dict(pairwise(words)).get("--config"))
+        url = site_redis(arguments.redis, arguments.config)
         with open_synchronous_redis(url, answer_s_max=ANSWER_S_MAX) as redis:
             asked = read_asked(redis)
-    if given:
-        sites = given[0].split(",")
+    if sites:
         offered = _site_commands(url, sites[0]) if asked.has_run and len(sites) == 1 else {}
         recent = [name for site in sites for name in asked.commands_for(asked.twin_of(site))]
         yield from (offered or dict.fromkeys([*recent, "rmb.version"], "")).items()
@@ -203,8 +140,3 @@ def _site_commands(url: str, site: str) -> dict[str, str]:
         listed = client.commands(int(site) if site.isdecimal() else site, timeout_s=ANSWER_S_MAX)
         return {one.command: one.description or "" for one in listed.commands}
     return {}
-
-
-def _one_line(action: argparse.Action) -> str:
-    text = (action.help or "").replace("%%", "%")
-    return "" if "%(" in text else " ".join(text.split())

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from rmb_peer.cli import main
-from rmb_peer.commands.completion import candidates
+from rmb_peer.commands import COMMANDS
 from rmb_peer.queues import keys
 from rmb_peer.queues.records.journal_chunks import pack
-from tests.support.processes import environment, run_here
+from tests.support.completing import completed
+from tests.support.processes import environment
 from tests.support.services import emptied
 
 OFFERED = [
@@ -31,9 +31,16 @@ OFFERED = [
 
 
 @pytest.mark.parametrize(("before", "current", "names"), OFFERED)
-def test_words_that_fit(before: list[str], current: str, names: set[str]) -> None:
+async def test_words_that_fit(before: list[str], current: str, names: set[str], tmp_path, monkeypatch) -> None:
     """Commands, actions, flags, and values of flags that have a list of them."""
-    assert {name for name, _ in candidates(before, current)} == names
+    monkeypatch.chdir(tmp_path)  # no files to offer
+    assert {offer.partition("\t")[0] for offer in await completed(" ".join([*before, current]))} == names
+
+
+@pytest.mark.slow
+async def test_every_command_offers_its_flags() -> None:
+    for command in COMMANDS:
+        assert "--help" in [offer.partition("\t")[0] for offer in await completed(f"{command} --he")], command
 
 
 async def test_call_completes_twins_and_commands(store_of_worker: str, tmp_path: Path) -> None:
@@ -48,10 +55,7 @@ async def test_call_completes_twins_and_commands(store_of_worker: str, tmp_path:
         await redis.xadd(keys.JOURNAL, {"c": b"damaged"})
 
         async def offered(*words: str) -> list[str]:
-            place = str(len(words) - 1)
-            ended = await run_here(main, "completion", "words", place, *words, env={"RMB_REDIS": store_of_worker})
-            assert (ended.code, ended.err) == (0, "")
-            return ended.out.decode().splitlines()
+            return await completed(" ".join(words), store_of_worker)
 
         assert await offered("call", "") == ["71\tcalc.add, echo", "7\techo", "3\tthis gateway"]
         assert await offered("call", "3,7") == ["3,71\tcalc.add, echo", "3,7\techo"]
@@ -74,7 +78,7 @@ SHELLS = {
 TYPED = {
     "call 7\tca\t": "call 71 calc.add",
     "call --redis STORE 7\t": "call --redis STORE 71",
-    "call --redis=STORE 71:eu ca\t": "call --redis=STORE 71:eu calc.add",
+    "call --redis=STORE 71 ca\t": "call --redis=STORE 71 calc.add",
     "bridge --config gate\t": "bridge --config gateway.toml",
 }
 

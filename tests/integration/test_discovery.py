@@ -9,6 +9,7 @@ from rmb_peer.cli import main
 from rmb_peer.queues import keys
 from rmb_peer.sdk import Client, OfferedCommand, RelayError, RemoteError, Service
 from tests.sdk.test_service import serving
+from tests.support.completing import completed
 from tests.support.processes import Ended, run_here
 from tests.support.programs import Site, network, site
 
@@ -53,7 +54,7 @@ async def test_sites_and_their_commands(tmp_path: Path, protocol: str, monkeypat
             )
             shown = (await at(porto, "commands", "lisbon", *LONG)).out.decode()
             assert ["stock.count", "2", "How", "many."] in [line.split() for line in shown.splitlines()]
-            offered = (await at(porto, "completion", "words", "2", "call", "lisbon", "")).out.decode().splitlines()
+            offered = await completed("call lisbon ", porto.store.url)
             assert offered == ["stock.count\tHow many.", "stock.popped\ta?b?[2J", "stock.stopped"]
 
         with pytest.raises(RemoteError, match=r"not allowed to call 'rmb.commands'"):
@@ -86,4 +87,4 @@ async def test_sites_and_their_commands(tmp_path: Path, protocol: str, monkeypat
             await client.commands(faro.twin, timeout_s=60)
         while not await porto.redis.hexists(keys.NAMES, "2"):
             pass  # until the gateway has copied the name
-        assert (await at(porto, "completion", "words", "1", "commands", "li")).out == b"lisbon\ttwin 2\n"
+        assert await completed("commands li", porto.store.url) == ["lisbon\ttwin 2"]
