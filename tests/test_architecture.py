@@ -95,9 +95,8 @@ CONCRETE = re.compile(
 
 CORE_MAY_USE = (
     *("google.protobuf", "blake3", "cryptography", "nacl", "sr25519", "mnemonic", "orjson"),
-    *("wasmtime", "llvmlite", "backports", "compression"),
+    *("numba", "backports", "compression"),
 )
-# wasmtime and llvmlite compute: they run the code that bao/core generates, and are imported on first use only.
 CORE_MUST_NOT_USE = {
     "the network": "asyncio http select selectors smtplib socket socketserver ssl urllib.request wsgiref xmlrpc",
     "a clock": "time datetime sched",

@@ -53,6 +53,16 @@ def test_the_names_of_the_sdk() -> None:
         _ = rmb_peer.sdk.nothing
 
 
+EVERY_MODULE = """
+import importlib, pkgutil, relay, rmb_peer
+for package in (rmb_peer, relay):
+    for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+        if not module.name.endswith((".__main__", ".bao.core.compression")):
+            importlib.import_module(module.name)
+"""
+"""Only hashing a tree imports numba, so a gateway, a relay and a NATS bridge never do."""
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "forbidden"),
@@ -66,8 +76,9 @@ def test_the_names_of_the_sdk() -> None:
             "redis aiohttp nacl prometheus_client websockets",
         ),
         ("import rmb_peer.sdk", "redis asyncio orjson"),
-        ("from rmb_peer.sdk import Client, SyncClient, Service", "websockets aiohttp nacl sr25519 wasmtime"),
-        ("from rmb_peer.sdk import DirectClient", "redis aiohttp wasmtime"),
+        ("from rmb_peer.sdk import Client, SyncClient, Service", "websockets aiohttp nacl sr25519 numba"),
+        ("from rmb_peer.sdk import DirectClient", "redis aiohttp numba"),
+        pytest.param(EVERY_MODULE, "numba numpy llvmlite", id="every module"),
     ],
 )
 def test_nothing_is_imported_that_is_not_used(code: str, forbidden: str) -> None:

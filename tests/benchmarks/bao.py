@@ -2,7 +2,6 @@
 
     python -m tests.benchmarks.bao                  the table
     python -m tests.benchmarks.bao --json           the same as one JSON object
-    python -m tests.benchmarks.bao --engines pure --mib 1
 
 Contenders take turns, a run that other programs disturbed does not count, and medians are shown; what matters are the
 ratios. Data lies in memory, more of it than any cache holds.
@@ -24,7 +23,6 @@ from typing import Any
 import blake3
 
 from rmb_peer.bao.core import Check, OutboardStore, bytes_reader
-from rmb_peer.bao.core.engines import ENGINE_NAMES, Engine, engine_named
 from rmb_peer.bao.files.encoding import encode_file, outboard_buffer
 from rmb_peer.bao.files.verify import findings
 
@@ -40,8 +38,8 @@ if sys.argv[1] == "blake3":
     import blake3
     run = lambda: blake3.blake3(data).digest()
 else:
-    from rmb_peer.bao.core import encode_outboard, engine_named
-    run = lambda: encode_outboard(data, 4, engine=engine_named(sys.argv[1]))
+    from rmb_peer.bao.core import encode_outboard
+    run = lambda: encode_outboard(data, 4)
 run()
 cold = time.perf_counter() - begin
 begin = time.perf_counter()
@@ -68,32 +66,28 @@ class InMemory:
         return self._view[offset : offset + length]
 
 
-def create(data: bytes, engine: Engine, threads: int) -> tuple[bytes, bytes]:
+def create(data: bytes, threads: int) -> tuple[bytes, bytes]:
     """Root and outboard."""
     buffer, sink = outboard_buffer(len(data), CHUNK_LOG, "pre")
-    end = encode_file(InMemory(data), len(data), CHUNK_LOG, sink, engine, threads, lambda _: None)  # type: ignore[arg-type]
+    end = encode_file(InMemory(data), len(data), CHUNK_LOG, sink, threads, lambda _: None)  # type: ignore[arg-type]
     return end.root, bytes(buffer)
 
 
-def verify(data: bytes, root: bytes, outboard: bytes, engine: Engine, threads: int) -> None:
+def verify(data: bytes, root: bytes, outboard: bytes, threads: int) -> None:
     """Check all content and all pairs."""
     store = OutboardStore(bytes_reader(data), bytes_reader(outboard), len(data), CHUNK_LOG)
-    assert all(finding.damage is None for finding in findings(Check(store, root, engine), threads, lambda _: None))
+    assert all(finding.damage is None for finding in findings(Check(store, root), threads, lambda _: None))
 
 
-def throughput(
-    data: bytes, engines: list[str], rounds: int, threads: int, limit_s: float
-) -> dict[str, dict[str, float]]:
+def throughput(data: bytes, rounds: int, threads: int, limit_s: float) -> dict[str, dict[str, float]]:
     """MiB/s, and ratios of medians, over runs that nobody disturbed."""
     contenders: dict[str, Callable[[], object]] = {
         "blake3": lambda: blake3.blake3(data, max_threads=threads).digest(),
     }
-    for name in engines:
-        engine = engine_named(name)
-        root, outboard = create(data, engine, threads)
-        assert root == blake3.blake3(data).digest()
-        contenders[f"{name} create"] = partial(create, data, engine, threads)
-        contenders[f"{name} verify"] = partial(verify, data, root, outboard, engine, threads)
+    root, outboard = create(data, threads)
+    assert root == blake3.blake3(data).digest()
+    contenders["create"] = partial(create, data, threads)
+    contenders["verify"] = partial(verify, data, root, outboard, threads)
     seconds: dict[str, list[float]] = {name: [] for name in contenders}
     end = time.monotonic() + limit_s
     while any(len(taken) < rounds for taken in seconds.values()) and time.monotonic() < end:
@@ -142,9 +136,9 @@ def busy_s() -> float:
     return (sum(ticks) - ticks[3] - ticks[4]) / os.sysconf("SC_CLK_TCK")
 
 
-def starts(engines: list[str], rounds: int) -> dict[str, dict[str, float]]:
+def starts(rounds: int) -> dict[str, dict[str, float]]:
     """Milliseconds until 1 MiB is hashed in a new process that has started, and the second time."""
-    seconds: dict[str, list[tuple[float, ...]]] = {name: [] for name in ("blake3", *engines)}
+    seconds: dict[str, list[tuple[float, ...]]] = {name: [] for name in ("blake3", "bao")}
     for _ in range(rounds):
         for name, found in seconds.items():
             ended = subprocess.run([sys.executable, "-c", _COLD, name], cwd=ROOT, capture_output=True, check=True)
@@ -172,8 +166,6 @@ def memory(folder: Path, mib: int) -> dict[str, float]:
                 "--threads",
                 "1",
                 "--quiet",
-                "--engine",
-                "wasmtime",
             ]
             if what == "verify":
                 root = subprocess.run(
@@ -209,7 +201,6 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--mib", type=int, default=256)
     parser.add_argument("--rounds", type=int, default=9)
-    parser.add_argument("--engines", default="wasmtime,llvmlite")
     parser.add_argument("--threads", default="1,2")
     parser.add_argument(
         "--memory", metavar="FOLDER", type=Path, help="measure memory, too; needs 5 x --mib on the disk"
@@ -221,13 +212,12 @@ def main() -> None:
     if arguments.disturbed:
         global DISTURBED
         DISTURBED = 1e9
-    engines = [name for name in arguments.engines.split(",") if name in ENGINE_NAMES]
     data = os.urandom(arguments.mib * MIB)
     report: dict[str, Any] = {"machine": machine(), "mib": arguments.mib, "rounds": arguments.rounds}
     report["load_before"] = os.getloadavg()[0]
     for threads in map(int, arguments.threads.split(",")):
-        report[f"threads_{threads}"] = throughput(data, engines, arguments.rounds, threads, arguments.limit)
-    report["starts"] = starts(engines, arguments.rounds)
+        report[f"threads_{threads}"] = throughput(data, arguments.rounds, threads, arguments.limit)
+    report["starts"] = starts(arguments.rounds)
     if arguments.memory:
         report["bytes_per_mib"] = memory(arguments.memory, max(16, arguments.mib // 4))
     report["load_after"] = os.getloadavg()[0]

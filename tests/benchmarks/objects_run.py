@@ -52,11 +52,9 @@ async def with_messages(a, b, work):
 
 
 def encode(source, folder, stream=None):
-    """`rmb-peer bao encode` with the engine of a bridge, on one thread as there."""
+    """`rmb-peer bao encode` on one thread, as in a bridge."""
     words = [sys.executable, "-m", "rmb_peer", "bao", "encode", source, "-o", folder / "outboard", "--quiet"]
-    with subprocess.Popen(
-        [*words, "--engine", "wasmtime", "--threads", "1"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL
-    ) as process:
+    with subprocess.Popen([*words, "--threads", "1"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as process:
         if stream is not None:
             shutil.copyfileobj(stream, process.stdin, MIB)
     assert process.returncode == 0

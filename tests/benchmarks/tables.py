@@ -258,7 +258,7 @@ SHAPES = {
         "Hashing an object in S3",
         "objects",
         (("MiB/s", "hash_mib_s"), ("x encode, piped from S3", "by_piped"), ("x encode of a local file", "by_file")),
-        "Beside `rmb-peer bao encode` with the same engine on one thread, less the time of its start.",
+        "Beside `rmb-peer bao encode` on one thread, less the time of its start.",
     ),
     "objects: messages": Shape(
         "A live message beside a transfer, p50 in ms",

@@ -67,23 +67,20 @@ async def test_encode_writes_the_outboard_beside_the_file(tmp_path: Path) -> Non
     assert sorted(p.name for p in tmp_path.iterdir()) == ["x", "x.bao4"]
 
 
-@pytest.mark.parametrize("engine", ["llvmlite", "wasmtime"])
 @pytest.mark.parametrize("threads", [1, 3])
 @pytest.mark.parametrize("size", [0, 1, 16_384, 2**20, 2**20 + 1, SIZE])
-def test_every_engine_and_any_threads_give_the_same(
-    size: int, threads: int, engine: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_any_threads_give_the_same(size: int, threads: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Files of any size, in both orders, with and without the size."""
     path, out = tmp_path / "x", tmp_path / "out"
     path.write_bytes(pattern(size))
     for order in ("pre", "post"):
         for with_size in (False, True):
             flags = ["--order", order, *(["--with-size"] if with_size else [])]
-            assert bao("encode", path, "-o", out, "--json", "--engine", engine, "--threads", threads, *flags) == 0
+            assert bao("encode", path, "-o", out, "--json", "--threads", threads, *flags) == 0
             shown = told(capsys)
             expected, outboard = encode_outboard(pattern(size), 4, order, with_size=with_size)
             assert out.read_bytes() == outboard
-            assert (shown["root"], shown["bytes"], shown["engine"]) == (expected.hex(), size, engine)
+            assert (shown["root"], shown["bytes"], shown["engine"]) == (expected.hex(), size, "numba")
             assert (shown["written_bytes"], shown["chunk_log"], shown["action"]) == (len(outboard), 4, "encode")
             assert bao("verify", path, out, "--root", expected.hex(), *flags, "--threads", threads, "--json") == 0
             checked = told(capsys)
@@ -434,7 +431,7 @@ def test_a_bad_slice_changes_nothing_wrongly(content: Path, root: str, tmp_path:
         (("decode", "{content}", "-o", "{content}", "--root", "{root}"), "would replace the input"),
         (("encode", "{content}", "--chunk-log", "11"), "from 0 to 10"),
         (("encode", "{content}", "--threads", "0"), "from 1 to 64"),
-        (("encode", "{content}", "--engine", "gpu"), "invalid choice"),
+        (("encode", "{content}", "--engine", "auto"), "--engine no longer exists"),
         (("verify", "{content}", "{content}.bao4"), "--root"),
         (("verify", "{content}", "{content}.bao4", "--root", "12"), "64 hex digits"),
         (("verify", "{content}", "{content}.bao4", "--root", "{root}", "--chunk-log", "5"), "--chunk-log 4"),

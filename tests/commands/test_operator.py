@@ -92,7 +92,7 @@ async def test_status_says_whether_it_runs(net: Network) -> None:
     a, _ = net.sites
     redis = ("--redis", a.store.url)
     ended = await until_code(0, "status", *redis)
-    for text in (b"running, last seen", b"connected", b"rmb.2", b"accepts writes", b"bao engine"):
+    for text in (b"running, last seen", b"connected", b"rmb.2", b"accepts writes"):
         assert text in ended.out
     await a.push(a.twin, cmd="rmb.version")
     await a.pop()

@@ -2,8 +2,7 @@
 
 import pytest
 
-from rmb_peer.bao.core.engines import EngineUnavailable
-from rmb_peer.bao.core.errors import BadRangeSpec, Damage, HashMismatch, Truncated, VerificationFailed, WrongArgument
+from rmb_peer.bao.core.errors import Damage, HashMismatch, Truncated, VerificationFailed, WrongArgument
 from rmb_peer.protocol import errors
 from rmb_peer.protocol.compression import BadCompression
 from rmb_peer.protocol.directory.keys import OtherRecoveryKey
@@ -108,9 +107,7 @@ TREE = [
     (errors.NoAnswer(9, 60), LocalError, 504, "no answer from twin 9 within 60 s"),
     (errors.RefusedByRelay(429, "x", 5), LocalError, 429, "x"),
     (LinkBroken("x"), PeerError, 500, "x"),
-    (BadRangeSpec("x"), PeerError, 400, "x"),
     (WrongArgument("x"), LocalError, 400, "x"),
-    (EngineUnavailable("x"), LocalError, 500, "x"),
 ]
 
 

@@ -2,6 +2,9 @@
 
 import json
 import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 from itertools import count
 from pathlib import Path
@@ -9,13 +12,20 @@ from typing import Any
 
 import pytest
 
-from rmb_peer.bao.core import OutboardStore, bytes_reader, encode_outboard
-from rmb_peer.bao.core.engines import ENGINE_NAMES, Engine, engine_named
+from rmb_peer.bao.core import (
+    Check,
+    ChunkRanges,
+    Decoder,
+    OutboardStore,
+    Report,
+    Store,
+    bytes_reader,
+    encode_outboard,
+    extract,
+)
 
 ROOT = Path(__file__).parents[2]
 EXTRA: dict[str, Any] = json.loads((ROOT / "tests" / "vectors" / "bao_extra.json").read_text(encoding="utf-8"))
-
-FAST_ENGINES = [name for name in ENGINE_NAMES if name != "pure"]
 
 
 @cache
@@ -53,12 +63,45 @@ def flipped(data: bytes, offset: int, mask: int = 1) -> bytes:
     return bytes(changed)
 
 
-def engine_of(name: str) -> Engine:
-    """An engine; tests with all of them need `rmb-peer[test]`."""
-    return engine_named(name)
+@contextmanager
+def batches_of(chunks: int) -> Iterator[None]:
+    """Hash so many chunks at once. With small batches, little content makes as many of them as much content does."""
+    with pytest.MonkeyPatch.context() as patch:
+        for name in ("check", "decoder", "encoder", "extract"):
+            patch.setattr(sys.modules[f"rmb_peer.bao.core.{name}"], "BATCH_CHUNKS", chunks)
+        yield
 
 
 def stored(content: bytes, chunk_log: int, order: Any = "pre") -> tuple[bytes, bytes, OutboardStore]:
     """Root, outboard and store of content."""
     root, outboard = encode_outboard(content, chunk_log, order)
     return root, outboard, OutboardStore(bytes_reader(content), bytes_reader(outboard), len(content), chunk_log, order)
+
+
+def encode_combined(content: bytes, chunk_log: int = 0) -> tuple[bytes, bytes]:
+    """Root and combined encoding of content."""
+    root, _, store = stored(content, chunk_log)
+    return root, b"".join(extract(store, root))
+
+
+def store_with_header(content: bytes, outboard: bytes, chunk_log: int = 0) -> OutboardStore:
+    """The store of content and an outboard that begins with the size."""
+    size = int.from_bytes(outboard[:8], "little")
+    return OutboardStore(bytes_reader(content), bytes_reader(outboard), size, chunk_log, "pre", 8)
+
+
+def slice_decoder(root: bytes, start: int, length: int, chunk_log: int = 0) -> Decoder:
+    """A decoder for the slice of a byte range."""
+    selection = ChunkRanges.of_bytes(start, length)
+    return Decoder(root, chunk_log=chunk_log, selection=selection, window=(start, start + length))
+
+
+def check_store(store: Store, root: bytes) -> Report:
+    """The report on all content and pairs of a store."""
+    check = Check(store, root)
+    report = Report(check)
+    for finding in check.findings():
+        report.add(finding)
+        if report.is_full:
+            break
+    return report

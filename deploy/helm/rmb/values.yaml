@@ -113,4 +113,4 @@ bridge:
   podManagementPolicy: ""      # as for valkey
   storage: 1Gi
   storageClass: ""
-  resources: {requests: {cpu: 100m, memory: 256Mi}}
+  resources: {requests: {cpu: 100m, memory: 384Mi}}

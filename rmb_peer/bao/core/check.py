@@ -8,8 +8,7 @@ from bisect import insort
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from rmb_peer.bao.core.engines import Engine, best_engine
-from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, CV_BYTES, PAIR_BYTES
+from rmb_peer.bao.core.constants import BATCH_CHUNKS, CHUNK_BYTES, CV_BYTES, PAIR_BYTES
 from rmb_peer.bao.core.errors import Damage, Kind
 from rmb_peer.bao.core.geometry import (
     checked_root,
@@ -20,7 +19,7 @@ from rmb_peer.bao.core.geometry import (
     node_number,
     span,
 )
-from rmb_peer.bao.core.hashing import subtree_cv
+from rmb_peer.bao.core.hashing import parent_cv, subtree_cv, subtree_levels
 from rmb_peer.bao.core.layout import reordered
 from rmb_peer.bao.core.selection import ChunkRanges
 from rmb_peer.bao.core.store import Store
@@ -64,17 +63,15 @@ class Check:
     Args:
         store: the content and the parent nodes.
         root: the trusted root hash.
-        engine: the BLAKE3 engine; the fastest one by default.
 
     Raises:
         WrongArgument: the root hash has the wrong length.
     """
 
-    def __init__(self, store: Store, root: bytes, engine: Engine | None = None) -> None:
+    def __init__(self, store: Store, root: bytes) -> None:
         self.store = store
-        self.engine = engine or best_engine()
         self.whole = Subtree(0, store.groups, checked_root(root))
-        self.batch_groups = max(1, self.engine.levels_chunks_max >> store.chunk_log)
+        self.batch_groups = max(1, BATCH_CHUNKS >> store.chunk_log)
 
     def units(self, start: Subtree | None = None) -> Iterator[Subtree | Finding]:
         """Split the hash tree into subtrees that are small enough to hash in one call, in content order.
@@ -161,7 +158,7 @@ class Check:
         Otherwise return a `Damage` that describes the mismatch.
         """
         pair = self.store.pair(subtree.first, subtree.end)
-        if len(pair) == PAIR_BYTES and self.engine.parent(pair, self.is_root(subtree)) == subtree.cv:
+        if len(pair) == PAIR_BYTES and parent_cv(pair, self.is_root(subtree)) == subtree.cv:
             return pair
         first, count = self._chunks(subtree)
         start, length = span(first, count, self.store.size)
@@ -174,7 +171,7 @@ class Check:
         first = group.first << self.store.chunk_log
         if len(content) < length:
             return Damage("truncated", "leaf", start, length, first)
-        if subtree_cv(self.engine, content, first, self.is_root(group)) != group.cv:
+        if subtree_cv(content, first, self.is_root(group)) != group.cv:
             return Damage("hash mismatch", "leaf", start, length, first)
         return None
 
@@ -192,7 +189,7 @@ class Check:
         pairs, content = self.store.block(unit.first, groups)
         if len(content) < groups * size:
             return False
-        levels = self.engine.levels(content, unit.first << log, log)
+        levels = subtree_levels(content, unit.first << log, log)
         return levels[-CV_BYTES:] == unit.cv and reordered(levels[:-CV_BYTES], "level", "pre") == pairs
 
 
@@ -274,17 +271,3 @@ class Report:
         chunks = chunk_count(self._check.store.size)
         edges = [0, *(edge for bad in self._bad for edge in (bad.first, bad.end)), chunks]
         return ChunkRanges.of(zip(edges[::2], edges[1::2], strict=True))
-
-
-def check_store(store: Store, root: bytes, engine: Engine | None = None) -> Report:
-    """Verify all content and hash tree nodes in `store` against the hash `root`, in the calling thread.
-
-    Return a report of the intact and damaged ranges.
-    """
-    check = Check(store, root, engine)
-    report = Report(check)
-    for finding in check.findings():
-        report.add(finding)
-        if report.is_full:
-            break
-    return report

@@ -9,10 +9,10 @@ one incomplete leaf or parent node.
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from rmb_peer.bao.core.engines import Bytes, Engine, best_engine
-from rmb_peer.bao.core.engines.constants import CV_BYTES
+from rmb_peer.bao.core.constants import BATCH_CHUNKS, CV_BYTES, Bytes
 from rmb_peer.bao.core.errors import Damage, VerificationFailed, WrongArgument, failure
 from rmb_peer.bao.core.geometry import HEADER_BYTES, checked_chunk_log, checked_root, checked_size, group_bytes
+from rmb_peer.bao.core.hashing import subtree_levels
 from rmb_peer.bao.core.interleaving import parted
 from rmb_peer.bao.core.layout import PairBlock, reordered
 from rmb_peer.bao.core.selection import EVERYTHING, ChunkRanges
@@ -42,7 +42,6 @@ class Decoder:
         size: the claimed content size, if the encoding has no size header.
         window: yield only bytes `[start, end)` of the content; whole chunks are still verified.
         with_pairs: also yield the verified parent nodes above group level, for an outboard.
-        engine: the BLAKE3 engine; the fastest one by default.
 
     Raises:
         WrongArgument: an argument is out of range.
@@ -57,7 +56,6 @@ class Decoder:
         size: int | None = None,
         window: tuple[int, int] | None = None,
         with_pairs: bool = False,
-        engine: Engine | None = None,
     ) -> None:
         self._root = checked_root(root)
         self._chunk_log = checked_chunk_log(chunk_log)
@@ -66,24 +64,9 @@ class Decoder:
             raise WrongArgument("a window must satisfy 0 <= start <= end")
         self._window = window
         self._with_pairs = with_pairs
-        self._engine = engine or best_engine()
         self._held = bytearray()
         self._walk = None if size is None else self._begin(checked_size(size))
         self._failed: VerificationFailed | None = None
-
-    @classmethod
-    def of_slice(
-        cls, root: bytes, start: int, length: int, *, chunk_log: int = 0, engine: Engine | None = None
-    ) -> "Decoder":
-        """Create a decoder for a slice: the encoding of the `length` content bytes from offset `start` (spec bao B5).
-
-        A slice includes the hashes needed to verify those bytes against the root hash `root`.
-
-        Raises:
-            WrongArgument: start or length is negative, or another argument is out of range.
-        """
-        selection = ChunkRanges.of_bytes(start, length)
-        return cls(root, chunk_log=chunk_log, selection=selection, window=(start, start + length), engine=engine)
 
     def _begin(self, size: int) -> Walk:
         return Walk(self._root, size, self._chunk_log, self._selection)
@@ -124,7 +107,7 @@ class Decoder:
             if node is None:
                 return
             if not self._held:
-                batch = self._walk.batch_bytes(node, self._engine.levels_chunks_max)
+                batch = self._walk.batch_bytes(node, BATCH_CHUNKS)
                 if batch is not None and batch <= len(view) - position:
                     proven = self._batch(node, view[position : position + batch])
                     if proven is not None:
@@ -172,7 +155,7 @@ class Decoder:
         return taken
 
     def _item(self, walk: Walk, node: Node, item: Bytes) -> Iterator[Proven | PairBlock]:
-        if not node.matches(self._engine, item):
+        if not node.matches(item):
             self._failed = failure(node.damage("hash mismatch"))
             raise self._failed
         if node.is_leaf:
@@ -193,7 +176,7 @@ class Decoder:
         """
         groups = node.chunks >> self._chunk_log
         pairs, content = parted(encoding, groups, group_bytes(self._chunk_log))
-        levels = self._engine.levels(content, node.first, self._chunk_log)
+        levels = subtree_levels(content, node.first, self._chunk_log)
         if levels[-CV_BYTES:] != node.cv or reordered(levels[:-CV_BYTES], "level", "pre") != pairs:
             return None
         proven: list[Proven | PairBlock] = []

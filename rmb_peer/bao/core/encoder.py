@@ -2,17 +2,16 @@
 
 The encoder accepts pieces of any size, and holds one batch of content, plus one subtree hash (chaining value, CV) per
 tree level. It yields parent nodes as soon as they are known, which is in post-order; each yielded `PairBlock` can
-compute its position in pre-order too. Batches may be hashed in other threads (`Engine.levels`) and then added.
+compute its position in pre-order too. Batches may be hashed in other threads (`subtree_levels`) and then added.
 """
 
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from rmb_peer.bao.core.engines import Bytes, Engine, best_engine
-from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, CV_BYTES, PAIR_BYTES
+from rmb_peer.bao.core.constants import BATCH_CHUNKS, CHUNK_BYTES, CV_BYTES, PAIR_BYTES, Bytes
 from rmb_peer.bao.core.errors import WrongArgument
 from rmb_peer.bao.core.geometry import CHUNK_LOG_DEFAULT, HEADER_BYTES, SIZE_MAX, checked_chunk_log, group_bytes
-from rmb_peer.bao.core.hashing import subtree_cv
+from rmb_peer.bao.core.hashing import parent_cv, subtree_cv, subtree_levels
 from rmb_peer.bao.core.layout import Order, PairBlock, converted
 
 
@@ -43,7 +42,6 @@ class OutboardEncoder:
 
     Args:
         chunk_log: log2 of the chunks per group, 0 to 10.
-        engine: the BLAKE3 engine; the fastest one by default.
         first_chunk: index of the first chunk, if the content is part of a larger blob: a multiple of the batch size, or
             of the size of the subtree being hashed.
 
@@ -51,12 +49,11 @@ class OutboardEncoder:
         WrongArgument: `chunk_log` is out of range.
     """
 
-    def __init__(self, chunk_log: int = CHUNK_LOG_DEFAULT, engine: Engine | None = None, first_chunk: int = 0) -> None:
+    def __init__(self, chunk_log: int = CHUNK_LOG_DEFAULT, first_chunk: int = 0) -> None:
         self._chunk_log = checked_chunk_log(chunk_log)
-        self._engine = engine or best_engine()
         self._group_bytes = group_bytes(chunk_log)
-        self.batch_bytes = self._engine.levels_chunks_max * CHUNK_BYTES
-        """Bytes of content that are passed to the BLAKE3 implementation (the engine) in one call."""
+        self.batch_bytes = BATCH_CHUNKS * CHUNK_BYTES
+        """Bytes of content that are hashed at once."""
         self._held = bytearray()
         self._stack: list[_Part] = []
         self._first = first_chunk >> chunk_log
@@ -106,8 +103,8 @@ class OutboardEncoder:
             batch: `batch_bytes` of content.
             index: number of such batches between the content already added and this one.
         """
-        first_chunk = (self._next << self._chunk_log) + index * self._engine.levels_chunks_max
-        return self._engine.levels(batch, first_chunk, self._chunk_log)
+        first_chunk = (self._next << self._chunk_log) + index * BATCH_CHUNKS
+        return subtree_levels(batch, first_chunk, self._chunk_log)
 
     def add_batch(self, levels: bytes) -> Iterator[PairBlock]:
         """Add the next batch of content to the hash tree, and yield the tree's new inner nodes.
@@ -162,7 +159,7 @@ class OutboardEncoder:
         right = self._stack.pop()
         left = self._stack.pop()
         pair = left.cv + right.cv
-        self._stack.append(_Part(left.first, right.end, self._engine.parent(pair, root)))
+        self._stack.append(_Part(left.first, right.end, parent_cv(pair, root)))
         return PairBlock(left.first, right.end, pair)
 
     def finish(self, root: bool = True) -> Encoded:
@@ -184,7 +181,7 @@ class OutboardEncoder:
         found: list[PairBlock] = []
         if not self._stack and len(rest) <= self._group_bytes:
             first_chunk = self._next << self._chunk_log
-            return Encoded(subtree_cv(self._engine, rest, first_chunk, root), size, found)
+            return Encoded(subtree_cv(rest, first_chunk, root), size, found)
         whole = len(rest) // self._group_bytes
         position = 0
         while whole:
@@ -194,10 +191,10 @@ class OutboardEncoder:
             position += len(piece)
             whole -= groups
         if position < len(rest):
-            cv = subtree_cv(self._engine, rest[position:], self._next << self._chunk_log, root=False)
+            cv = subtree_cv(rest[position:], self._next << self._chunk_log, root=False)
             found += self._push(cv, 1)
         if len(self._stack) == 1:  # one complete subtree, whose top was hashed without the root flag
-            cv = self._engine.parent(found[-1].pairs[-PAIR_BYTES:], root)
+            cv = parent_cv(found[-1].pairs[-PAIR_BYTES:], root)
             return Encoded(cv, size, found)
         while len(self._stack) > 1:
             found.append(self._join(root and len(self._stack) == 2))
@@ -214,7 +211,6 @@ def encode_outboard(
     order: Order = "pre",
     *,
     with_size: bool = False,
-    engine: Engine | None = None,
 ) -> tuple[bytes, bytes]:
     """Compute the root hash and outboard of content in memory.
 
@@ -223,12 +219,11 @@ def encode_outboard(
         chunk_log: log2 of the chunks per group.
         order: the order of the parent nodes.
         with_size: add the size, in eight bytes, before a pre-order outboard (B2) or after a post-order one (C4).
-        engine: the BLAKE3 engine; the fastest one by default.
 
     Returns:
         root hash, outboard.
     """
-    encoder = OutboardEncoder(chunk_log, engine)
+    encoder = OutboardEncoder(chunk_log)
     collected = [block.in_order("post") for block in encoder.update(content)]
     end = encoder.finish()
     collected += [block.in_order("post") for block in end.blocks]

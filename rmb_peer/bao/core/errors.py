@@ -63,12 +63,6 @@ class Truncated(VerificationFailed):
     """Error for Bao input that ends too early: within the size header, a hash tree node or a block of content."""
 
 
-class BadRangeSpec(PeerError):
-    """Error for a malformed list of chunk ranges, or a malformed request that contains one (spec bao C10)."""
-
-    code = 400
-
-
 class WrongArgument(BadRequest):
     """Error for an invalid argument, raised before any data is read. The message states the valid values."""
 

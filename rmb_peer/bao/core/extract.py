@@ -7,16 +7,14 @@ that identifies the damage.
 
 from collections.abc import Iterator
 
-from rmb_peer.bao.core.encoder import encode_outboard
-from rmb_peer.bao.core.engines import Bytes, Engine, best_engine
-from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, CV_BYTES
+from rmb_peer.bao.core.constants import BATCH_CHUNKS, CHUNK_BYTES, CV_BYTES, Bytes
 from rmb_peer.bao.core.errors import Damage, failure
 from rmb_peer.bao.core.geometry import HEADER_BYTES, checked_chunk_log, checked_root, chunk_count, group_bytes, span
-from rmb_peer.bao.core.hashing import inner_pair, subtree_rows
+from rmb_peer.bao.core.hashing import inner_pair, subtree_levels, subtree_rows
 from rmb_peer.bao.core.interleaving import interleaved
 from rmb_peer.bao.core.layout import reordered
 from rmb_peer.bao.core.selection import EVERYTHING, ChunkRanges
-from rmb_peer.bao.core.store import OutboardStore, Store, bytes_reader
+from rmb_peer.bao.core.store import Store
 from rmb_peer.bao.core.walk import Node, Walk
 
 
@@ -27,7 +25,6 @@ def extract(
     *,
     chunk_log: int | None = None,
     header: bool = True,
-    engine: Engine | None = None,
 ) -> Iterator[bytes]:
     """Yield the verified Bao encoding of the selected chunks of stored content.
 
@@ -38,7 +35,6 @@ def extract(
         chunk_log: log2 of the chunks per group in the encoding; the store's by default. With 0, the chunks of one byte
             range give a slice (B5), and all chunks give a combined encoding (B1).
         header: whether to start with the size.
-        engine: the BLAKE3 engine; the fastest one by default.
 
     Yields:
         pieces of the encoding.
@@ -48,13 +44,13 @@ def extract(
         Truncated: the next item in the store is incomplete.
         WrongArgument: an argument is out of range.
     """
-    extractor = _Extractor(store, engine or best_engine())
+    extractor = _Extractor(store)
     wire_log = store.chunk_log if chunk_log is None else checked_chunk_log(chunk_log)
     walk = Walk(checked_root(root), store.size, wire_log, selection)
     if header:
         yield store.size.to_bytes(HEADER_BYTES, "little")
     while (node := walk.node) is not None:
-        if wire_log == store.chunk_log and walk.batch_bytes(node, extractor.engine.levels_chunks_max) is not None:
+        if wire_log == store.chunk_log and walk.batch_bytes(node, BATCH_CHUNKS) is not None:
             batch = extractor.batch(node)
             if batch is not None:
                 walk.passed_whole(node)
@@ -68,24 +64,14 @@ def extract(
         yield bytes(item)
 
 
-def encode_combined(content: Bytes, chunk_log: int = 0, engine: Engine | None = None) -> tuple[bytes, bytes]:
-    """Return the BLAKE3 root hash of `content`, and its combined encoding: the content interleaved with its hash tree
-    (spec bao B1).
-    """
-    root, outboard = encode_outboard(content, chunk_log, engine=engine)
-    store = OutboardStore(bytes_reader(content), bytes_reader(outboard), len(content), chunk_log)
-    return root, b"".join(extract(store, root, engine=engine))
-
-
 class _Extractor:
     """A reader of the BLAKE3 hash tree of stored content, which verifies each node against its expected hash.
 
     A leaf holds content bytes; a parent node holds the hashes of its two children.
     """
 
-    def __init__(self, store: Store, engine: Engine) -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
-        self.engine = engine
         self._group = 1 << store.chunk_log
         self._rows_of: int | None = None  # first chunk of the group whose inner pairs were computed last
         self._rows: list[bytes] = []
@@ -99,7 +85,7 @@ class _Extractor:
         pairs, content = self._store.block(node.first // self._group, groups)
         if len(content) < node.length:
             return None
-        levels = self.engine.levels(content, node.first, self._store.chunk_log)
+        levels = subtree_levels(content, node.first, self._store.chunk_log)
         if levels[-CV_BYTES:] != node.cv or reordered(levels[:-CV_BYTES], "level", "pre") != pairs:
             return None
         return interleaved(pairs, content, groups, group_bytes(self._store.chunk_log))
@@ -116,7 +102,7 @@ class _Extractor:
             return self._inner_pair(node)
         if len(item) < node.item_bytes:
             raise failure(node.damage("truncated"))
-        if not node.matches(self.engine, item):
+        if not node.matches(item):
             raise failure(node.damage("hash mismatch"))
         return item
 
@@ -143,8 +129,8 @@ class _Extractor:
             content = self._store.content(start, length)
             if len(content) < length:
                 raise failure(Damage("truncated", "leaf", start, length, first))
-            self._rows_of, self._rows = first, subtree_rows(self.engine, content, start // CHUNK_BYTES)
+            self._rows_of, self._rows = first, subtree_rows(content, start // CHUNK_BYTES)
         pair = inner_pair(self._rows, node.first - first, node.chunks)
-        if not node.matches(self.engine, pair):
+        if not node.matches(pair):
             raise failure(Damage("hash mismatch", "leaf", start, length, first))
         return pair

@@ -3,7 +3,7 @@
 Depending on the function, a subtree is given by its first chunk and chunk count, or by its groups `[first, end)`.
 """
 
-from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, CV_BYTES, PAIR_BYTES
+from rmb_peer.bao.core.constants import CHUNK_BYTES, CV_BYTES, PAIR_BYTES
 from rmb_peer.bao.core.errors import WrongArgument
 
 HEADER_BYTES = 8
@@ -80,14 +80,6 @@ def pairs_bytes(size: int, chunk_log: int) -> int:
     return PAIR_BYTES * (group_count(size, chunk_log) - 1)
 
 
-def combined_bytes(size: int, chunk_log: int = 0) -> int:
-    """Return the length of `size` bytes of content when interleaved with their hash tree (spec bao B1).
-
-    The 8-byte size header is included.
-    """
-    return HEADER_BYTES + subtree_bytes(size, chunk_log)
-
-
 def subtree_bytes(length: int, chunk_log: int) -> int:
     """Return the encoded size, in bytes, of a subtree with `length` bytes of content (spec bao B1).
 
@@ -159,11 +151,3 @@ def post_position(first: int, end: int) -> int:
     The node covers the leaves (chunk groups) `[first, end)`.
     """
     return end - 2 - first.bit_count()
-
-
-def is_stable(first: int, end: int, size: int, chunk_log: int) -> bool:
-    """Return whether a hash tree node stays unchanged when data is appended to content of `size` bytes (spec bao C4).
-
-    The node covers the leaves `[first, end)`, each a group of 2^`chunk_log` 1 KiB chunks.
-    """
-    return is_complete(end - first) and end * group_bytes(chunk_log) <= size

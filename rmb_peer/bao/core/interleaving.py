@@ -5,8 +5,7 @@ The interleaved form is called the combined encoding (spec bao B1, C7).
 
 from functools import cache
 
-from rmb_peer.bao.core.engines import Bytes
-from rmb_peer.bao.core.engines.constants import PAIR_BYTES
+from rmb_peer.bao.core.constants import PAIR_BYTES, Bytes
 
 
 @cache

@@ -12,8 +12,7 @@ from operator import itemgetter
 from struct import Struct
 from typing import Literal
 
-from rmb_peer.bao.core.engines.base import Bytes
-from rmb_peer.bao.core.engines.constants import PAIR_BYTES
+from rmb_peer.bao.core.constants import PAIR_BYTES, Bytes
 from rmb_peer.bao.core.errors import WrongArgument
 from rmb_peer.bao.core.geometry import group_count, left_count, pairs_bytes, post_position, pre_position
 

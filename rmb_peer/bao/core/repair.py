@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from itertools import product
 
 from rmb_peer.bao.core.check import Check, Finding, Subtree, children
+from rmb_peer.bao.core.constants import CHUNK_BYTES, PAIR_BYTES
 from rmb_peer.bao.core.encoder import OutboardEncoder
-from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, PAIR_BYTES
 from rmb_peer.bao.core.geometry import chunk_count
-from rmb_peer.bao.core.hashing import subtree_cv
+from rmb_peer.bao.core.hashing import parent_cv, subtree_cv
 from rmb_peer.bao.core.layout import PairBlock
 from rmb_peer.bao.core.selection import ChunkRanges
 from rmb_peer.bao.core.store import Read
@@ -100,7 +100,7 @@ class Planner:
             stored = bytes(PAIR_BYTES)
         candidates = [{child.cv, self._own_cv(child) or child.cv} for child in children(subtree, stored)]
         for left, right in product(*candidates):
-            if self._check.engine.parent(left + right, self._check.is_root(subtree)) == subtree.cv:
+            if parent_cv(left + right, self._check.is_root(subtree)) == subtree.cv:
                 return left + right
         return None
 
@@ -111,13 +111,12 @@ class Planner:
         Return None if the stored data is truncated.
         """
         store = self._check.store
-        engine = self._check.engine
         if child.end - child.first > 1:
             pair = store.pair(child.first, child.end)
-            return engine.parent(pair, root=False) if len(pair) == PAIR_BYTES else None
+            return parent_cv(pair, root=False) if len(pair) == PAIR_BYTES else None
         start, length = self._check.span(child)
         content = store.content(start, length)
-        return subtree_cv(engine, content, start // CHUNK_BYTES, root=False) if len(content) == length else None
+        return subtree_cv(content, start // CHUNK_BYTES, root=False) if len(content) == length else None
 
     def _differs(self, block: PairBlock) -> bool:
         """Return whether the recomputed hash tree nodes in `block` differ from the stored ones."""
@@ -140,7 +139,7 @@ def proven_blocks(check: Check, subtree: Subtree, content: Read) -> list[PairBlo
         the inner nodes; `None` if the content is incomplete or does not match.
     """
     start, length = check.span(subtree)
-    encoder = OutboardEncoder(check.store.chunk_log, check.engine, start // CHUNK_BYTES)
+    encoder = OutboardEncoder(check.store.chunk_log, start // CHUNK_BYTES)
     blocks: list[PairBlock] = []
     for position in range(start, start + length, _READ_BYTES):
         wanted = min(_READ_BYTES, start + length - position)

@@ -5,12 +5,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import pairwise
 
-from rmb_peer.bao.core.engines.constants import CHUNK_BYTES
+from rmb_peer.bao.core.constants import CHUNK_BYTES
 from rmb_peer.bao.core.errors import WrongArgument
 from rmb_peer.bao.core.geometry import chunk_count
 
 BOUNDARY_MAX = 2**64 - 1
-"""Largest chunk index at which a range of chunks may start or end; they are 64-bit on the wire (spec bao C10)."""
+"""Largest chunk index at which a range of chunks may start or end."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,28 +93,5 @@ class ChunkRanges:
         below = [(start, chunks if end is None else min(end, chunks)) for start, end in self.ranges()]
         return ChunkRanges.of([*below, (chunks - 1, chunks)])
 
-    def union(self, other: "ChunkRanges") -> "ChunkRanges":
-        """Return the set of chunks that are in this set, in `other`, or in both."""
-        return ChunkRanges.of([*self.ranges(), *other.ranges()])
-
-    def covering_groups(self, chunk_log: int) -> "ChunkRanges":
-        """Return these ranges widened to whole chunk groups: aligned runs of `2**chunk_log` chunks (spec bao C6)."""
-        group = 1 << chunk_log
-        return ChunkRanges.of(
-            (start // group * group, None if end is None else -(-end // group) * group) for start, end in self.ranges()
-        )
-
-    def contained_groups(self, chunk_log: int) -> "ChunkRanges":
-        """Shrink these ranges so that they contain only whole chunk groups, and return the result (spec bao C6).
-
-        A group is an aligned run of `2**chunk_log` chunks of 1 KiB, and is one leaf of the hash tree. Only whole groups
-        can be verified from the selected chunks alone.
-        """
-        group = 1 << chunk_log
-        return ChunkRanges.of(
-            (-(-start // group) * group, None if end is None else end // group * group) for start, end in self.ranges()
-        )
-
 
 EVERYTHING = ChunkRanges((0,))
-NOTHING = ChunkRanges()

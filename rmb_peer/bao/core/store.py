@@ -10,8 +10,7 @@ bytes, or fewer only at the end.
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 
-from rmb_peer.bao.core.engines import Bytes
-from rmb_peer.bao.core.engines.constants import PAIR_BYTES
+from rmb_peer.bao.core.constants import PAIR_BYTES, Bytes
 from rmb_peer.bao.core.errors import Damage, Truncated
 from rmb_peer.bao.core.geometry import (
     HEADER_BYTES,
@@ -115,17 +114,6 @@ class OutboardStore(Store):
             return b""
         pairs = self._outboard(self.position(PairBlock(first, first + groups, bytes(length))), length)
         return reordered(pairs, self.order, "pre") if len(pairs) == length else bytes(pairs)
-
-
-def store_with_header(content: Read, outboard: Read, chunk_log: int = 0) -> OutboardStore:
-    """Return random access to content and its hash tree, given a read function for each.
-
-    The outboard must be in pre-order and start with a size header (spec bao B2).
-
-    Raises:
-        Truncated: the header is incomplete.
-    """
-    return OutboardStore(content, outboard, _header(outboard), chunk_log, "pre", HEADER_BYTES)
 
 
 class CombinedStore(Store):

@@ -8,11 +8,10 @@ It is used both to write an encoding from a stored file and to decode one. Both 
 
 from typing import NamedTuple
 
-from rmb_peer.bao.core.engines import Bytes, Engine
-from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, CV_BYTES, PAIR_BYTES
+from rmb_peer.bao.core.constants import CHUNK_BYTES, CV_BYTES, PAIR_BYTES, Bytes
 from rmb_peer.bao.core.errors import Damage, Kind
 from rmb_peer.bao.core.geometry import chunk_count, is_complete, left_count, node_number, span, subtree_bytes
-from rmb_peer.bao.core.hashing import subtree_cv
+from rmb_peer.bao.core.hashing import parent_cv, subtree_cv
 from rmb_peer.bao.core.selection import ChunkRanges
 
 
@@ -47,14 +46,14 @@ class Node(NamedTuple):
         number = self.first if self.is_leaf else node_number(self.first, self.chunks)
         return Damage(kind, "leaf" if self.is_leaf else "parent", self.start, self.length, number)
 
-    def matches(self, engine: Engine, item: Bytes) -> bool:
+    def matches(self, item: Bytes) -> bool:
         """Return whether `item` has the hash expected of this hash tree node.
 
         `item` is the content bytes for a leaf, and the two child hashes for a parent.
         """
         if self.is_leaf:
-            return subtree_cv(engine, item, self.first, self.is_root) == self.cv
-        return engine.parent(item, self.is_root) == self.cv
+            return subtree_cv(item, self.first, self.is_root) == self.cv
+        return parent_cv(item, self.is_root) == self.cv
 
 
 class Walk:

@@ -8,8 +8,9 @@ from functools import partial
 from typing import Protocol
 
 from rmb_peer.bao.core import Encoded, OutboardEncoder, PairBlock, converted
-from rmb_peer.bao.core.engines import Engine
+from rmb_peer.bao.core.constants import BATCH_CHUNKS
 from rmb_peer.bao.core.geometry import group_count, pairs_bytes
+from rmb_peer.bao.core.hashing import subtree_levels
 from rmb_peer.bao.core.layout import Order
 from rmb_peer.bao.files.parallel import in_order
 from rmb_peer.bao.files.reading import FileBytes
@@ -80,9 +81,7 @@ def outboard_buffer(size: int, chunk_log: int, order: Order) -> tuple[bytearray,
     return buffer, PlacedPairs(size, chunk_log, order, write)
 
 
-def encode_file(
-    file: FileBytes, size: int, chunk_log: int, sink: PairSink, engine: Engine, threads: int, advance: Advance
-) -> Encoded:
+def encode_file(file: FileBytes, size: int, chunk_log: int, sink: PairSink, threads: int, advance: Advance) -> Encoded:
     """Hash the first `size` bytes of a file with BLAKE3, and write the inner nodes of the hash tree to `sink`.
 
     Returns:
@@ -92,13 +91,13 @@ def encode_file(
         ContentChanged: the file is shorter than `size`.
         OSError: reading or writing failed.
     """
-    encoder = OutboardEncoder(chunk_log, engine)
+    encoder = OutboardEncoder(chunk_log)
     batch = encoder.batch_bytes
     whole = max(0, size - 1) // batch  # all batches except the last
 
     def hashed(index: int) -> bytes:
         content = file.read_exactly_at(index * batch, batch)
-        return engine.levels(content, index * engine.levels_chunks_max, chunk_log)
+        return subtree_levels(content, index * BATCH_CHUNKS, chunk_log)
 
     for levels in in_order((partial(hashed, index) for index in range(whole)), threads):
         _put(sink, encoder.add_batch(levels))
@@ -107,23 +106,20 @@ def encode_file(
     return _finish(encoder, rest, sink, advance)
 
 
-def encode_pieces(
-    pieces: Iterable[bytes], chunk_log: int, sink: PairSink, engine: Engine, threads: int, advance: Advance
-) -> Encoded:
+def encode_pieces(pieces: Iterable[bytes], chunk_log: int, sink: PairSink, threads: int, advance: Advance) -> Encoded:
     """Hash a stream with BLAKE3, write the inner nodes of its hash tree to `sink`, and return the root hash and size.
 
     Args:
-        pieces: one batch each, of `engine.levels_chunks_max` chunks; only the last may be shorter.
+        pieces: one batch each, of `BATCH_CHUNKS` chunks; only the last may be shorter.
         chunk_log: log2 of the chunks per group.
         sink: receives the parent nodes.
-        engine: the BLAKE3 engine.
         threads: number of threads.
         advance: progress callback.
 
     Raises:
         OSError: reading or writing failed.
     """
-    encoder = OutboardEncoder(chunk_log, engine)
+    encoder = OutboardEncoder(chunk_log)
     last = b""
 
     def jobs() -> Iterator[Callable[[], bytes]]:
@@ -131,7 +127,7 @@ def encode_pieces(
         index = 0
         for piece in pieces:
             if last:
-                yield partial(engine.levels, last, index * engine.levels_chunks_max, chunk_log)
+                yield partial(subtree_levels, last, index * BATCH_CHUNKS, chunk_log)
                 index += 1
             last = piece
 

@@ -20,7 +20,7 @@ from rmb_peer.bao.core import (
     WrongArgument,
     proven_blocks,
 )
-from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, PAIR_BYTES
+from rmb_peer.bao.core.constants import BATCH_CHUNKS, CHUNK_BYTES, PAIR_BYTES
 from rmb_peer.bao.core.geometry import HEADER_BYTES
 from rmb_peer.bao.core.store import Read
 from rmb_peer.bao.files.reading import FileBytes
@@ -93,7 +93,7 @@ class FileRepair:
 
     def _take_subtree(self, subtree: Subtree, read: Read) -> bool:
         start, length = self._check.span(subtree)
-        if length > self._check.engine.levels_chunks_max * CHUNK_BYTES:  # larger than one work unit
+        if length > BATCH_CHUNKS * CHUNK_BYTES:  # larger than one work unit
             # Too large for memory: verify it as a whole to get its parent nodes, then copy it unit by unit.
             blocks = proven_blocks(self._check, subtree, self._counted(read))
             for block in blocks or ():
@@ -138,7 +138,6 @@ class FileRepair:
             selection=self._plan.selection(self._check),
             size=size,
             with_pairs=True,
-            engine=self._check.engine,
         )
         for piece in pieces:
             self.done.fetched_bytes += len(piece)

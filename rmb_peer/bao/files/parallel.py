@@ -1,6 +1,6 @@
 """Thread pool helper that returns results in submission order.
 
-The BLAKE3 implementations release the GIL while they hash, so threads run in parallel and no processes are needed.
+The compiled BLAKE3 function releases the GIL, so threads run in parallel and no processes are needed.
 """
 
 import os

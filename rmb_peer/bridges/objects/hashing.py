@@ -14,10 +14,11 @@ from pathlib import Path
 from typing import BinaryIO
 
 from rmb_peer.bao.core import Encoded, OutboardEncoder, PairBlock
-from rmb_peer.bao.core.engines.constants import CV_BYTES
+from rmb_peer.bao.core.constants import CV_BYTES
+from rmb_peer.bao.core.hashing import subtree_levels
 from rmb_peer.bao.files.encoding import PlacedPairs
 from rmb_peer.bridges.core.parts import CHUNK_LOG, GROUP_BYTES, pieces
-from rmb_peer.bridges.objects.engine import small_engine
+from rmb_peer.bridges.objects.hashing_threads import in_hashing_thread
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 from rmb_peer.bridges.s3.read_ahead import ReadAhead
 from rmb_peer.bridges.s3.store import ObjectArchived, ObjectChanged, ObjectGone, S3Store, Version
@@ -89,18 +90,18 @@ class ObjectHasher:
             os.pwrite(file.fileno(), pairs, offset)
 
         sink = PlacedPairs(version.size, CHUNK_LOG, "pre", write)
-        tree = OutboardEncoder(CHUNK_LOG, small_engine())
+        tree = OutboardEncoder(CHUNK_LOG)
         groups = self._step_bytes // GROUP_BYTES
         whole = max(0, version.size - 1) // self._step_bytes  # all steps except the last
         for step in range(whole):
             cv = done[step * CV_BYTES : (step + 1) * CV_BYTES]
             if len(cv) < CV_BYTES:
-                part = OutboardEncoder(CHUNK_LOG, small_engine(), first_chunk=step * (self._step_bytes // 1024))
+                part = OutboardEncoder(CHUNK_LOG, first_chunk=step * (self._step_bytes // 1024))
                 cv = (await self._step(bucket, key, version, step, part, sink)).root
                 sync_file(file.fileno())
                 log.write(cv)
                 log.flush()
-            for block in tree.add_subtree(cv, groups):
+            for block in await in_hashing_thread(list[PairBlock], tree.add_subtree(cv, groups)):
                 sink.put(block)
             self.done_bytes = (step + 1) * self._step_bytes
         return (await self._step(bucket, key, version, whole, tree, sink)).root
@@ -123,7 +124,7 @@ class ObjectHasher:
                 return await ahead.read(bucket, key, version.etag, begin, length, version.size)
 
         async def levels(begin: int, length: int) -> bytes:
-            return await asyncio.to_thread(small_engine().levels, await read(begin, length), begin // 1024, CHUNK_LOG)
+            return await in_hashing_thread(subtree_levels, await read(begin, length), begin // 1024, CHUNK_LOG)
 
         def finish(data: bytes) -> tuple[list[PairBlock], Encoded]:
             return list(encoder.update(data)), encoder.finish(end == version.size)
@@ -136,7 +137,7 @@ class ObjectHasher:
                     sink.put(block)
                 in_flight += islice(tasks, 1)
                 self.done_bytes += encoder.batch_bytes
-            blocks, encoded = await asyncio.to_thread(finish, await read(*last))
+            blocks, encoded = await in_hashing_thread(finish, await read(*last))
         finally:
             for task in in_flight:
                 task.cancel()

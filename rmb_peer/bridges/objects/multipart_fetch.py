@@ -18,13 +18,14 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from rmb_peer.bao.core import Damage
-from rmb_peer.bao.core.engines import Bytes
+from rmb_peer.bao.core.constants import Bytes
 from rmb_peer.bao.core.geometry import pairs_bytes
 from rmb_peer.bridges.core.fetch_window import Reservation
 from rmb_peer.bridges.core.object_requests import Piece
 from rmb_peer.bridges.core.parts import CHUNK_LOG, part_bytes, pieces
 from rmb_peer.bridges.objects.earlier_version import EarlierVersion
 from rmb_peer.bridges.objects.hashing import ObjectHasher
+from rmb_peer.bridges.objects.hashing_threads import in_hashing_thread
 from rmb_peer.bridges.objects.partial_downloads import InterruptedDownloads, PartialDownload
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
 from rmb_peer.bridges.objects.sources import NotFetched
@@ -262,7 +263,7 @@ class LargeFetch:
             return damage
 
         async def keep(start: int, data: Bytes) -> Damage | None:
-            damage = await asyncio.to_thread(check_and_keep, start, data)
+            damage = await in_hashing_thread(check_and_keep, start, data)
             if damage is None:
                 verified.append(range(start, start + len(data)))
                 arrived.verified_bytes += len(data)

@@ -25,8 +25,8 @@ from rmb_peer.bridges.core.missing_keys import MissingKeys
 from rmb_peer.bridges.core.object_requests import PROBLEMS_MAX, Listing, Problem
 from rmb_peer.bridges.core.parts import PUT_BYTES_MAX
 from rmb_peer.bridges.core.sidecars import PREFIX
-from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.hashing import ObjectHasher
+from rmb_peer.bridges.objects.hashing_threads import in_hashing_thread
 from rmb_peer.bridges.objects.listings import Listings, stall_alarm
 from rmb_peer.bridges.objects.problems import Problems
 from rmb_peer.bridges.objects.publisher_db import HashedObject, ObjectRef, PublishedBucket
@@ -451,7 +451,7 @@ class Publisher:
             if read.size != version.size:
                 raise StoreError(f"S3 lists {version.size} bytes and sends {read.size}: turn its decompression off")
             read = replace(read, modified_ns=version.modified_ns)  # some servers round the time in headers
-        root, outboard = await asyncio.to_thread(encode_outboard, content, engine=small_engine())
+        root, outboard = await in_hashing_thread(encode_outboard, content)
         if outboard:
             await self._sidecars.put_tree(key, outboard)  # not needed here: a small tree is computed on request
         self._add_to_cache(root, content)

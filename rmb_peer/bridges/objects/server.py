@@ -29,7 +29,7 @@ from rmb_peer.bridges.core.object_requests import (
 from rmb_peer.bridges.core.sidecars import OUTBOARD, former_key, outboard_key
 from rmb_peer.bridges.core.signatures import sign
 from rmb_peer.bridges.errors import NotPublished, NotReadable, OriginAway, Readers
-from rmb_peer.bridges.objects.engine import small_engine
+from rmb_peer.bridges.objects.hashing_threads import in_hashing_thread
 from rmb_peer.bridges.objects.publisher import SMALL_BYTES, Publisher
 from rmb_peer.bridges.objects.publisher_db import ObjectRef
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
@@ -348,7 +348,7 @@ async def _piece_of(content: bytes, piece: Piece) -> bytes:
     If `piece` asks for the object's BLAKE3 hash tree instead, compute the tree and return that range of the tree.
     """
     if piece.is_outboard:
-        _, content = await asyncio.to_thread(encode_outboard, content, engine=small_engine())
+        _, content = await in_hashing_thread(encode_outboard, content)
     return content[piece.start : piece.start + piece.length]
 
 

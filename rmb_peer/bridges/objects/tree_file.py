@@ -7,9 +7,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from rmb_peer.bao.core import Check, Damage, OutboardStore
-from rmb_peer.bao.core.engines import Bytes
+from rmb_peer.bao.core.constants import Bytes
 from rmb_peer.bridges.core.parts import CHUNK_LOG
-from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.tree_parts import damages, groups_of
 
 
@@ -38,4 +37,4 @@ class TreeFile(NamedTuple):
         """Verify `data`, the content from the offset `start`, against the hash `root`; return the first mismatch."""
         with self.opened(start, data) as store:
             groups = groups_of(range(start, start + len(data)))
-            return next(iter(damages(Check(store, root, small_engine()), groups)), None)
+            return next(iter(damages(Check(store, root), groups)), None)

@@ -13,7 +13,6 @@ from rmb_peer.runtime.configuration.settings import flag_type
 
 PROG = "rmb-peer bao"
 
-_ENGINES = ("auto", "llvmlite", "wasmtime", "pure")  # listed here so that --help need not import the engines
 _CHUNK_LOG_MAX = 10
 _THREADS_MAX = 64  # estimate
 
@@ -36,7 +35,7 @@ The root hash is the ordinary BLAKE3 hash of the content. An outboard holds 64 b
 4, as iroh-blobs and rhio have it). --chunk-log 0 together with --with-size is the format of the bao tool.
 - stands for standard input or output.
 
---json: one object on standard output, or on standard error when standard output carries data. Always: action, engine,
+--json: one object on standard output, or on standard error when standard output carries data. Always: action,
 seconds, bytes. Damage: kind, item, start, length, number, text.
 
 exit codes:
@@ -65,7 +64,6 @@ def main(argv: list[str]) -> int:
     """Run `rmb-peer bao` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
     from rmb_peer.bao.core import VerificationFailed, WrongArgument
-    from rmb_peer.bao.core.engines import EngineUnavailable
     from rmb_peer.bao.files.reading import ContentChanged
     from rmb_peer.commands.bao import common, cut, encode, repair, verify
 
@@ -87,7 +85,7 @@ def main(argv: list[str]) -> int:
     except VerificationFailed as error:
         complain(PROG, common.source_name(arguments) + str(error))
         return EXIT_FAILED
-    except (WrongArgument, EngineUnavailable) as error:
+    except WrongArgument as error:
         complain(PROG, str(error))
         return EXIT_USAGE
     except BrokenPipeError:
@@ -103,9 +101,6 @@ def _action(
 ) -> argparse.ArgumentParser:
     action = actions.add_parser(name, help=text, description=text[0].upper() + text[1:] + ".", allow_abbrev=False)
     action.add_argument("--json", action="store_true", help="report as one JSON object")
-    action.add_argument(
-        "--engine", choices=_ENGINES, default="auto", help="hashing engine (default: the fastest available)"
-    )
     action.add_argument("--quiet", action="store_true", help="no progress bar")
     return action
 

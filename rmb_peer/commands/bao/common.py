@@ -1,4 +1,4 @@
-"""Helpers shared by the actions of `rmb-peer bao`: choice of the BLAKE3 implementation, output files and reports."""
+"""Helpers shared by the actions of `rmb-peer bao`: output files and reports."""
 
 import argparse
 import json
@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -15,11 +16,8 @@ from rmb_peer.bao.core import (
     ChunkRanges,
     Damage,
     WrongArgument,
-    best_engine,
-    engine_named,
 )
-from rmb_peer.bao.core.engines import Engine
-from rmb_peer.bao.core.engines.constants import CHUNK_BYTES
+from rmb_peer.bao.core.constants import CHUNK_BYTES
 from rmb_peer.bao.files.parallel import THREADS_DEFAULT
 from rmb_peer.commands.shared.file_kinds import SECRET, kind_of
 from rmb_peer.runtime.display.printable import printable
@@ -44,10 +42,13 @@ def source_name(arguments: argparse.Namespace) -> str:
 class JsonReport:
     """The result of one `rmb-peer bao` subcommand: collects the fields for `--json`, and prints either JSON or text."""
 
-    def __init__(self, arguments: argparse.Namespace, engine_name: str) -> None:
+    def __init__(self, arguments: argparse.Namespace) -> None:
         self._arguments = arguments
         self._begin = time.monotonic()
-        self.fields: dict[str, Any] = {"action": arguments.action, "engine": engine_name}
+        self.fields: dict[str, Any] = {
+            "action": arguments.action,
+            "engine": "numba" if find_spec("numba") else "python",
+        }
 
     def tell(self, size: int, lines: list[str], output_is_taken: bool = False) -> None:
         """Print a `bao` command's result: the text `lines` or, with `--json`, the collected fields and the byte count
@@ -62,15 +63,6 @@ class JsonReport:
         else:
             for line in lines:
                 print(line, file=stream)
-
-
-def engine_of(arguments: argparse.Namespace) -> Engine:
-    """Return the BLAKE3 implementation (engine) selected by `--engine`, or the fastest available one.
-
-    Raises:
-        EngineUnavailable: the selected engine cannot run on this machine.
-    """
-    return best_engine() if arguments.engine == "auto" else engine_named(arguments.engine)
 
 
 def threads_of(arguments: argparse.Namespace) -> int:

@@ -17,7 +17,6 @@ from rmb_peer.commands.bao.common import (
     STREAM,
     JsonReport,
     damage_fields,
-    engine_of,
     has_content,
     output,
     selection_of,
@@ -30,8 +29,7 @@ from rmb_peer.runtime.display.progress import progress
 
 def cut(arguments: argparse.Namespace) -> int:
     """Run `bao slice`: write the selected range with the hashes needed to verify it. Return the exit code."""
-    engine = engine_of(arguments)
-    outcome = JsonReport(arguments, engine.name)
+    outcome = JsonReport(arguments)
     selection, _ = selection_of(arguments)
     written = 0
     with ExitStack() as stack:
@@ -40,13 +38,13 @@ def cut(arguments: argparse.Namespace) -> int:
         if arguments.outboard is None:
             store = CombinedStore(content.read_at, arguments.chunk_log)
         else:
-            stored = open_stored(arguments, content, stack.enter_context(FileBytes(arguments.outboard)), engine)
+            stored = open_stored(arguments, content, stack.enter_context(FileBytes(arguments.outboard)))
             if stored.wrong_size:  # a slice begins with the size
                 complain(PROG, stored.wrong_size)
                 return EXIT_FAILED
             store = stored.store
         target = stack.enter_context(output(arguments.out, inputs=[arguments.file, arguments.outboard]))
-        for piece in extract(store, arguments.root, selection, chunk_log=arguments.slice_log, engine=engine):
+        for piece in extract(store, arguments.root, selection, chunk_log=arguments.slice_log):
             target.write(piece)
             written += len(piece)
     outcome.fields |= {"out": arguments.out, "written_bytes": written}
@@ -57,10 +55,9 @@ def cut(arguments: argparse.Namespace) -> int:
 
 def decode(arguments: argparse.Namespace) -> int:
     """Run `bao decode`: verify content interleaved with its hashes, and write it without them. Return the exit code."""
-    engine = engine_of(arguments)
-    outcome = JsonReport(arguments, engine.name)
+    outcome = JsonReport(arguments)
     selection, window = selection_of(arguments)
-    decoder = Decoder(arguments.root, chunk_log=arguments.chunk_log, selection=selection, window=window, engine=engine)
+    decoder = Decoder(arguments.root, chunk_log=arguments.chunk_log, selection=selection, window=window)
     written = 0
     damage = None
     replaces = has_content(arguments.out)

@@ -7,13 +7,14 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import BinaryIO
 
-from rmb_peer.bao.core import OutboardStore, PairBlock, WrongArgument, bytes_reader, extract
-from rmb_peer.bao.core.engines import Engine
-from rmb_peer.bao.core.engines.constants import CHUNK_BYTES
-from rmb_peer.bao.core.geometry import CHUNK_LOG_MAX, HEADER_BYTES, pairs_bytes
+from blake3 import blake3
+
+from rmb_peer.bao.core import OutboardStore, WrongArgument, bytes_reader, extract
+from rmb_peer.bao.core.constants import BATCH_CHUNKS, CHUNK_BYTES
+from rmb_peer.bao.core.geometry import HEADER_BYTES, pairs_bytes
 from rmb_peer.bao.files.encoding import CollectedPairs, PlacedPairs, encode_file, encode_pieces, outboard_buffer
 from rmb_peer.bao.files.reading import FileBytes, stream_pieces
-from rmb_peer.commands.bao.common import PIECE_BYTES, PROG, STREAM, JsonReport, engine_of, output, pwrite, threads_of
+from rmb_peer.commands.bao.common import PIECE_BYTES, PROG, STREAM, JsonReport, output, pwrite, threads_of
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.display.progress import progress
@@ -24,7 +25,6 @@ def encode(arguments: argparse.Namespace) -> int:
 
     The tree is written alone (an outboard), or with `--combined` interleaved with the content.
     """
-    engine = engine_of(arguments)
     source: str = arguments.file
     if source == STREAM and arguments.combined:
         raise WrongArgument("a combined encoding needs a file: its first hash pair depends on the whole content")
@@ -35,31 +35,29 @@ def encode(arguments: argparse.Namespace) -> int:
     if arguments.combined and arguments.out is None:
         raise WrongArgument("give an output file with -o for the combined encoding")
     out = arguments.out or f"{source}.bao{arguments.chunk_log}"
-    outcome = JsonReport(arguments, engine.name)
+    outcome = JsonReport(arguments)
     with ExitStack() as stack:
         if source == STREAM:
-            root, size, written = _encode_stream(arguments, engine, stack.enter_context(output(out)))
+            root, size, written = _encode_stream(arguments, stack.enter_context(output(out)))
         else:
             file = stack.enter_context(FileBytes(Path(source)))
             target = stack.enter_context(output(out, inputs=[source]))
-            root, size, written = _encode_one(arguments, engine, file, target)
+            root, size, written = _encode_one(arguments, file, target)
     outcome.fields |= {"root": root.hex(), "chunk_log": arguments.chunk_log, "written_bytes": written, "out": out}
     outcome.tell(size, [root.hex()], output_is_taken=out == STREAM)
     return EXIT_OK
 
 
-def _encode_stream(arguments: argparse.Namespace, engine: Engine, target: BinaryIO) -> tuple[bytes, int, int]:
+def _encode_stream(arguments: argparse.Namespace, target: BinaryIO) -> tuple[bytes, int, int]:
     sink = CollectedPairs()
-    pieces = stream_pieces(sys.stdin.buffer, engine.levels_chunks_max * CHUNK_BYTES)
+    pieces = stream_pieces(sys.stdin.buffer, BATCH_CHUNKS * CHUNK_BYTES)
     with progress("encoding", None, not arguments.quiet) as advance:
-        end = encode_pieces(pieces, arguments.chunk_log, sink, engine, threads_of(arguments), advance)
+        end = encode_pieces(pieces, arguments.chunk_log, sink, threads_of(arguments), advance)
     pairs = sink.outboard(end.size, arguments.chunk_log, arguments.order)
     return end.root, end.size, _write_outboard(arguments, target, pairs, end.size)
 
 
-def _encode_one(
-    arguments: argparse.Namespace, engine: Engine, file: FileBytes, target: BinaryIO
-) -> tuple[bytes, int, int]:
+def _encode_one(arguments: argparse.Namespace, file: FileBytes, target: BinaryIO) -> tuple[bytes, int, int]:
     size = file.size
     chunk_log = arguments.chunk_log
     written = 0
@@ -68,19 +66,19 @@ def _encode_one(
         descriptor = target.fileno()
         sink = PlacedPairs(size, chunk_log, arguments.order, lambda at, pairs: pwrite(descriptor, front + at, pairs))
         with progress("encoding", size, not arguments.quiet) as advance:
-            end = encode_file(file, size, chunk_log, sink, engine, threads_of(arguments), advance)
+            end = encode_file(file, size, chunk_log, sink, threads_of(arguments), advance)
         if arguments.with_size:
             place = 0 if front else pairs_bytes(size, chunk_log)
             pwrite(descriptor, place, size.to_bytes(HEADER_BYTES, "little"))
         return end.root, size, pairs_bytes(size, chunk_log) + (HEADER_BYTES if arguments.with_size else 0)
     buffer, sink = outboard_buffer(size, chunk_log, arguments.order)
     with progress("encoding", size, not arguments.quiet) as advance:
-        end = encode_file(file, size, chunk_log, sink, engine, threads_of(arguments), advance)
+        end = encode_file(file, size, chunk_log, sink, threads_of(arguments), advance)
     if not arguments.combined:
         return end.root, size, _write_outboard(arguments, target, buffer, size)
     store = OutboardStore(file.read_at, bytes_reader(buffer), size, chunk_log)
     with progress("writing", size, not arguments.quiet) as advance:
-        for piece in extract(store, end.root, engine=engine):
+        for piece in extract(store, end.root):
             target.write(piece)
             written += len(piece)
             advance(len(piece))
@@ -97,7 +95,7 @@ def _write_outboard(arguments: argparse.Namespace, target: BinaryIO, pairs: byte
 
 def hash_files(arguments: argparse.Namespace) -> int:
     """Run `bao hash`: print the BLAKE3 hash of each file. Return the exit code."""
-    outcome = JsonReport(arguments, "blake3" if _blake3_is_wanted(arguments) else engine_of(arguments).name)
+    outcome = JsonReport(arguments)
     lines = []
     total = 0
     failed = False
@@ -112,30 +110,9 @@ def hash_files(arguments: argparse.Namespace) -> int:
         hashes[name] = root
         total += size
         lines.append(f"{root}  {printable(name)}")
-    outcome.fields["roots"] = hashes
+    outcome.fields |= {"engine": "blake3", "roots": hashes}
     outcome.tell(total, lines)
     return EXIT_FAILED if failed else EXIT_OK
-
-
-def _blake3_is_wanted(arguments: argparse.Namespace) -> bool:
-    """Return whether to hash with the `blake3` package: it must be installed, and `--engine` must be `auto`.
-
-    The package is four times as fast as the default BLAKE3 implementation.
-    """
-    if arguments.engine != "auto":
-        return False
-    try:
-        import blake3  # noqa: F401
-    except ImportError:
-        return False
-    return True
-
-
-class _NoPairs:
-    """A sink that discards the hash tree nodes that the encoder produces, for when only the root hash is needed."""
-
-    def put(self, block: PairBlock) -> None:
-        """Discard a block of hash tree nodes."""
 
 
 def _hash_one(arguments: argparse.Namespace, name: str) -> tuple[str, int]:
@@ -147,13 +124,6 @@ def _hash_one(arguments: argparse.Namespace, name: str) -> tuple[str, int]:
             stream = stack.enter_context(Path(name).open("rb", buffering=0))
             total = os.fstat(stream.fileno()).st_size
         advance = stack.enter_context(progress("hashing", total, not arguments.quiet))
-        if not _blake3_is_wanted(arguments):
-            engine = engine_of(arguments)
-            pieces = stream_pieces(stream, engine.levels_chunks_max * CHUNK_BYTES)
-            end = encode_pieces(pieces, CHUNK_LOG_MAX, _NoPairs(), engine, threads_of(arguments), advance)
-            return end.root.hex(), end.size
-        from blake3 import blake3
-
         hasher = blake3(max_threads=threads_of(arguments))
         size = 0
         for piece in stream_pieces(stream, PIECE_BYTES):

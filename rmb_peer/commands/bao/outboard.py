@@ -5,8 +5,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from rmb_peer.bao.core import Check, CombinedStore, OutboardStore, WrongArgument, proven_blocks
-from rmb_peer.bao.core.engines.constants import CV_BYTES, PAIR_BYTES
+from rmb_peer.bao.core.constants import CV_BYTES, PAIR_BYTES
 from rmb_peer.bao.core.geometry import HEADER_BYTES, pairs_bytes
+from rmb_peer.bao.core.hashing import parent_cv
 from rmb_peer.bao.core.layout import Order
 from rmb_peer.bao.files.reading import FileBytes
 from rmb_peer.commands.bao.common import STREAM
@@ -52,7 +53,7 @@ def _is_combined(check: Check, store: OutboardStore, outboard: FileBytes) -> boo
     length = HEADER_BYTES + pairs_bytes(store.size, store.chunk_log) + store.size
     if not store.size or outboard.read_at(0, HEADER_BYTES) != store.size.to_bytes(HEADER_BYTES, "little"):
         return False
-    combined = Check(CombinedStore(outboard.read_at, store.chunk_log), check.whole.cv, check.engine)
+    combined = Check(CombinedStore(outboard.read_at, store.chunk_log), check.whole.cv)
     return outboard.size == length or combined.edge(last=False) is None
 
 
@@ -62,7 +63,7 @@ def _other_order(store: OutboardStore) -> Order:
 
 def _has_root(check: Check, store: OutboardStore) -> bool:
     pair = store.pair(0, store.groups)
-    return len(pair) == PAIR_BYTES and check.engine.parent(pair, root=True) == check.whole.cv
+    return len(pair) == PAIR_BYTES and parent_cv(pair, root=True) == check.whole.cv
 
 
 def _may_be_tree(check: Check, store: OutboardStore, outboard: FileBytes) -> bool:
@@ -75,7 +76,7 @@ def _may_be_tree(check: Check, store: OutboardStore, outboard: FileBytes) -> boo
     if set(b"".join(samples)) <= {0x00, 0xFF}:
         return outboard.size <= pairs_bytes(store.size, 0) + SAMPLE_BYTES  # a sparse image is no outboard
     return any(
-        check.engine.parent(sample[start : start + PAIR_BYTES], root=False) in sample
+        parent_cv(sample[start : start + PAIR_BYTES], root=False) in sample
         for sample in samples
         for start in range(0, len(sample) - PAIR_BYTES + 1, PAIR_BYTES)
     )

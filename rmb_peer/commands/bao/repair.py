@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from rmb_peer.bao.core import Check, ChunkRanges, Planner, VerificationFailed
-from rmb_peer.bao.core.engines.constants import CHUNK_BYTES, PAIR_BYTES
+from rmb_peer.bao.core.constants import CHUNK_BYTES, PAIR_BYTES
 from rmb_peer.bao.core.geometry import HEADER_BYTES
 from rmb_peer.bao.files.file_repair import FileRepair
 from rmb_peer.bao.files.reading import FileBytes, stream_as_it_comes, stream_pieces
@@ -22,7 +22,6 @@ from rmb_peer.commands.bao.common import (
     STREAM,
     JsonReport,
     chunks_text,
-    engine_of,
     source_name,
     threads_of,
 )
@@ -39,8 +38,7 @@ def repair(arguments: argparse.Namespace) -> int:
 
     With `--plan`, only print which 1 KiB chunks would have to be fetched from an intact copy.
     """
-    engine = engine_of(arguments)
-    outcome = JsonReport(arguments, engine.name)
+    outcome = JsonReport(arguments)
     change = not arguments.plan
     with ExitStack() as stack:
         content = stack.enter_context(KeptFile(arguments.file, writable=change))
@@ -50,9 +48,9 @@ def repair(arguments: argparse.Namespace) -> int:
             None if arguments.from_slice is None else _Encoding(stack.enter_context(_source(arguments.from_slice)))
         )
         slice_size = (lambda: None) if encoding is None else encoding.size
-        stored = open_stored(arguments, content, outboard, engine, copy, slice_size)
+        stored = open_stored(arguments, content, outboard, copy, slice_size)
         store = stored.store
-        check = Check(store, arguments.root, engine)
+        check = Check(store, arguments.root)
         if change:
             require_outboard(arguments, check, store, outboard, [content] if copy is None else [content, copy])
             if not is_proven(arguments, check, store, outboard):

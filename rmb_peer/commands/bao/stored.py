@@ -9,8 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from rmb_peer.bao.core import Check, Damage, OutboardStore, Truncated, WrongArgument
-from rmb_peer.bao.core.engines import Engine
-from rmb_peer.bao.core.engines.constants import PAIR_BYTES
+from rmb_peer.bao.core.constants import PAIR_BYTES
 from rmb_peer.bao.core.geometry import CHUNK_LOG_MAX, HEADER_BYTES, group_bytes, pairs_bytes
 from rmb_peer.bao.files.reading import FileBytes
 from rmb_peer.commands.bao.common import source_name
@@ -36,7 +35,6 @@ def open_stored(
     arguments: argparse.Namespace,
     content: FileBytes,
     outboard: FileBytes,
-    engine: Engine,
     copy: FileBytes | None = None,
     slice_size: Callable[[], int | None] = lambda: None,
 ) -> OpenedContent:
@@ -47,7 +45,6 @@ def open_stored(
         arguments: the outboard format, the root hash, and optionally the size.
         content: the file.
         outboard: the file's hash tree.
-        engine: the BLAKE3 implementation with which candidate sizes are tested.
         copy: another copy of the file, whose size may be the original size.
         slice_size: reads the size stated in a slice (a byte range with its proof); called if there is no copy and the
             file's own size does not verify.
@@ -64,7 +61,7 @@ def open_stored(
         return OutboardStore(of.read_at, outboard.read_at, size, log, arguments.order, pairs_at)
 
     def damage(size: int, *, last: bool, of: FileBytes = content) -> Damage | None:
-        return Check(store(size, of), arguments.root, engine).edge(last)
+        return Check(store(size, of), arguments.root).edge(last)
 
     front = HEADER_BYTES if arguments.with_size else 0
     size = _declared_size(arguments, outboard)

@@ -4,10 +4,10 @@ import argparse
 from typing import Any
 
 from rmb_peer.bao.core import BadRange, Check, Report
-from rmb_peer.bao.core.engines.constants import CHUNK_BYTES
+from rmb_peer.bao.core.constants import CHUNK_BYTES
 from rmb_peer.bao.files.reading import FileBytes
 from rmb_peer.bao.files.verify import findings
-from rmb_peer.commands.bao.common import PROG, JsonReport, damage_fields, engine_of, source_name, threads_of
+from rmb_peer.commands.bao.common import PROG, JsonReport, damage_fields, source_name, threads_of
 from rmb_peer.commands.bao.stored import open_stored
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.runtime.display.progress import progress
@@ -18,12 +18,11 @@ _RANGES_SHOWN = 20
 
 def verify(arguments: argparse.Namespace) -> int:
     """Run `bao verify`: check a file against its hash tree (outboard), report damage, and return the exit code."""
-    engine = engine_of(arguments)
-    outcome = JsonReport(arguments, engine.name)
+    outcome = JsonReport(arguments)
     with FileBytes(arguments.file) as content, FileBytes(arguments.outboard) as outboard:
-        stored = open_stored(arguments, content, outboard, engine)
+        stored = open_stored(arguments, content, outboard)
         store = stored.store
-        check = Check(store, arguments.root, engine)
+        check = Check(store, arguments.root)
         report = Report(check)
         checked = 0
         with progress("verifying", store.size, not arguments.quiet) as advance:

@@ -80,6 +80,12 @@ RETIRED = {
         "retry such a letter by its id",
         in_files=False,
     ),
+    "engine": Retired(  # of `rmb-peer bao`
+        None,
+        "there is only one implementation of BLAKE3",
+        "install `numba` for speed, or exclude it to save memory",
+        in_files=False,
+    ),
     "report-problems": Retired(  # of `rmb-relay invite`
         True,
         "the sites of a network report their problems by default",

@@ -1,6 +1,7 @@
 """Bao on random content, cuts, selections and damage: nothing unproven is released, and everything proven is."""
 
 import hashlib
+from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any
 
@@ -11,7 +12,6 @@ from hypothesis import strategies as st
 
 from rmb_peer.bao.core import (
     EVERYTHING,
-    BadRangeSpec,
     Check,
     ChunkRanges,
     CombinedStore,
@@ -23,57 +23,50 @@ from rmb_peer.bao.core import (
     PairBlock,
     Planner,
     Proven,
-    Request,
     Truncated,
     VerificationFailed,
-    VerifiedReader,
     WrongArgument,
     bytes_reader,
-    check_store,
     converted,
-    decode_range_spec,
-    encode_combined,
     encode_outboard,
-    encode_range_spec,
-    engine_named,
     extract,
-    store_with_header,
 )
 from rmb_peer.bao.core.check import Report
-from rmb_peer.bao.core.engines import Engine
+from rmb_peer.bao.core.constants import BATCH_CHUNKS
 from rmb_peer.bao.core.geometry import (
     chunk_count,
-    combined_bytes,
     group_count,
-    is_stable,
     pairs_bytes,
     post_position,
     pre_position,
 )
+from rmb_peer.bao.core.hashing import parent_cv, subtree_cv
 from rmb_peer.bao.core.layout import blocks
-from rmb_peer.bao.core.range_spec import NUMBERS_MAX
 from rmb_peer.bao.core.selection import BOUNDARY_MAX
-from tests.support.bao import FAST_ENGINES, flipped, pattern, stored
+from tests.support.bao import (
+    batches_of,
+    check_store,
+    encode_combined,
+    flipped,
+    pattern,
+    slice_decoder,
+    store_with_header,
+    stored,
+)
 
-pytestmark = pytest.mark.slow  # compiling the engines takes a second
-
-FAST = engine_named(FAST_ENGINES[0])
+pytestmark = pytest.mark.slow
 
 
-class SmallBatches(type(FAST)):  # type: ignore[misc]
-    """An engine whose batches are small: with little content it makes as many of them as a real one with much."""
+@pytest.fixture(scope="module", autouse=True, params=[BATCH_CHUNKS, 32])  # 32 is the largest group of most tests
+def batch_chunks(request: pytest.FixtureRequest) -> Iterator[int]:
+    with batches_of(request.param):
+        yield request.param
 
-    name = "small"
-    levels_chunks_max = 32  # the largest group of these tests
-
-
-SMALL: Engine = SmallBatches()
 
 BORDERS = [0, 1, 1023, 1024, 1025, 2048, 2049, 3072, 4096, 4097, 5120, 8192, 8193, 16383, 16384, 16385, 20480, 32768,
            32769, 49153, 65536, 65537]  # fmt: skip
 sizes = st.sampled_from(BORDERS) | st.integers(0, 70_000)
 chunk_logs = st.sampled_from([0, 1, 2, 4, 5])
-engines = st.sampled_from([FAST, SMALL, engine_named("wasmtime")])
 selections = st.lists(st.integers(0, 75) | st.just(BOUNDARY_MAX), max_size=7, unique=True).map(
     lambda found: ChunkRanges(tuple(sorted(found)))
 )
@@ -97,22 +90,22 @@ def collected(decoder: Decoder, pieces: list[bytes], found: list[Proven | PairBl
 
 
 @settings(max_examples=80)
-@given(size=sizes, chunk_log=chunk_logs, engine=engines, places=st.lists(st.integers(0, 70_000), max_size=6))
-def test_the_encoder_takes_content_in_any_pieces(size: int, chunk_log: int, engine: Engine, places: list[int]) -> None:
+@given(size=sizes, chunk_log=chunk_logs, places=st.lists(st.integers(0, 70_000), max_size=6))
+def test_the_encoder_takes_content_in_any_pieces(size: int, chunk_log: int, places: list[int]) -> None:
     """Root and outboard are the same however content is cut; the root is the BLAKE3 hash; pairs come in post-order."""
     content = pattern(size)
-    encoder = OutboardEncoder(chunk_log, engine)
+    encoder = OutboardEncoder(chunk_log)
     found = [block for piece in cut(content, places) for block in encoder.update(piece)]
     assert encoder.size == size
     end = encoder.finish()
     assert (end.root, end.size) == (blake3.blake3(content).digest(), size)
     post = b"".join(block.in_order("post") for block in found + end.blocks)
-    assert (end.root, post) == encode_outboard(content, chunk_log, "post", engine=FAST)
+    assert (end.root, post) == encode_outboard(content, chunk_log, "post")
     pre = bytearray(pairs_bytes(size, chunk_log))
     for block in found + end.blocks:
         offset = block.offset("pre", group_count(size, chunk_log))
         pre[offset : offset + len(block.pairs)] = block.in_order("pre")
-    assert (end.root, bytes(pre)) == encode_outboard(content, chunk_log, "pre", engine=FAST)
+    assert (end.root, bytes(pre)) == encode_outboard(content, chunk_log, "pre")
     assert converted(bytes(pre), size, chunk_log, "pre", "post") == post
     with pytest.raises(WrongArgument, match="finished"):
         encoder.finish()
@@ -120,17 +113,17 @@ def test_the_encoder_takes_content_in_any_pieces(size: int, chunk_log: int, engi
 
 @settings(max_examples=120)
 @given(
-    size=sizes, chunk_log=chunk_logs, store_log=chunk_logs, engine=engines, selection=selections,
+    size=sizes, chunk_log=chunk_logs, store_log=chunk_logs, selection=selections,
     places=st.lists(st.integers(0, 80_000), max_size=6),
 )  # fmt: skip
 def test_any_selection_crosses(
-    size: int, chunk_log: int, store_log: int, engine: Engine, selection: ChunkRanges, places: list[int]
+    size: int, chunk_log: int, store_log: int, selection: ChunkRanges, places: list[int]
 ) -> None:
     """A selection out of any store arrives whole, and nothing else does; with its pairs an outboard can be filled."""
     content = pattern(size)
     root, _, store = stored(content, store_log)
-    encoding = b"".join(extract(store, root, selection, chunk_log=chunk_log, header=False, engine=engine))
-    decoder = Decoder(root, chunk_log=chunk_log, selection=selection, size=size, with_pairs=True, engine=engine)
+    encoding = b"".join(extract(store, root, selection, chunk_log=chunk_log, header=False))
+    decoder = Decoder(root, chunk_log=chunk_log, selection=selection, size=size, with_pairs=True)
     found: list[Proven | PairBlock] = []
     assert collected(decoder, cut(encoding, places), found) is None
     got = {}
@@ -151,23 +144,23 @@ def test_any_selection_crosses(
 
 @settings(max_examples=150)
 @given(
-    size=sizes, chunk_log=chunk_logs, engine=engines, selection=selections, place=st.integers(0), bit=st.integers(0, 7),
+    size=sizes, chunk_log=chunk_logs, selection=selections, place=st.integers(0), bit=st.integers(0, 7),
     places=st.lists(st.integers(0, 80_000), max_size=3),
 )  # fmt: skip
 def test_a_flipped_bit_in_an_encoding_is_reported_and_nothing_unproven_released(
-    size: int, chunk_log: int, engine: Engine, selection: ChunkRanges, place: int, bit: int, places: list[int]
+    size: int, chunk_log: int, selection: ChunkRanges, place: int, bit: int, places: list[int]
 ) -> None:
     """The report names the item that holds the bit, and exactly what stood before it was released (part D)."""
     content = pattern(size)
     root, _, store = stored(content, chunk_log)
-    pieces = list(extract(store, root, selection, header=False, engine=FAST))
+    pieces = list(extract(store, root, selection, header=False))
     encoding = b"".join(pieces)
     if not encoding:
         return
     place %= len(encoding)
     intact: list[Proven | PairBlock] = []
     collected(Decoder(root, chunk_log=chunk_log, selection=selection, size=size), [encoding[:place]], intact)
-    decoder = Decoder(root, chunk_log=chunk_log, selection=selection, size=size, engine=engine)
+    decoder = Decoder(root, chunk_log=chunk_log, selection=selection, size=size)
     found: list[Proven | PairBlock] = []
     damage = collected(decoder, cut(flipped(encoding, place, 1 << bit), places), found)
     assert damage is not None
@@ -182,20 +175,20 @@ def test_a_flipped_bit_in_an_encoding_is_reported_and_nothing_unproven_released(
 
 
 @settings(max_examples=60)
-@given(size=sizes, chunk_log=chunk_logs, engine=engines, place=st.integers(0), extra=st.binary(max_size=70))
-def test_truncated_and_overlong_encodings(size: int, chunk_log: int, engine: Engine, place: int, extra: bytes) -> None:
+@given(size=sizes, chunk_log=chunk_logs, place=st.integers(0), extra=st.binary(max_size=70))
+def test_truncated_and_overlong_encodings(size: int, chunk_log: int, place: int, extra: bytes) -> None:
     """A cut is reported at the item that is cut; surplus bytes are ignored (B3, rule 6)."""
     content = pattern(size)
     root, combined = encode_combined(content, chunk_log)
-    assert len(combined) == combined_bytes(size, chunk_log)
+    assert len(combined) == 8 + size + pairs_bytes(size, chunk_log)
     found: list[Proven | PairBlock] = []
-    decoder = Decoder(root, chunk_log=chunk_log, engine=engine)
+    decoder = Decoder(root, chunk_log=chunk_log)
     assert collected(decoder, [combined + extra], found) is None
     assert b"".join(p.data for p in found if isinstance(p, Proven)) == content
     assert decoder.size == size
     found = []
     place %= len(combined)
-    decoder = Decoder(root, chunk_log=chunk_log, engine=engine)
+    decoder = Decoder(root, chunk_log=chunk_log)
     damage = collected(decoder, [combined[:place]], found)
     assert damage is not None
     assert damage.kind == "truncated"
@@ -226,11 +219,11 @@ def test_a_wrong_length_never_survives(size: int, chunk_log: int, claimed: int) 
 
 @settings(max_examples=80)
 @given(
-    size=sizes, chunk_log=chunk_logs, engine=engines, order=st.sampled_from(["pre", "post"]),
+    size=sizes, chunk_log=chunk_logs, order=st.sampled_from(["pre", "post"]),
     bad=st.lists(st.tuples(st.booleans(), st.integers(0)), max_size=4),
 )  # fmt: skip
 def test_damaged_storage_is_pinpointed_and_repaired(
-    size: int, chunk_log: int, engine: Engine, order: Any, bad: list[tuple[bool, int]]
+    size: int, chunk_log: int, order: Any, bad: list[tuple[bool, int]]
 ) -> None:
     """Good ranges are right; the plan makes the outboard whole and fetches no more than what is damaged needs."""
     content = pattern(size)
@@ -241,7 +234,7 @@ def test_damaged_storage_is_pinpointed_and_repaired(
         if target:
             target[place % len(target)] ^= 1 << place % 8
     store = OutboardStore(bytes_reader(data), bytes_reader(pairs), size, chunk_log, order)
-    report = check_store(store, root, engine)
+    report = check_store(store, root)
     assert report.is_good == (data == content and pairs == outboard)
     for start, end in report.good.ranges():
         stop = None if end is None else end * 1024
@@ -252,7 +245,7 @@ def test_damaged_storage_is_pinpointed_and_repaired(
         expected = ChunkRanges.of([(g, min(g + (1 << chunk_log), chunk_count(size))) for g in groups])
         assert ChunkRanges.of([(b.first, b.end) for b in report.bad]) == expected
 
-    check = Check(store, root, engine)
+    check = Check(store, root)
     planner = Planner(check)
     for finding in check.findings():
         planner.add(finding)
@@ -268,8 +261,8 @@ def test_damaged_storage_is_pinpointed_and_repaired(
         assert (bytes(data), bytes(pairs)) == (content, outboard)
         return
     _, _, other = stored(content, chunk_log)
-    encoding = b"".join(extract(other, root, selection, header=False, engine=engine))
-    decoder = Decoder(root, chunk_log=chunk_log, selection=selection, size=size, with_pairs=True, engine=engine)
+    encoding = b"".join(extract(other, root, selection, header=False))
+    decoder = Decoder(root, chunk_log=chunk_log, selection=selection, size=size, with_pairs=True)
     for piece in decoder.feed(encoding):
         if isinstance(piece, Proven):
             data[piece.start : piece.start + len(piece.data)] = piece.data
@@ -278,52 +271,6 @@ def test_damaged_storage_is_pinpointed_and_repaired(
             pairs[offset : offset + len(piece.pairs)] = piece.in_order(order)
     decoder.finish()
     assert (bytes(data), bytes(pairs)) == (content, outboard)
-
-
-@settings(max_examples=50)
-@given(size=sizes, chunk_log=chunk_logs, data=st.data())
-def test_reads_at_random(size: int, chunk_log: int, data: st.DataObject) -> None:
-    """Seeks and reads in any order give the content; the size is told only after the end was seen."""
-    content = pattern(size)
-    root, _, store = stored(content, chunk_log)
-    reader = VerifiedReader(store, root)
-    end_seen = False
-    for _ in range(data.draw(st.integers(1, 5))):
-        position = data.draw(st.integers(0, size + 2000))
-        length = data.draw(st.integers(0, size + 2000))
-        reader.seek(position)
-        assert reader.tell() == position
-        assert reader.read(length) == content[position : position + length]
-        group = 1024 << chunk_log
-        reach = -(-min(position + length, size) // group) * group
-        end_seen |= length > 0 and (reach >= size)
-        assert reader.size == (size if end_seen else None)
-    reader.seek_from_end(-min(size, 10))
-    assert reader.read(20) == content[max(0, size - 10) :]
-    for wrong in (lambda: reader.seek(-1), lambda: reader.read(-1), lambda: reader.seek_from_end(-size - 1)):
-        with pytest.raises(WrongArgument):
-            wrong()
-
-
-@settings(max_examples=40)
-@given(size=st.integers(1, 70_000), chunk_log=chunk_logs, place=st.integers(0), short=st.booleans())
-def test_a_failed_reader_stays_failed(size: int, chunk_log: int, place: int, short: bool) -> None:
-    """Damage on the path stops the walk for good (B4); what was read before is right."""
-    content = pattern(size)
-    root, combined = encode_combined(content, chunk_log)
-    place = 8 + place % (len(combined) - 8)
-    damaged = combined[:place] if short else flipped(combined, place)
-    reader = VerifiedReader(CombinedStore(bytes_reader(damaged), chunk_log), root)
-    with pytest.raises(VerificationFailed) as failed:
-        while True:
-            position = reader.tell()
-            piece = reader.read(5000)
-            assert content[position : position + 5000] == piece
-            assert piece
-    assert isinstance(failed.value, Truncated if short else HashMismatch)
-    reader.seek(0)
-    with pytest.raises(VerificationFailed):
-        reader.read(1)
 
 
 @settings(max_examples=150)
@@ -345,11 +292,9 @@ def test_noise_never_crashes_a_decoder(
     if len(noise) >= 8:
         store = CombinedStore(bytes_reader(noise), chunk_log)
         with pytest.raises(VerificationFailed):
-            VerifiedReader(store, root).read(1)
-        with pytest.raises(VerificationFailed):
             list(extract(store, root))
         with pytest.raises(VerificationFailed):
-            VerifiedReader(store_with_header(bytes_reader(b""), bytes_reader(noise), chunk_log), root).read(1)
+            list(extract(store_with_header(b"", noise, chunk_log), root))
     else:
         with pytest.raises(Truncated):
             CombinedStore(bytes_reader(noise), chunk_log)
@@ -361,89 +306,19 @@ def as_set(selection: ChunkRanges, end: int) -> set[int]:
 
 @given(
     ranges=st.lists(st.tuples(st.integers(0, 40), st.none() | st.integers(0, 40)), max_size=5),
-    other=selections, log=st.integers(0, 3), size=st.integers(0, 40 * 1024),
+    size=st.integers(0, 40 * 1024),
 )  # fmt: skip
-def test_selections_are_sets(ranges: list[tuple[int, int | None]], other: ChunkRanges, log: int, size: int) -> None:
-    """Union, rounding and clipping mean what they say."""
+def test_selections_are_sets(ranges: list[tuple[int, int | None]], size: int) -> None:
+    """Clipping, touching and covering mean what they say."""
     selection = ChunkRanges.of(ranges)
     wanted = {chunk for start, end in ranges for chunk in range(start, 100 if end is None else end)}
     assert as_set(selection, 100) == wanted
-    assert as_set(selection.union(other), 100) == wanted | as_set(other, 100)
-    group = 1 << log
-    assert as_set(selection.covering_groups(log), 96) == {
-        c for c in range(96) if wanted & set(range(c // group * group, c // group * group + group))
-    }
-    assert as_set(selection.contained_groups(log), 96) == {
-        c
-        for c in range(96)
-        if set(range(c // group * group, c // group * group + group)) <= wanted | set(range(100, 200))
-        and (wanted & set(range(c // group * group, c // group * group + group)))
-    }
     count = chunk_count(size)
     beyond = bool(selection) and any(chunk >= count for chunk in wanted)
     assert as_set(selection.clipped(size), 100) == {c for c in wanted if c < count} | ({count - 1} if beyond else set())
     for start, end in ((0, 1), (3, 9), (10, 41)):
         assert selection.touches(start, end) == bool(wanted & set(range(start, end)))
         assert selection.covers(start, end) == (set(range(start, end)) <= wanted)
-
-
-@given(selection=selections, more=st.lists(st.tuples(st.integers(0, 300), selections), max_size=4))
-def test_range_specs_and_requests_come_back(selection: ChunkRanges, more: list[tuple[int, ChunkRanges]]) -> None:
-    """Encoding and decoding are inverse."""
-    assert decode_range_spec(encode_range_spec(selection)) == selection
-    request = Request(bytes(32), tuple(more))
-    assert Request.decoded(request.encoded()) == request
-
-
-def test_requests_of_the_specification() -> None:
-    """Spec bao C10: the examples, and what they ask for."""
-    root = bytes(range(32))
-    one = Request.single(root, EVERYTHING)
-    assert one.encoded() == b"\0" + root + bytes.fromhex("020001000100")
-    assert [bool(one.selection(position)) for position in (0, 1, 2)] == [True, False, False]
-    everything = Request(root, ((0, EVERYTHING),))
-    assert everything.encoded() == b"\0" + root + bytes.fromhex("01000100")
-    assert everything.selection(10**6) == EVERYTHING
-    later = Request(root, ((2, EVERYTHING), (3, ChunkRanges((1, 2)))))
-    assert [later.selection(p).boundaries for p in (0, 1, 2, 4, 5, 9)] == [(), (), (0,), (0,), (1, 2), (1, 2)]
-
-
-@given(st.binary(max_size=60))
-def test_noise_never_crashes_the_reader_of_range_specs(noise: bytes) -> None:
-    """Noise is a spec, or refused."""
-    for decode in (decode_range_spec, Request.decoded):
-        try:
-            decode(noise)
-        except BadRangeSpec as error:
-            assert error.code == 400
-
-
-@pytest.mark.parametrize(
-    ("text", "reason"),
-    [
-        ("", "ends too early"),
-        ("01", "ends too early"),
-        ("0180", "ends too early"),
-        ("010000", "trailing bytes"),
-        ("020500", "repeats"),
-        ("0101ff", "trailing bytes"),
-        ("02ffffffffffffffffff0101", "larger than"),
-        ("01ffffffffffffffffff02", "larger than"),
-        ("01ffffffffffffffffffff01", "larger than"),
-    ],
-)
-def test_range_specs_that_are_refused(text: str, reason: str) -> None:
-    """Cut off, too long, sums above 2^64 - 1, distances of zero."""
-    with pytest.raises(BadRangeSpec, match=reason):
-        decode_range_spec(bytes.fromhex(text))
-
-
-def test_the_limit_of_a_range_spec() -> None:
-    """As many numbers as allowed, and one more."""
-    selection = ChunkRanges(tuple(range(NUMBERS_MAX)))
-    assert decode_range_spec(encode_range_spec(selection)) == selection
-    with pytest.raises(BadRangeSpec, match="more than 65536 numbers"):
-        decode_range_spec(encode_range_spec(ChunkRanges(tuple(range(NUMBERS_MAX + 1)))))
 
 
 @settings(max_examples=40)
@@ -462,17 +337,9 @@ def test_positions_are_permutations(groups: int) -> None:
     assert sorted(post_position(low, high) for low, high in nodes) == list(range(groups - 1))
 
 
-def test_stable_nodes() -> None:
-    """Spec bao C4: the table for 100000 bytes."""
-    table = {(0, 7): False, (0, 4): True, (0, 2): True, (2, 4): True, (4, 7): False, (4, 6): True}
-    assert {node: is_stable(*node, 100_000, 4) for node in table} == table
-    assert is_stable(0, 2, 32_768, 4)
-    assert not is_stable(0, 2, 32_767, 4)
-
-
 def test_memory_of_the_encoder_does_not_grow() -> None:
     """After every piece it holds at most one batch of content and one CV for each level."""
-    encoder = OutboardEncoder(4, SMALL)
+    encoder = OutboardEncoder(4)
     piece = bytes(300_000)
     pairs = 0
     for _ in range(60):
@@ -502,7 +369,7 @@ def test_memory_of_the_decoder_does_not_follow_claims() -> None:
 
 def test_batches_from_elsewhere_and_fed_content_do_not_mix() -> None:
     """Whole batches are added in order, before any content is fed; and content must follow them."""
-    encoder = OutboardEncoder(4, SMALL)
+    encoder = OutboardEncoder(4)
     size = encoder.batch_bytes
     content = pattern(2 * size + 5)
     levels = [encoder.batch_levels(content[index * size : (index + 1) * size], index) for index in range(2)]
@@ -539,8 +406,8 @@ def test_outboards_with_size_and_their_conversion() -> None:
         lambda: Decoder(bytes(32), size=2**64),
         lambda: Decoder(bytes(32), size=-1),
         lambda: Decoder(bytes(32), window=(5, 4)),
-        lambda: Decoder.of_slice(bytes(32), -1, 5),
-        lambda: Decoder.of_slice(bytes(32), 1, -5),
+        lambda: slice_decoder(bytes(32), -1, 5),
+        lambda: slice_decoder(bytes(32), 1, -5),
         lambda: OutboardEncoder(11),
         lambda: ChunkRanges((3, 3)),
         lambda: ChunkRanges((-1, 3)),
@@ -557,6 +424,7 @@ def test_mistakes_of_the_caller(wrong: Any) -> None:
     assert not isinstance(error.value, VerificationFailed)
 
 
+@batches_of(BATCH_CHUNKS)
 def test_the_largest_group_and_content_far_out() -> None:
     """Groups of 1 MiB work; 2^64 - 1 bytes can be claimed, and the walk to the last chunk is 54 levels deep."""
     content = pattern(2**20 * 2 + 1)
@@ -568,14 +436,14 @@ def test_the_largest_group_and_content_far_out() -> None:
     assert collected(Decoder(root, chunk_log=10), [combined], found) is None
     assert b"".join(p.data for p in found if isinstance(p, Proven)) == content
     # A tree that nobody can fill: only the path to the last chunk is made, from the bottom up.
-    engine, last, size = FAST, 2**54 - 1, 2**64 - 1
-    cv = engine.chunk(bytes(1023), last, root=False)
+    last, size = 2**54 - 1, 2**64 - 1
+    cv = subtree_cv(bytes(1023), last, root=False)
     pairs: list[bytes] = []
     for level in range(54):
         pairs.append(bytes(32) + cv)
-        cv = engine.parent(pairs[-1], root=level == 53)
+        cv = parent_cv(pairs[-1], root=level == 53)
     selection = ChunkRanges((last,))
-    decoder = Decoder(cv, selection=selection, size=size, engine=engine)
+    decoder = Decoder(cv, selection=selection, size=size)
     encoding = b"".join(reversed(pairs)) + bytes(1023)
     assert list(decoder.feed(encoding)) == [Proven(last * 1024, bytes(1023))]
     decoder.finish()

@@ -1,7 +1,6 @@
-"""Both files of vectors, with every engine: hashes, encodings, outboards, slices, seeks, reports, provable ranges."""
+"""Both files of vectors: hashes, encodings, outboards, slices, seeks, reports, provable ranges."""
 
 import hashlib
-import os
 from functools import cache
 from typing import Any
 
@@ -19,26 +18,23 @@ from rmb_peer.bao.core import (
     Proven,
     Truncated,
     VerificationFailed,
-    VerifiedReader,
     bytes_reader,
-    check_store,
     converted,
-    decode_range_spec,
-    encode_combined,
     encode_outboard,
-    encode_range_spec,
     extract,
-    store_with_header,
 )
-from rmb_peer.bao.core.engines import ENGINE_NAMES, Engine
 from rmb_peer.bao.core.geometry import group_count, left_count, node_number, post_position, pre_position
-from rmb_peer.bao.core.range_spec import spans_of
-from tests.support.bao import EXTRA, engine_of, flipped, pattern, upstream, upstream_input
-
-ALL = bool(os.environ.get("RMB_BAO_ALL"))
-"""Plain Python hashes about a megabyte in a second: it gets the largest inputs, and repetitions, only when asked."""
-
-PURE_BYTES_MAX = 70_000
+from tests.support.bao import (
+    EXTRA,
+    check_store,
+    encode_combined,
+    flipped,
+    pattern,
+    slice_decoder,
+    store_with_header,
+    upstream,
+    upstream_input,
+)
 
 SECTIONS = ("hash", "encode", "outboard", "seek", "slice")
 PLACES = range(13)
@@ -50,21 +46,6 @@ def sha256(data: bytes) -> str:
 
 def ranges_of(vector: dict[str, Any]) -> ChunkRanges:
     return ChunkRanges.of([(start, end) for start, end in vector["ranges"]])
-
-
-@pytest.fixture(params=[pytest.param(name, marks=[pytest.mark.slow] * (name == "pure")) for name in ENGINE_NAMES])
-def engine(request: pytest.FixtureRequest) -> Engine:
-    return engine_of(request.param)
-
-
-def fits(engine: Engine, size: int, repeats: int = 1) -> bool:
-    """Whether an engine is fast enough for this."""
-    return not is_spared(engine) or size * repeats <= PURE_BYTES_MAX
-
-
-def is_spared(engine: Engine) -> bool:
-    """Whether an engine is too slow for everything."""
-    return engine.name == "pure" and not ALL
 
 
 def decoded(decoder: Decoder, encoding: bytes) -> bytes:
@@ -89,56 +70,52 @@ def released(decoder: Decoder, encoding: bytes) -> tuple[list[tuple[int, bytes]]
 
 
 @pytest.mark.parametrize("blob", EXTRA["blobs"], ids=lambda blob: str(blob["size"]))
-def test_blobs(engine: Engine, blob: dict[str, Any]) -> None:
+def test_blobs(blob: dict[str, Any]) -> None:
     """Root, outboards in both orders and with header, combined encodings; for both group sizes."""
     size = blob["size"]
-    if not fits(engine, size):
-        pytest.skip("too long for plain Python")
     content = pattern(size)
     assert sha256(content) == blob["sha256"]
     for chunk_log in (0, 4):
         expected = blob[f"chunk_log_{chunk_log}"]
         for order in ("pre", "post"):
-            root, outboard = encode_outboard(content, chunk_log, order, engine=engine)
+            root, outboard = encode_outboard(content, chunk_log, order)
             assert root.hex() == blob["blake3"]
             assert sha256(outboard) == expected[f"{order}_order_pairs_sha256"]
-        root, combined = encode_combined(content, chunk_log, engine=engine)
+        root, combined = encode_combined(content, chunk_log)
         assert (len(combined), sha256(combined)) == (expected["combined_len"], expected["combined_sha256"])
-        assert decoded(Decoder(root, chunk_log=chunk_log, engine=engine), combined) == content
-    _, outboard = encode_outboard(content, 0, with_size=True, engine=engine)
+        assert decoded(Decoder(root, chunk_log=chunk_log), combined) == content
+    _, outboard = encode_outboard(content, 0, with_size=True)
     assert len(outboard) == blob["chunk_log_0"]["outboard_with_header_len"]
     assert sha256(outboard) == blob["chunk_log_0"]["outboard_with_header_sha256"]
 
 
 @cache
-def prepared(size: int, chunk_log: int, engine: Engine) -> tuple[bytes, OutboardStore]:
+def prepared(size: int, chunk_log: int) -> tuple[bytes, OutboardStore]:
     content = pattern(size)
-    root, outboard = encode_outboard(content, chunk_log, engine=engine)
+    root, outboard = encode_outboard(content, chunk_log)
     return root, OutboardStore(bytes_reader(content), bytes_reader(outboard), size, chunk_log)
 
 
 @cache
-def encoded(size: int, chunk_log: int, selection: ChunkRanges, header: bool, engine: Engine) -> tuple[bytes, bytes]:
+def encoded(size: int, chunk_log: int, selection: ChunkRanges, header: bool) -> tuple[bytes, bytes]:
     """Root and encoding of a selection."""
-    root, store = prepared(size, chunk_log, engine)
-    return root, b"".join(extract(store, root, selection, header=header, engine=engine))
+    root, store = prepared(size, chunk_log)
+    return root, b"".join(extract(store, root, selection, header=header))
 
 
 @pytest.mark.parametrize("vector", EXTRA["slices"], ids=lambda v: f"{v['size']}-{v['start']}-{v['len']}")
-def test_slices(engine: Engine, vector: dict[str, Any]) -> None:
+def test_slices(vector: dict[str, Any]) -> None:
     """Slices are cut out of outboards of any group size and of combined encodings, and decode to what was asked for."""
     size, start, length = vector["size"], vector["start"], vector["len"]
-    if not fits(engine, size):
-        pytest.skip("too long for plain Python")
-    for chunk_log in (0,) if is_spared(engine) else (0, 4):
-        root, store = prepared(size, chunk_log, engine)
+    for chunk_log in (0, 4):
+        root, store = prepared(size, chunk_log)
         selection = ChunkRanges.of_bytes(start, length)
-        cut = b"".join(extract(store, root, selection, chunk_log=0, engine=engine))
+        cut = b"".join(extract(store, root, selection, chunk_log=0))
         assert (len(cut), sha256(cut)) == (vector["slice_len"], vector["slice_sha256"])
-        _, encoding = encoded(size, chunk_log, EVERYTHING, True, engine)
-        again = extract(CombinedStore(bytes_reader(encoding), chunk_log), root, selection, chunk_log=0, engine=engine)
+        _, encoding = encoded(size, chunk_log, EVERYTHING, True)
+        again = extract(CombinedStore(bytes_reader(encoding), chunk_log), root, selection, chunk_log=0)
         assert b"".join(again) == cut
-    content = decoded(Decoder.of_slice(root, start, length, engine=engine), cut)
+    content = decoded(slice_decoder(root, start, length), cut)
     assert (len(content), sha256(content)) == (vector["content_len"], vector["content_sha256"])
 
 
@@ -146,17 +123,15 @@ def test_slices(engine: Engine, vector: dict[str, Any]) -> None:
 @pytest.mark.parametrize(
     "vector", EXTRA["range_encodings"], ids=lambda v: f"{v['size']}-{v['chunk_log']}-{v['ranges']}"
 )
-def test_range_encodings(engine: Engine, vector: dict[str, Any]) -> None:
+def test_range_encodings(vector: dict[str, Any]) -> None:
     """Encodings of selections, whatever the group size of the outboard they are made from, and their items."""
     size, chunk_log, selection = vector["size"], vector["chunk_log"], ranges_of(vector)
-    if not fits(engine, size):
-        pytest.skip("too long for plain Python")
-    for store_log in (chunk_log,) if is_spared(engine) else (chunk_log, 0, 2, 5):
-        root, store = prepared(size, store_log, engine)
-        pieces = list(extract(store, root, selection, chunk_log=chunk_log, header=False, engine=engine))
+    for store_log in (chunk_log, 0, 2, 5):
+        root, store = prepared(size, store_log)
+        pieces = list(extract(store, root, selection, chunk_log=chunk_log, header=False))
         encoding = b"".join(pieces)
         assert (len(encoding), sha256(encoding)) == (vector["encoded_len"], vector["encoded_sha256"])
-    decoder = Decoder(root, chunk_log=chunk_log, selection=selection, size=size, engine=engine)
+    decoder = Decoder(root, chunk_log=chunk_log, selection=selection, size=size)
     content = pattern(size)
     leaves: list[Any] = []
     for byte in range(len(encoding)):
@@ -209,15 +184,13 @@ SLICE_CASES = [(v, case) for v in EXTRA["slice_cases"] for case in v["cases"]]
     ids=[f"{v['size']}-{v['start']}-{v['len']}-{c['mutation']}" for v, c in SLICE_CASES],
 )
 @pytest.mark.parametrize("piece_bytes", [2**20, 7])
-def test_damaged_slices(engine: Engine, vector: dict[str, Any], case: dict[str, Any], piece_bytes: int) -> None:
+def test_damaged_slices(vector: dict[str, Any], case: dict[str, Any], piece_bytes: int) -> None:
     """What a decoder reports and releases for damaged slices, fed at once or in small pieces."""
-    if is_spared(engine) and piece_bytes == 7:
-        pytest.skip("too long for plain Python")
     start, length = vector["start"], vector["len"]
-    root, cut = encoded(vector["size"], 0, ChunkRanges.of_bytes(start, length), True, engine)
+    root, cut = encoded(vector["size"], 0, ChunkRanges.of_bytes(start, length), True)
     assert sha256(cut) == vector["slice_sha256"]
     cut, root = mutated(cut, root, case["mutation"])
-    decoder = Decoder.of_slice(root, start, length, engine=engine)
+    decoder = slice_decoder(root, start, length)
     pieces: list[tuple[int, bytes]] = []
     damage = None
     try:
@@ -238,13 +211,13 @@ RANGE_CASES = [(v, case) for v in EXTRA["range_cases"] for case in v["cases"]]
 @pytest.mark.parametrize(
     ("vector", "case"), RANGE_CASES, ids=[f"{v['size']}-{v['ranges']}-{c['mutation']}" for v, c in RANGE_CASES]
 )
-def test_damaged_range_encodings(engine: Engine, vector: dict[str, Any], case: dict[str, Any]) -> None:
+def test_damaged_range_encodings(vector: dict[str, Any], case: dict[str, Any]) -> None:
     """The same for encodings of selections, with the number of the node or chunk."""
     size, chunk_log, selection = vector["size"], vector["chunk_log"], ranges_of(vector)
-    root, encoding = encoded(size, chunk_log, selection, False, engine)
+    root, encoding = encoded(size, chunk_log, selection, False)
     encoding, root = mutated(encoding, root, case["mutation"])
     claimed = case["mutation"][1] if case["mutation"][0] == "claim_size" else size
-    decoder = Decoder(root, chunk_log=chunk_log, selection=selection, size=claimed, engine=engine)
+    decoder = Decoder(root, chunk_log=chunk_log, selection=selection, size=claimed)
     pieces, damage = released(decoder, encoding)
     assert report(damage) == expected_report(case["expect"])
     if damage is not None:
@@ -252,15 +225,6 @@ def test_damaged_range_encodings(engine: Engine, vector: dict[str, Any], case: d
     leaves = [[start, len(data)] for start, data in pieces]
     assert leaves == case["expect"]["leaves_before"]
     assert all(pattern(size)[start : start + len(data)] == data for start, data in pieces)
-
-
-@pytest.mark.parametrize("vector", EXTRA["range_specs"], ids=lambda v: v["postcard_hex"])
-def test_range_specs(vector: dict[str, Any]) -> None:
-    """Selections on the wire, both ways."""
-    selection = ranges_of(vector)
-    assert spans_of(selection) == vector["spans"]
-    assert encode_range_spec(selection).hex() == vector["postcard_hex"]
-    assert decode_range_spec(bytes.fromhex(vector["postcard_hex"])) == selection
 
 
 @pytest.mark.parametrize("vector", EXTRA["offsets"], ids=lambda v: f"{v['size']}-{v['chunk_log']}")
@@ -278,11 +242,9 @@ def test_positions(vector: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize("vector", EXTRA["validation"], ids=lambda v: f"{v['size']}-{v['mutation']}")
 @pytest.mark.parametrize("order", ["pre", "post"])
-def test_provable_ranges(engine: Engine, vector: dict[str, Any], order: Any) -> None:
+def test_provable_ranges(vector: dict[str, Any], order: Any) -> None:
     """Which chunks are proven when content or pairs are damaged."""
     size, chunk_log = vector["size"], vector["chunk_log"]
-    if is_spared(engine) and order == "post":
-        pytest.skip("too long for plain Python")
     content = pattern(size)
     root, pairs = encode_outboard(content, chunk_log)  # right by the vectors above; what is tested is the check
     match vector["mutation"]:
@@ -297,7 +259,7 @@ def test_provable_ranges(engine: Engine, vector: dict[str, Any], order: Any) -> 
             pytest.skip("a truncated pre-order outboard has no other order")
         pairs = bytes(converted(pairs, size, chunk_log, "pre", "post"))
     store = OutboardStore(bytes_reader(content), bytes_reader(pairs), size, chunk_log, order)
-    found = check_store(store, root, engine)
+    found = check_store(store, root)
     assert [list(r) for r in found.good.ranges()] == vector["valid_chunk_ranges"]
     assert found.is_good == (vector["mutation"] == ["none"])
 
@@ -324,11 +286,9 @@ RHIO = [
 
 
 @pytest.mark.parametrize(("size", "root", "outboard_hash"), RHIO, ids=[str(row[0]) for row in RHIO])
-def test_sidecars_of_rhio(engine: Engine, size: int, root: str, outboard_hash: str | None) -> None:
+def test_sidecars_of_rhio(size: int, root: str, outboard_hash: str | None) -> None:
     """Spec rhio, appendix B: the files that rhio keeps beside an object."""
-    if not fits(engine, size):
-        pytest.skip("too long for plain Python")
-    found, outboard = encode_outboard((bytes(range(251)) * (size // 251 + 1))[:size], 4, engine=engine)
+    found, outboard = encode_outboard((bytes(range(251)) * (size // 251 + 1))[:size], 4)
     assert found.hex() == root
     assert outboard == b"" if outboard_hash is None else blake3.blake3(outboard).hexdigest() == outboard_hash
 
@@ -336,102 +296,92 @@ def test_sidecars_of_rhio(engine: Engine, size: int, root: str, outboard_hash: s
 # --- bao_test_vectors.json: upstream's own ----------------------------------------------------------------------------
 
 
-def section(name: str, place: int, engine: Engine, repeats: int = 1) -> tuple[dict[str, Any], bytes]:
+def section(name: str, place: int) -> tuple[dict[str, Any], bytes]:
     vectors = upstream()[name]
     assert len(vectors) == len(PLACES)
     vector = vectors[place]
-    if not fits(engine, vector["input_len"], repeats):
-        pytest.skip("too long for plain Python")
     return vector, upstream_input(vector["input_len"])
 
 
 @pytest.mark.parametrize("place", PLACES)
-def test_upstream_hash(engine: Engine, place: int) -> None:
+def test_upstream_hash(place: int) -> None:
     """Section `hash`."""
-    vector, content = section("hash", place, engine)
-    encoder = OutboardEncoder(0, engine)
+    vector, content = section("hash", place)
+    encoder = OutboardEncoder(0)
     for _ in encoder.update(content):
         pass
     assert encoder.finish().root.hex() == vector["bao_hash"]
 
 
 @pytest.mark.parametrize("place", PLACES)
-def test_upstream_encode(engine: Engine, place: int) -> None:
+def test_upstream_encode(place: int) -> None:
     """Section `encode`: exact bytes, and every corruption is noticed."""
-    vector, content = section("encode", place, engine)
-    root, combined = encode_combined(content, engine=engine)
+    vector, content = section("encode", place)
+    root, combined = encode_combined(content)
     assert root.hex() == vector["bao_hash"]
     assert (len(combined), blake3.blake3(combined).hexdigest()) == (vector["output_len"], vector["encoded_blake3"])
-    assert decoded(Decoder(root, engine=engine), combined) == content
-    for offset in vector["corruptions"] if fits(engine, len(content), len(vector["corruptions"])) else ():
-        pieces, damage = released(Decoder(root, engine=engine), flipped(combined, offset))
+    assert decoded(Decoder(root), combined) == content
+    for offset in vector["corruptions"]:
+        pieces, damage = released(Decoder(root), flipped(combined, offset))
         assert damage is not None
         assert all(content[start : start + len(data)] == data for start, data in pieces)
 
 
 @pytest.mark.parametrize("place", PLACES)
-def test_upstream_outboard(engine: Engine, place: int) -> None:
+def test_upstream_outboard(place: int) -> None:
     """Section `outboard`: exact bytes, and every corruption of either stream is noticed."""
-    vector, content = section("outboard", place, engine)
-    root, outboard = encode_outboard(content, 0, with_size=True, engine=engine)
+    vector, content = section("outboard", place)
+    root, outboard = encode_outboard(content, 0, with_size=True)
     assert root.hex() == vector["bao_hash"]
     assert (len(outboard), blake3.blake3(outboard).hexdigest()) == (vector["output_len"], vector["encoded_blake3"])
 
     def is_good(content: bytes, outboard: bytes) -> bool:
-        store = store_with_header(bytes_reader(content), bytes_reader(outboard))
-        return check_store(store, root, engine).is_good
+        store = store_with_header(content, outboard)
+        return check_store(store, root).is_good
 
     assert is_good(content, outboard)
-    corruptions = len(vector["outboard_corruptions"]) + len(vector["input_corruptions"])
-    if fits(engine, len(content), corruptions):
-        assert not any(is_good(content, flipped(outboard, offset)) for offset in vector["outboard_corruptions"])
-        assert not any(is_good(flipped(content, offset), outboard) for offset in vector["input_corruptions"])
+    assert not any(is_good(content, flipped(outboard, offset)) for offset in vector["outboard_corruptions"])
+    assert not any(is_good(flipped(content, offset), outboard) for offset in vector["input_corruptions"])
 
 
 @pytest.mark.parametrize("place", PLACES)
 @pytest.mark.parametrize("kind", ["combined", "outboard"])
-def test_upstream_seek(engine: Engine, place: int, kind: str) -> None:
-    """Section `seek`: in any order, repeatedly, also beyond the end."""
-    vector, content = section("seek", place, engine, 2)
+def test_upstream_seek(place: int, kind: str) -> None:
+    """Section `seek`: a slice at each offset, also beyond the end."""
+    vector, content = section("seek", place)
     if kind == "combined":
-        root, combined = encode_combined(content, engine=engine)
-        reader = VerifiedReader(CombinedStore(bytes_reader(combined)), root, engine)
+        root, combined = encode_combined(content)
+        store = CombinedStore(bytes_reader(combined))
     else:
-        root, outboard = encode_outboard(content, 0, with_size=True, engine=engine)
-        reader = VerifiedReader(store_with_header(bytes_reader(content), bytes_reader(outboard)), root, engine)
-    offsets = vector["seek_offsets"]
-    for offset in offsets if is_spared(engine) else [*offsets, *reversed(offsets), *offsets[::2]]:
-        reader.seek(offset)
-        assert reader.read(5000) == content[offset : offset + 5000]
-    reader.seek(0)
-    assert reader.read(2**64) == content
-    assert reader.size == len(content)
+        root, outboard = encode_outboard(content, 0, with_size=True)
+        store = store_with_header(content, outboard)
+    for offset in vector["seek_offsets"]:
+        cut = b"".join(extract(store, root, ChunkRanges.of_bytes(offset, 5000)))
+        assert decoded(slice_decoder(root, offset, 5000), cut) == content[offset : offset + 5000]
 
 
 @pytest.mark.parametrize("place", PLACES)
-def test_upstream_slice(engine: Engine, place: int) -> None:
+def test_upstream_slice(place: int) -> None:
     """Section `slice`: exact bytes, what they decode to, and every corruption is noticed."""
-    vector, content = section("slice", place, engine)
+    vector, content = section("slice", place)
     root, store = None, None
     for cut in vector["slices"]:
         start, length = cut["start"], cut["len"]
         if root is None:
-            root, outboard = encode_outboard(content, 0, engine=engine)
+            root, outboard = encode_outboard(content, 0)
             store = OutboardStore(bytes_reader(content), bytes_reader(outboard), len(content), 0)
         assert store is not None
-        encoding = b"".join(extract(store, root, ChunkRanges.of_bytes(start, length), engine=engine))
+        encoding = b"".join(extract(store, root, ChunkRanges.of_bytes(start, length)))
         assert (len(encoding), blake3.blake3(encoding).hexdigest()) == (cut["output_len"], cut["output_blake3"])
-        assert (
-            decoded(Decoder.of_slice(root, start, length, engine=engine), encoding) == content[start : start + length]
-        )
-        for offset in cut["corruptions"] if fits(engine, len(encoding), len(cut["corruptions"])) else ():
-            pieces, damage = released(Decoder.of_slice(root, start, length, engine=engine), flipped(encoding, offset))
+        assert decoded(slice_decoder(root, start, length), encoding) == content[start : start + length]
+        for offset in cut["corruptions"]:
+            pieces, damage = released(slice_decoder(root, start, length), flipped(encoding, offset))
             assert damage is not None
             assert all(content[at : at + len(data)] == data for at, data in pieces)
 
 
 def test_every_section_is_used() -> None:
-    """No part of either file is left out."""
+    """No part of either file is left out, except `range_specs`: the requests of iroh-blobs are not implemented."""
     assert set(upstream()) - {"_comment"} == set(SECTIONS)
     assert set(EXTRA) - {"about"} == {
         "blobs", "chunk_cvs", "subtree_cvs", "parent_cvs", "slices", "range_encodings", "slice_cases", "range_cases",
@@ -439,10 +389,10 @@ def test_every_section_is_used() -> None:
     }  # fmt: skip
 
 
-def test_the_empty_stream_is_no_encoding_of_nothing(engine: Engine) -> None:
+def test_the_empty_stream_is_no_encoding_of_nothing() -> None:
     """Eight zero bytes are valid under one hash only, and no bytes at all under none."""
     for root, error in ((b"\1" * 32, VerificationFailed), (bytes(32), VerificationFailed)):
         with pytest.raises(error):
-            decoded(Decoder(root, selection=EVERYTHING, engine=engine), bytes(8))
+            decoded(Decoder(root, selection=EVERYTHING), bytes(8))
     with pytest.raises(Truncated):
-        Decoder(bytes(32), engine=engine).finish()
+        Decoder(bytes(32)).finish()

@@ -19,7 +19,6 @@ from rmb_peer.bridges.core.object_requests import OBJECTS, BytesQuestion, Object
 from rmb_peer.bridges.identity.authors import Authors
 from rmb_peer.bridges.objects import publisher_db, subscriber_db
 from rmb_peer.bridges.objects.buckets import BucketManager
-from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.store import CONNECTIONS
 from rmb_peer.bridges.state.positions import FilePositions
@@ -68,7 +67,7 @@ class Author:
 
     def _piece(self, piece):
         content = self.contents.get(piece.root, b"")
-        data = encode_outboard(content, engine=small_engine())[1] if piece.is_outboard else content
+        data = encode_outboard(content)[1] if piece.is_outboard else content
         return bytes(data[piece.start : piece.start + piece.length])
 
 

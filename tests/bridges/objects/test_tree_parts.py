@@ -6,12 +6,11 @@ import pytest
 
 from rmb_peer.bao.core import OutboardStore, encode_outboard
 from rmb_peer.bridges.core.parts import CHUNK_LOG, GROUP_BYTES, pieces
-from rmb_peer.bridges.objects.engine import small_engine
 from rmb_peer.bridges.objects.tree_parts import gaps, unchanged
 
 
 def tree_of(content):
-    pairs = encode_outboard(content, engine=small_engine())[1]
+    pairs = encode_outboard(content)[1]
     return OutboardStore(lambda *_: b"", lambda at, length: pairs[at : at + length], len(content), CHUNK_LOG)
 
 

@@ -36,7 +36,7 @@ from tests.support.waiting import FACTOR, until
 pytestmark = [pytest.mark.long_simulation, pytest.mark.real_start, pytest.mark.timeout(4 * PATIENCE_S)]
 
 SCALE = float(os.environ.get("RMB_OBJECTS_SCALE", "0.01"))
-BRIDGE_MIB_MAX = 150
+BRIDGE_MIB_MAX = 300  # half of it for numba
 
 
 class Tap(TcpProxy):
