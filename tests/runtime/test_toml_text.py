@@ -10,6 +10,9 @@ from rmb_peer.runtime.configuration.toml_text import parse_toml
     [
         ("a = 1\nb = ", "end of document"),
         ("a = 1\nb = \u201cx\n", "line 2, column 5"),
+        ("a =\xa01", "line 1.*no-break spaces"),
+        ('a = "x\u201d\n', "line 1.*typographic quotes"),
+        ("```toml\na = 1\n```", "line 1.*code fences"),
         ("a = " + "9" * 10_000, "digits"),
         ("a = " + "[" * 10_000, "nested too deeply"),
     ],

@@ -5,6 +5,7 @@ import tomllib
 from collections.abc import Iterator
 from typing import Any
 
+_PASTED = re.compile(r"[\xa0\u202f\u201c-\u201e]|^```", re.MULTILINE)
 _CLOSING = re.compile(r"""[]}]|"{3}|'{3}""")
 
 
@@ -16,6 +17,9 @@ def parse_toml(text: str) -> dict[str, Any]:
     """
     try:
         return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        hint = "; look for typographic quotes, no-break spaces and code fences" if _PASTED.search(text) else ""
+        raise ValueError(f"{error}{hint}") from None
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
 
