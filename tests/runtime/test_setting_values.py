@@ -9,6 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from rmb_peer.gateway.configuration.config import config_of
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.configuration import setting_values as values
 from rmb_peer.runtime.configuration.settings import path_type
 
@@ -33,6 +35,8 @@ def test_quotes_and_blanks_around_a_value(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["\u201ca\u201d", "'\u2018a\u2019'", "`a`", "\ufeffa", "a\u200b\n"])
 def test_pasted_characters_never_become_part_of_a_setting(text: str) -> None:
+    with pytest.raises(BadRequest, match="flags: data: remove the typographic quotes or invisible characters"):
+        config_of([("flags", {"data": text})])
     with pytest.raises(ArgumentTypeError, match="typographic quotes"):
         path_type(text)
 
