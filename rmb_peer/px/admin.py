@@ -8,7 +8,7 @@ from typing import Any
 
 from cryptography import x509
 
-from rmb_peer.px.api.removal import REMOVED, SERVES_REMOVED, UNDO_REMOVAL, WAS_REMOVED
+from rmb_peer.px.api.removal import REMOVED, UNDO_REMOVAL, WAS_REMOVED
 from rmb_peer.px.core import events as ev
 from rmb_peer.px.core.entries import Configuration, Entry, name_of
 from rmb_peer.px.core.membership import REMOVED_MAX
@@ -105,7 +105,7 @@ class AdminHandler:
             "removed": sorted({*state.removed(), *([name_of(replica.me)] if self._is_removed() else [])}),
             "still_needed": bool(self._lost_vote_at) and self._is_still_needed(),
             "readers": sorted(replica.left_out.intersection(links.carriers()).union(replica.readers)),
-            "without_removals": links.without_removals(),
+            "without_removals": [],  # `px members` of 0.10.0 requires this field
             "lost_disks": [name_of(m) for m in (replica.me, *replica.links) if name_of(m) in names and m not in voters],
             "slots": replica.acceptor.mark,
             "slots_synced": replica.synced_by_majority({}),
@@ -164,9 +164,6 @@ class AdminHandler:
     def _membership_problems(self) -> Iterator[Problem]:
         replica = self._replica
         me = name_of(replica.me)
-        if replica.state.removed():
-            for name in self._links.without_removals():
-                yield Problem("member_outdated", Severity.WARNING, SERVES_REMOVED.format(name), "upgrade it")
         if self._is_removed():
             yield Problem("member_removed", Severity.CRITICAL, WAS_REMOVED.format(me), UNDO_REMOVAL.format(me))
         elif (configuration := replica.state.configuration) is not None and not self._is_behind():

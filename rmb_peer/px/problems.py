@@ -19,11 +19,8 @@ def sentence(problem: Problem) -> str:
 
 
 def listed_problems(status: dict[str, Any]) -> list[Problem]:
-    """Return the problems in a member's status. A release before 0.6.0 sends no list, but only the fields."""
-    if "problems" in status:
-        return [Problem.from_json(fields) for fields in status["problems"]]
-    warnings = [Problem("unclassified", Severity.WARNING, text, "see the member's log") for text in status["warnings"]]
-    return [*cluster_problems(status), *warnings]
+    """Return the problems in a member's status."""
+    return [Problem.from_json(fields) for fields in status["problems"]]
 
 
 def cluster_problems(status: dict[str, Any]) -> Iterator[Problem]:
@@ -50,5 +47,5 @@ def cluster_problems(status: dict[str, Any]) -> Iterator[Problem]:
         yield Problem("disk_lost", Severity.WARNING, f"{name} has lost its disk", "a majority lets it vote again")
     for name, reason in status["not_connected"].items():
         yield Problem("member_disconnected", Severity.WARNING, f"{name} is not connected: {reason}", "see its log")
-    for name, count in status.get("rejected", {}).items():
+    for name, count in status["rejected"].items():
         yield Problem("messages_rejected", Severity.WARNING, f"rejected {count} messages from {name}", "see the log")

@@ -81,10 +81,6 @@ class Safeguards:
         """Return the problems with stalls, clock skew and a suspected journal rollback."""
         return list(self._by_subject().values())
 
-    def warnings(self) -> list[str]:
-        """Return `problems` as text."""
-        return [sentence(problem) for problem in self.problems()]
-
     def tick(self) -> None:
         """Log the problems that are new since the last call."""
         problems = self._by_subject()

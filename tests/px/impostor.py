@@ -28,7 +28,7 @@ async def authenticated(members, member, target):
     """Yield an authenticated stream from the member with this id."""
     name = member.partition("#")[0]
     async with dialled(members, name, target) as stream:
-        card = pb.Card(member=member, application=Words.name)
+        card = pb.Card(member=member, application=Words.name, removals=True)
         await Handshaker(members.settings(name), card).introduce(target, stream)
         yield stream
 

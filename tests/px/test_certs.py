@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from rmb_peer.px import certs
 from rmb_peer.px.certs import Credentials, NotProven, make_member, make_root, write_pair
-from rmb_peer.px.commands.bootstrap import add_member, make_cluster, renew
+from rmb_peer.px.commands.bootstrap import add_members, make_cluster, renew
 from rmb_peer.px.settings import read_settings
 
 
@@ -63,7 +63,7 @@ def test_one_more_member_and_new_certificates(tmp_path) -> None:
     """Everybody knows the new one; renewed certificates fit the keys that are there."""
     folder = tmp_path / "cluster"
     make_cluster(folder, ["alpha=10.0.0.1:7401", "beta=10.0.0.2:7401"], {"carrier": "tcp"})
-    assert len(add_member(folder, "gamma=10.0.0.3:7401")) == 3
+    assert len(add_members(folder, ["gamma=10.0.0.3:7401"])) == 3
     for name in ("alpha", "beta", "gamma"):
         settings = read_settings(folder / f"{name}.json")
         assert ({peer.name for peer in settings.peers} | {name}, settings.carrier) == (
@@ -76,7 +76,7 @@ def test_one_more_member_and_new_certificates(tmp_path) -> None:
     beta = Credentials(folder / "beta.pem", folder / "beta.key", folder / "root.pem")
     assert certs.days_left(beta.chain[0]) >= certs.MEMBER_DAYS - 1
     with pytest.raises(ValueError, match="is already a member"):
-        add_member(folder, "beta=10.0.0.2:7401")
+        add_members(folder, ["beta=10.0.0.2:7401"])
 
 
 def test_files_of_a_cluster(tmp_path) -> None:

@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from rmb_peer.protocol.pb import paxos_pb2 as pb
+from rmb_peer.px.certs import NotProven
 from rmb_peer.px.codec import encode_message
 from rmb_peer.px.core import messages as msg
 from rmb_peer.px.core.ballot import Ballot
@@ -81,7 +82,7 @@ async def bombard(members, sender, messages) -> None:
 
 
 async def hostile_hello(rng, members) -> None:
-    hellos = Handshaker(members.settings("r"), pb.Card(member="r#1", application=Words.name))
+    hellos = Handshaker(members.settings("r"), pb.Card(member="r#1", application=Words.name, removals=True))
     async with dialled(members, "r", "a") as stream:
         certificate = bytearray(hellos._chain[0])
         if rng.random() < 0.4:
@@ -153,3 +154,13 @@ async def test_a_lying_voter_causes_no_traceback(tmp_path, caplog, monkeypatch) 
             assert (await members.ask("a", status=True))[0]["member"] == "a"
             await members.stop("a")
         shutil.rmtree(members.folder)
+
+
+@pytest.mark.slow
+async def test_a_member_that_would_serve_removed_members_is_told_to_upgrade(members) -> None:
+    members.make("ab")
+    members.start("a")
+    hellos = Handshaker(members.settings("b"), pb.Card(member="b#1", application=Words.name))
+    async with dialled(members, "b", "a") as stream:
+        with pytest.raises(NotProven, match=r"upgrade b to 0\.10\.0 or later"):
+            await hellos.introduce("a", stream)

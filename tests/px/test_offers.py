@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from rmb_peer.px.cli import main
-from rmb_peer.px.commands.bootstrap import add_member
+from rmb_peer.px.commands.bootstrap import add_members
 from rmb_peer.px.problems import listed_problems
 from tests.px.test_removal import px, start
 from tests.support.offers import offered
@@ -67,7 +67,7 @@ async def test_one_of_two_unlisted_or_removed_members_is_changed(members):
 async def test_one_of_two_new_members_gets_a_vote(members):
     await start(members, "a")
     for name in "bc":
-        add_member(members.folder, f"{name}=127.0.0.1:{server_port()}")
+        add_members(members.folder, [f"{name}=127.0.0.1:{server_port()}"])
     members["a"].reload()
     members.start("bc")
     await until(lambda: len(remedies(members["a"], "member_without_vote")), equals=2)

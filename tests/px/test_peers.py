@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from rmb_peer.px.cli import main
-from rmb_peer.px.commands.bootstrap import add_member, write_member, write_root
+from rmb_peer.px.commands.bootstrap import add_members, write_member, write_root
 from rmb_peer.px.transport import peers
 from rmb_peer.px.transport.tcp import TcpCarrier
 from tests.px.members import Words
@@ -85,7 +85,7 @@ async def test_a_member_is_added_without_a_stop_when_most_voters_ask(members) ->
     members.make("ab", changes_need_majority=True)
     members.start("ab")
     await members.vote("ab")
-    add_member(members.folder, f"c=127.0.0.1:{server_port()}")
+    add_members(members.folder, [f"c=127.0.0.1:{server_port()}"])
     for name in "ab":
         members[name].reload()
     members.start("c")

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from rmb_peer.px.commands import control
-from rmb_peer.px.problems import listed_problems
 from tests.px.test_admin import redate
 from tests.px.test_removal import px, start
 from tests.support.waiting import until
@@ -106,12 +105,6 @@ async def reload_rejected(members, patch):
     members["a"].reload()
 
 
-async def member_outdated(members, patch):
-    await start(members, "a")
-    members["a"].operate({"voters": ["a"], "remove": ["c"]})
-    patch.setattr(members["a"]._links, "without_removals", lambda: ["b"])
-
-
 async def member_removed(members, patch):
     await start(members, "abc")
     await members.stop("a")
@@ -158,7 +151,6 @@ ROWS = [
     (reader_behind, "warning", 0),
     (setting_doubtful, "warning", 0),
     (certificate_doubtful, "warning", 0),
-    (member_outdated, "warning", 0),
     (member_without_vote, "warning", 0),
     (clock_skew, "warning", 0),
     (journal_unverified, "warning", 0),
@@ -187,7 +179,7 @@ async def test_a_problem_is_in_every_output(members, monkeypatch, capsys, cause,
 
 def test_every_code_is_tested_and_documented() -> None:
     source = "".join(path.read_text() for path in (ROOT / "rmb_peer/px").rglob("*.py"))
-    rows = {(cause.__name__, severity) for cause, severity, _ in ROWS} | {("unclassified", "warning")}
+    rows = {(cause.__name__, severity) for cause, severity, _ in ROWS}
     assert set(re.findall(r'\bProblem\(\s*"(\w+)"', source)) == {code for code, _ in rows}
     section = (ROOT / "docs/reference/problems.md").read_text().split("\n## px\n")[1].split("\n## ")[0]
     assert set(re.findall(r"\| `(\w+)` \| (\w+) \|", section)) == rows
@@ -200,10 +192,3 @@ async def test_a_corrected_file_ends_the_rejection(members) -> None:
         file.write_text(content)
         members["a"].reload()
         assert ("reload_rejected" in str(members["a"].status()["problems"])) == is_rejected
-
-
-async def test_the_status_of_an_earlier_release_has_problems_too(members) -> None:
-    await start(members, "a")
-    status = members["a"].status() | {"majority": True, "disk_full": True, "warnings": ["a text"]}
-    del status["problems"]
-    assert [problem.code for problem in listed_problems(status)] == ["disk_full", "unclassified"]

@@ -5,10 +5,8 @@ from typing import Any
 WAS_REMOVED = "{0} was removed from the cluster, and can neither read nor write"
 UNDO_REMOVAL = "to undo that, run at another member: px members CONFIG.json add {0}"
 REMOVED = f"{WAS_REMOVED}; {UNDO_REMOVAL}"
-SERVES_REMOVED = "{0} runs a release before 0.6.0, which still serves removed members"
-OLD_RELEASE = f"{SERVES_REMOVED}; upgrade it"
 
 
 def is_removed(status: dict[str, Any]) -> bool:
     """Return whether the member that reported `status` was removed from the cluster."""
-    return "removed" in status and status["member"] in status["removed"]
+    return status["member"] in status["removed"]

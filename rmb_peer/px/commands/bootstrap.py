@@ -95,15 +95,6 @@ def write_member(
     return files
 
 
-def add_member(folder: Path, member: str, root_key: Path | None = None) -> list[Path]:
-    """Create the certificate, key and configuration file of a new px member, given as `name=host:port`.
-
-    Also add it to the `servers` list in the other members' configuration files. Return the paths of all configuration
-    files.
-    """
-    return add_members(folder, [member], root_key)
-
-
 def add_members(folder: Path, members: list[str], root_key: Path | None = None) -> list[Path]:
     """Create a certificate, key and configuration file in `folder` for each new px member, given as `name=host:port`.
 

@@ -93,7 +93,10 @@ class ControlConnection:
 
     def ask(self, **question: Any) -> dict[str, Any]:
         """Send one request, given as keyword arguments, and return the response."""
-        return self.ask_all([question])[0]
+        (answer,) = self.ask_all([question])
+        if "status" in question and "problems" not in answer:
+            raise ValueError(f"the member {self._name} runs an outdated release: restart it with this one")
+        return answer
 
 
 def _status_unless_removed(talk: ControlConnection) -> dict[str, Any]:
@@ -233,7 +236,6 @@ def status(settings: Settings, *, as_json: bool) -> int:
     with ControlConnection(settings) as talk:
         answer = talk.ask(status=True)
     problems = listed_problems(answer)
-    answer.setdefault("problems", [problem.to_json() for problem in problems])
     print(orjson.dumps(answer).decode() if as_json else "\n".join(describe(answer)))
     return 0 if is_healthy(problems) else 1
 
@@ -290,9 +292,9 @@ def members(settings: Settings, removed: list[str] | None, added: list[str]) -> 
             if _wait_for(talk, lambda state: state["slots_synced"] >= last["slots"], hint) is None:
                 return 1
     print(f"{', '.join(change.voters(last))} vote")
-    for warning in change.warnings(last):
+    for warning in change.warnings():
         print(f"px: {printable(warning)}", file=sys.stderr)
-    return int(bool(change.unrecorded(last)))
+    return 0
 
 
 def _wait_for(talk: ControlConnection, is_done: Callable[[dict[str, Any]], bool], hint: str) -> dict[str, Any] | None:
@@ -301,7 +303,7 @@ def _wait_for(talk: ControlConnection, is_done: Callable[[dict[str, Any]], bool]
         if is_done(state := talk.ask(status=True)):
             return state
         time.sleep(ASK_S)
-    print(f"px: not done yet: {_STILL_NEEDED if state.get('still_needed') else hint}", file=sys.stderr)
+    print(f"px: not done yet: {_STILL_NEEDED if state['still_needed'] else hint}", file=sys.stderr)
     return None
 
 

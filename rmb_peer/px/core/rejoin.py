@@ -110,8 +110,6 @@ class Rejoin:
             self._handled[sender] = seen
             self._out.act(RolledBack(sender))
             self.begin(strict=True)
-        if not message.time_ms:  # an older release, which never sends `Recalled`
-            self.on_recalled(sender, msg.Recalled(self.token, NO_BALLOT, message.mark, ()))
 
     def on_recalled(self, sender: str, message: msg.Recalled) -> None:
         """Record a voter's Paxos state, from which this member can recover votes that its journal has lost.

@@ -130,6 +130,8 @@ class Handshaker:
         ours = self._card
         they = name_of(card.member)
         we = name_of(self._card.member)
+        if not card.removals:
+            raise NotProven(f"{they} runs a release that {we} does not work with: upgrade {they} to 0.10.0 or later")
         if card.cluster and ours.cluster and card.cluster != ours.cluster:
             raise NotProven(
                 f"{they} belongs to the cluster {card.cluster}, {we} to {ours.cluster}; "

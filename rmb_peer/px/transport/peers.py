@@ -221,10 +221,6 @@ class MemberLinks:
         connected = self.carriers()
         return {name: self._why_not.get(name, "no answer yet") for name in self._members() if name not in connected}
 
-    def without_removals(self) -> list[str]:
-        """Return the names of the connected members whose release neither records nor enforces removals."""
-        return sorted({name_of(line.card.member) for line in self._all_connections() if not line.card.removals})
-
     def _members(self) -> list[str]:
         return [name for name in self._peers if not self._rejects_as_of(name)]
 
