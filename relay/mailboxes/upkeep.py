@@ -4,7 +4,7 @@ One step examines a few hundred keys in three round trips, or reads one page of 
 `janitor` schedules the steps.
 """
 
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -145,12 +145,8 @@ class Upkeep:
         owners = (owner_of_field(twin, field) for field in await self._client.hkeys(stored_key(twin)))
         return {owner for owner in owners if owner is not None}
 
-    async def check(self, twin: int, owners: Sequence[Address], now_s: int) -> list[Address]:
-        """Repair the entry and byte counts of a twin's mailboxes `owners`; return those due for an expiry scan."""
-        return await self.check_all({twin: owners}, now_s)
-
     async def check_all(self, twins: Mapping[int, Collection[Address]], now_s: int) -> list[Address]:
-        """Do `check` for several twins in one round trip."""
+        """Repair the counts of these twins' mailboxes in one round trip; return those due for an expiry scan."""
         calls: list[tuple[list[Address], list[str], list[str | int]]] = []
         pipe = self._client.pipeline(transaction=False)
         for twin, mailboxes in twins.items():

@@ -26,7 +26,7 @@ from rmb_peer.bridges.nats.stream_cautions import StreamCautions
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.nats.target_fitness import why_unfit
 from rmb_peer.bridges.restarts import short
-from rmb_peer.bridges.state.positions import load_all, open_positions
+from rmb_peer.bridges.state.positions import open_positions
 from rmb_peer.bridges.state.store_note import StoreNote, left_behind_text
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.runtime.concurrency.tasks import end_tasks, is_set_within
@@ -131,7 +131,7 @@ async def _target_refusal(connection: NatsConnection, wanted: SubscriptionSettin
 async def _examine_positions(settings: BridgeSettings, found: dict[Entry, Findings]) -> None:
     try:
         async with open_positions(settings.redis, settings.data) as positions:
-            saved = progress_by_filter(await load_all(positions))
+            saved = progress_by_filter(await positions.load_all())
             former = await StoreNote(settings.data, settings.redis).left_in(positions)
     except (*AWAY, OtherError, ValueError) as error:
         for wanted in settings.subscribe:

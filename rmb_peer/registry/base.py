@@ -174,8 +174,3 @@ class Registry(Protocol):
     async def close(self) -> None:
         """Close the registry's connections. Idempotent."""
         ...
-
-
-def network_of(registry: Registry) -> "NetworkView | None":
-    """Return `registry.network()`. A registry that a program wrote for release 0.3.0 or earlier lacks that method."""
-    return registry.network() if hasattr(registry, "network") else None

@@ -254,11 +254,8 @@ class CachedRegistry(Registry):
             self._remember(twin)
         elif self._kept is not None:
             self._kept.replace(twin, self._scope(twin.id))
-        for tell in (self.on_change, *self.listeners):
+        for tell in self.listeners:
             tell(twin)
-
-    def on_change(self, twin: Twin) -> None:
-        """Do nothing. A program may assign a listener to this released name."""
 
     def expire(self, twin_ids: Iterable[int]) -> None:
         """Mark the cached records of these twins as expired, so that they are queried again before use.
@@ -283,8 +280,6 @@ class CachedRegistry(Registry):
 
         Call it before `follow`, and before any message is handled: a relay may hold some of an excluded twin.
         """
-        if not hasattr(self._inner, "excluded"):  # a program's own class, written for an earlier release
-            return
         if (known := self._inner.known_twins()) is not None:
             await self.exclusions.load(known.excluded_table())
         try:
@@ -300,8 +295,7 @@ class CachedRegistry(Registry):
 
         Run it as a task.
         """
-        if hasattr(self._inner, "report_exclusions"):
-            self._inner.report_exclusions(self.exclusions)
+        self._inner.report_exclusions(self.exclusions)
         if (view := self.network()) is not None:
             view.gap_listeners.append(self.expire_all)
             view.guests.listeners.append(self._guest_changed)
@@ -355,7 +349,7 @@ class CachedRegistry(Registry):
         self._inner.report_exclusions(exclusions)
 
     def network(self) -> "NetworkView | None":
-        return self._inner.network() if hasattr(self._inner, "network") else None
+        return self._inner.network()
 
     def recall(self, twin: Twin) -> None:
         self._inner.recall(twin)
@@ -364,14 +358,13 @@ class CachedRegistry(Registry):
         self._inner.remember(known, names)
 
     def known_twins(self) -> "KnownTwins | None":
-        return self._inner.known_twins() if hasattr(self._inner, "known_twins") else None
+        return self._inner.known_twins()
 
     def name_pins(self) -> "NamePins | None":
         return self._inner.name_pins()
 
     def on_contradiction(self, call: Callable[[int], None]) -> None:
-        if hasattr(self._inner, "on_contradiction"):
-            self._inner.on_contradiction(call)
+        self._inner.on_contradiction(call)
 
     def on_return(self, call: Callable[[], None]) -> None:
         self._inner.on_return(call)
@@ -448,7 +441,7 @@ class CachedRegistry(Registry):
         """Return whether a record of this age may be used while its query is still running."""
         if age_s < STALE_S or (hasattr(self._inner, "is_unreachable") and self._inner.is_unreachable()):
             return True
-        return hasattr(self._inner, "problems") and any(self._inner.problems())
+        return any(self._inner.problems())
 
     def _drop(self, twin_ids: Iterable[int]) -> None:
         """Expire all records, and never use those of these twins again, not even during an outage."""

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from rmb_peer.protocol.site_names import check_site_name, is_full_name
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.base import Registry, network_of
+from rmb_peer.registry.base import Registry
 from rmb_peer.registry.cached import ENTRIES_MAX, FAILURE_S, HURRY_S
 from rmb_peer.registry.errors import NameOfGroup, RegistryUnavailable, TwinChanged, UnknownGuest, UnknownName
 from rmb_peer.registry.name_changes import NameChanges
@@ -77,7 +77,7 @@ class SiteNames:
         self.guest_listeners: set[Callable[[], None]] = set()
         self.holder_listeners: set[Callable[[], None]] = set()
         self._registry = registry
-        self._view = view = network_of(registry)
+        self._view = view = registry.network()
         self._guests: Collection[int] = () if view is None else view.guests.known
         if view is not None:
             view.guests.listeners.append(self._guest_changed)
@@ -96,7 +96,7 @@ class SiteNames:
         """For each stored name, the last other twin that was seen under it. It is one of the holders."""
         self._replacements = 0
         """How often the signing key was replaced. A lookup that was in progress then may have a void result."""
-        self._labels = NameLabels(lambda: self.on_change())
+        self._labels = NameLabels(self.table_changed.set)
         self._last_labelled: Lru[str, int] = Lru(ENTRIES_MAX)
         self._clock = clock
         self._rejected_s: Lru[str, float] = Lru(ENTRIES_MAX)
@@ -478,10 +478,6 @@ class SiteNames:
         else:
             self._labels.put(twin_id, name, pinned=self.pinned_id(name) == twin_id)
             self._last_labelled.put(name, twin_id)
-
-    def on_change(self) -> None:
-        """Set `table_changed`. A program may assign its own function to this released name."""
-        self.table_changed.set()
 
 
 async def _try(lookup: Awaitable[T], wait_s: float = HURRY_S) -> tuple[bool, T | None]:

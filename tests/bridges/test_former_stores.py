@@ -101,14 +101,9 @@ async def test_the_same_redis_decides_what_is_copied_again(tmp_path, is_restored
             assert not (reader.data / FILE).exists(), "after a rollback, 0.9.0 would prefer that file to Redis"
 
 
-class ListedPositions(SavedPositions):
-    async def load_all(self):
-        return dict(self)
-
-
 async def start_with(data, url, **in_redis):
     """Return what Redis holds after a run in which the bridge asks for no position."""
-    store = ListedPositions(**in_redis)
+    store = SavedPositions(**in_redis)
     await LocalCopy(store, url, data, b"author").update()
     return store
 

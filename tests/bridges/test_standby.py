@@ -25,7 +25,7 @@ from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.s3.login import S3Login
 from rmb_peer.bridges.s3.store import S3Store
 from rmb_peer.bridges.state.former_stores import LeftInNats, TakingOver, left_in
-from rmb_peer.bridges.state.positions import KEY, LEASE_KEY, STATUS, load_all
+from rmb_peer.bridges.state.positions import KEY, LEASE_KEY, STATUS
 from rmb_peer.commands import bridge as command
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import OtherError
@@ -314,10 +314,12 @@ async def test_a_standby_that_was_never_active_lists_the_positions_in_nats(tmp_p
     async with nats_server(tmp_path) as server:
         first = replace(OFFLINE, redis=None, nats=NatsLogin((server.url,)), data=tmp_path / "a")
         await in_a_term(first, lambda positions: positions.save(name, "[]"))
-        assert (await in_a_term(replace(first, data=tmp_path / "b"), load_all))[name] == "[]"
+        assert (await in_a_term(replace(first, data=tmp_path / "b"), lambda positions: positions.load_all()))[
+            name
+        ] == "[]"
         async with connected(first.nats) as connection:
             without_standby = TakingOver(SavedPositions(), LeftInNats(connection, b"a"))
-            assert (await load_all(without_standby))[name] == "[]"
+            assert (await without_standby.load_all())[name] == "[]"
 
 
 @pytest.mark.slow

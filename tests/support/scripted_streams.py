@@ -25,6 +25,9 @@ class SavedPositions(dict):
     async def save(self, name, text):
         self[name] = text
 
+    async def load_all(self):
+        return dict(self)
+
 
 class Author:
     """Serves the same messages in each of its streams; `messages` maps a sequence to subject, headers and payload."""

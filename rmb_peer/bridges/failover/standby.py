@@ -34,7 +34,6 @@ from rmb_peer.bridges.state.positions import (
     TERM,
     FilePositions,
     Positions,
-    load_all,
     open_file,
     open_positions,
 )
@@ -201,7 +200,7 @@ class Standby:
         """Keep the active process's positions, in case Redis goes back to a snapshot or is given up."""
         if self._in_redis is not None and not self.error:
             with suppress(*AWAY):  # the lease's error shows an outage
-                values = await asyncio.wait_for(load_all(self._in_redis), _COPY_S_MAX)
+                values = await asyncio.wait_for(self._in_redis.load_all(), _COPY_S_MAX)
                 await follow(local, {name: text for name, text in values.items() if name not in NOT_SHARED})
 
     async def _attempt(self, lease: RedisLease | NatsLease) -> bool:
@@ -237,7 +236,7 @@ class Standby:
                 await leave(configured, self._author)
                 files.append(configured)
         for file in files:
-            for name, text in (await load_all(file)).items():
+            for name, text in (await file.load_all()).items():
                 if name not in NOT_SHARED:
                     await take_over(shared, name, text)
 
@@ -319,8 +318,8 @@ class _CopiedPositions:
 
     async def load_all(self) -> dict[str, str]:
         """Return all values. NATS lacks the names of those that 0.5.0 saved, so take them from the local copy."""
-        values = await load_all(self._shared)
-        unnamed = (await load_all(self._local)).keys() - values.keys() if self._is_in_nats else ()
+        values = await self._shared.load_all()
+        unnamed = (await self._local.load_all()).keys() - values.keys() if self._is_in_nats else ()
         return values | {name: text for name in unnamed if (text := await self.load(name)) is not None}
 
     async def save(self, name: str, text: str) -> None:

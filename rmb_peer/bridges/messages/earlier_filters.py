@@ -12,7 +12,7 @@ from rmb_peer.bridges.configuration.subscription import Subscription
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.subjects import overlap
 from rmb_peer.bridges.core.succession import Scope
-from rmb_peer.bridges.state.positions import Positions, load_all
+from rmb_peer.bridges.state.positions import Positions
 
 Sample = Callable[[int], Awaitable[tuple[int, list[str]]]]
 """Callback that returns a source stream's creation time, and the subjects of its next messages after a sequence."""
@@ -28,7 +28,7 @@ async def unconverted(positions: Positions, authors: Iterable[bytes], targets: C
     prefixes = tuple(f"{author.hex()}:" for author in authors)
     return {
         name: progress
-        for name, text in (await load_all(positions)).items()
+        for name, text in (await positions.load_all()).items()
         if name.startswith(prefixes)
         and not json.loads(text).keys() & {"coverage", "rereading"}
         and (progress := Progress.from_text(text)).local.keys() & targets

@@ -19,7 +19,7 @@ from rmb_peer.bridges.core.subjects import overlap
 from rmb_peer.bridges.core.succession import Scope, inherited
 from rmb_peer.bridges.identity.earlier_keys import earlier_keys
 from rmb_peer.bridges.messages.earlier_filters import Sample, identify, unconverted
-from rmb_peer.bridges.state.positions import Positions, load_all
+from rmb_peer.bridges.state.positions import Positions
 
 _CHANGING: WeakValueDictionary[tuple[int, str], asyncio.Lock] = WeakValueDictionary()
 """A lock for each record that is being changed, by store and name: several subscriptions share one record."""
@@ -41,7 +41,7 @@ async def note_beginning(positions: Positions, own: Subscription, streams: Seque
 
 async def saved_streams(positions: Positions, own: Subscription) -> dict[str, Progress]:
     """Return the saved progress of a subscription in each stream that has a record."""
-    saved = await load_all(positions)
+    saved = await positions.load_all()
     prefix = _record_name(own, "")
     streams = (name.removeprefix(prefix) for name in saved if name.startswith(prefix))
     return {stream: Progress.from_text(text) for stream in streams if (text := saved.get(own.position_name(stream)))}

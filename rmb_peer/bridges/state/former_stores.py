@@ -12,7 +12,7 @@ from rmb_peer.bridges.core.progress import Progress, as_restored
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsDenied
 from rmb_peer.bridges.nats.lease import STREAM, SUBJECTS, NatsLease
 from rmb_peer.bridges.nats.stream import streams_with
-from rmb_peer.bridges.state.positions import FILE, SAVED_BY, FilePositions, Positions, load_all
+from rmb_peer.bridges.state.positions import FILE, SAVED_BY, FilePositions, Positions
 from rmb_peer.runtime.logs import event, get_logger
 
 _LOG = get_logger("bridge")
@@ -46,8 +46,8 @@ class TakingOver:
     async def load_all(self) -> dict[str, str]:
         """Return the values of `own`, and those that only `former` has."""
         if self._listed is None:
-            self._listed = await load_all(self._former)
-        return self._listed | await load_all(self._own)
+            self._listed = await self._former.load_all()
+        return self._listed | await self._own.load_all()
 
     async def save(self, name: str, text: str) -> None:
         """Save `text` under `name` in `own`."""
@@ -72,7 +72,7 @@ async def follow(file: FilePositions, values: Mapping[str, str]) -> None:
 
 async def mark_outdated(positions: Positions) -> None:
     """Mark the stream positions like those of a backup, so that a bridge reports what it may copy again."""
-    for name, text in (await load_all(positions)).items():
+    for name, text in (await positions.load_all()).items():
         if (marked := as_restored(text)) != text:
             await positions.save(name, marked)
 

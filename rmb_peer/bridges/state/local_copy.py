@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from rmb_peer.bridges.state.former_stores import follow, take_over
-from rmb_peer.bridges.state.positions import NOT_SHARED, SAVED_BY, STATUS_EVERY_S, Positions, load_all, open_file
+from rmb_peer.bridges.state.positions import NOT_SHARED, SAVED_BY, STATUS_EVERY_S, Positions, open_file
 from rmb_peer.protocol.errors import OtherError
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.files.git_ignore import make_ignored_directory
@@ -70,7 +70,7 @@ class LocalCopy:
     async def load_all(self) -> dict[str, str]:
         """Return all saved values by name."""
         await self._take_over()
-        return await load_all(self._in_redis)
+        return await self._in_redis.load_all()
 
     async def save(self, name: str, text: str) -> None:
         """Save `text` under `name` in Redis."""

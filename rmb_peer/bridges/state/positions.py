@@ -65,10 +65,9 @@ class Positions(Protocol):
         """Save a subscription's replication progress, `text`, under `name`. Return only after it is stored."""
         ...
 
-
-async def load_all(positions: object) -> dict[str, str]:
-    """Return all saved values by name. The method is optional for a store: without it, return none."""
-    return await positions.load_all() if hasattr(positions, "load_all") else {}
+    async def load_all(self) -> dict[str, str]:
+        """Return all saved values by name."""
+        ...
 
 
 @asynccontextmanager

@@ -162,14 +162,6 @@ class ChainConnection:
             ChainUnavailable(f"no node of the chain answers in time (the last was {shown_url(self.url)})")
         )
 
-    def leave_node(self) -> None:
-        """Abandon the current chain node, so that the next call tries the next URL.
-
-        Use it when the node still responds but no longer announces new blocks.
-        """
-        if self._worker is not None:
-            self._give_up(self._worker)
-
     async def close(self) -> None:
         """Abort the connection; running jobs fail with `ChainUnavailable`. Idempotent."""
         self._closed = True

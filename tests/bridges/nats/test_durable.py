@@ -31,6 +31,9 @@ class Saved(dict):
     async def save(self, name, text):
         self[name] = text
 
+    async def load_all(self):
+        return dict(self)
+
 
 @asynccontextmanager
 async def running(connection, readers=(7,), names=None, **options):

@@ -289,22 +289,15 @@ async def test_a_call_that_waits_can_be_cancelled_alone(network: Network) -> Non
     await chain.close()
 
 
-@pytest.mark.parametrize("leave", ["leave_node", "close"])
-async def test_leaving_and_closing_end_what_is_under_way(network: Network, leave: str) -> None:
-    """A stalled node is left for the next; closing is final, and twice is harmless."""
+async def test_closing_ends_what_is_under_way(network: Network) -> None:
+    """Closing is final, and twice is harmless."""
     chain = connection(network, A, B)
     task = await _hold(network, chain)
-    if leave == "close":
-        await chain.close()
-        with pytest.raises(ChainUnavailable, match="was closed"):
-            await task
-        with pytest.raises(ChainUnavailable, match="was closed"):
-            await chain.call(url_of)
-    else:
-        chain.leave_node()
-        assert await chain.call(url_of) == B or task.done()
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+    await chain.close()
+    with pytest.raises(ChainUnavailable, match="was closed"):
+        await task
+    with pytest.raises(ChainUnavailable, match="was closed"):
+        await chain.call(url_of)
     assert network.nodes[0].aborted.is_set()
     await chain.close()
     await chain.close()

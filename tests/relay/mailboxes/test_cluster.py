@@ -200,7 +200,7 @@ async def test_full_mailboxes_and_counts(beds: Beds) -> None:
         while not step.ended:
             step = await upkeep.walk(owners[0], None)
         await upkeep.settle(owners[0], 2000)
-        assert await upkeep.check(3000, owners[:1], 1999) == []
+        assert await upkeep.check_all({3000: owners[:1]}, 1999) == []
         for owner in owners:
             page = await boxes.read(owner, START)
             assert await boxes.remove(owner, [entry.id for entry in page.entries])

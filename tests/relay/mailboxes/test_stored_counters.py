@@ -49,7 +49,7 @@ async def recount(client: Any, owners: tuple[Address, ...] = OWNERS, now_s: int 
     """What the janitor does to mailboxes that are due."""
     upkeep = Upkeep(client)
     for twin in {owner.twin for owner in owners}:
-        for owner in await upkeep.check(twin, [each for each in owners if each.twin == twin], now_s):
+        for owner in await upkeep.check_all({twin: [each for each in owners if each.twin == twin]}, now_s):
             step = await upkeep.walk(owner, now_s + 3600)
             while not step.ended:
                 step = await upkeep.walk(owner, None)
@@ -159,7 +159,7 @@ async def test_a_walk_gives_way_to_other_programs(store: Store) -> None:
         assert not (await upkeep.walk(A, 5000)).ended
         await client.xadd(mailbox_key(A), {"_": b"theirs"})
         assert (await upkeep.walk(A, None)).ended
-        assert await upkeep.check(7, [A], 1) == [A]
+        assert await upkeep.check_all({7: [A]}, 1) == [A]
         await recount(client)
         assert await counted(client) == await really_stored(client)
 
@@ -171,19 +171,19 @@ async def test_when_a_mailbox_is_due(store: Store) -> None:
     async with redis_mailboxes(server.url, "due", now_s=lambda: now[0]) as boxes:
         upkeep = Upkeep(client)
         await asyncio.gather(boxes.append(A, b"1", 300), boxes.append(A, b"2", 60), boxes.append(A, b"3", 400))
-        assert await upkeep.check(7, [A], 1059) == []
-        assert await upkeep.check(7, [A], 1060) == [A]
+        assert await upkeep.check_all({7: [A]}, 1059) == []
+        assert await upkeep.check_all({7: [A]}, 1060) == [A]
         await upkeep.walk(A, 9999)
-        assert await upkeep.check(7, [A], 9998) == []
+        assert await upkeep.check_all({7: [A]}, 9998) == []
         now[0] = 2000
         await boxes.append(A, b"4", 100)
         await upkeep.settle(A, 3000)
-        assert await upkeep.check(7, [A], 2099) == []
-        assert await upkeep.check(7, [A], 2100) == [A]
+        assert await upkeep.check_all({7: [A]}, 2099) == []
+        assert await upkeep.check_all({7: [A]}, 2100) == [A]
         await upkeep.walk(A, 9999)
         await upkeep.settle(A, 3000)
-        assert await upkeep.check(7, [A], 2999) == []
-        assert await upkeep.check(7, [A], 3000) == [A]
+        assert await upkeep.check_all({7: [A]}, 2999) == []
+        assert await upkeep.check_all({7: [A]}, 3000) == [A]
 
 
 async def test_all_keys_are_found(store: Store) -> None:
@@ -202,7 +202,7 @@ async def test_all_keys_are_found(store: Store) -> None:
             found.setdefault(twin, set()).update(owners)
     assert found == {7: {A, S}, 8: {Address(8)}, 9: {B}}
     assert total == StorageUsage(2, 3)
-    assert await Upkeep(client).check(8, [Address(8)], 1000) == []
+    assert await Upkeep(client).check_all({8: [Address(8)]}, 1000) == []
 
 
 async def test_sums_are_corrected_only_if_nobody_changed_them(store: Store) -> None:
@@ -313,7 +313,7 @@ async def test_a_mailbox_recovers_after_the_relay_clock_was_ahead(store: Store) 
     async with redis_mailboxes(server.url, now_s=lambda: now_s) as boxes:
         await boxes.append(A, b"1", 300)
         now_s = 1000
-        assert await Upkeep(client).check(A.twin, [A], now_s) == [A]
+        assert await Upkeep(client).check_all({A.twin: [A]}, now_s) == [A]
         await client.expire("stream:7", 100)  # time passes in the store
         await boxes.append(A, b"2", 300)
         assert await client.ttl("stream:7") > 300

@@ -104,6 +104,9 @@ class Machine(Target):
     async def load(self, name):
         return self.saved.get(name)
 
+    async def load_all(self):
+        return dict(self.saved)
+
     async def save(self, name, text):
         if self.up.is_set():
             self.saved[name] = text
