@@ -65,7 +65,7 @@ paths:
                   twins: {type: array, items: {type: object}}
                   cursor: {type: string}
                   more: {type: boolean}
-                  revision: {type: integer, description: "2; absent in 0.4.0"}
+                  revision: {type: integer, description: "2; a page without it is rejected"}
                   newer_entry: {type: [object, "null"], description: "a later entry of the requesting relay than it sent"}
         "400": {$ref: "registry.openapi.yaml#/components/responses/Malformed"}
         "401": {description: "No relay of that partner has signed the request. If it uses a replaced key, `entries` has the present keys."}

@@ -12,7 +12,7 @@ groups:
           code!~"deny_group_unknown|directory_key_replaced|directory_overdue|disk_not_persistent|name_ignored",
           code!~"network_changes_dropped|network_primary_silent|network_relay_silent|partner_data_unused",
           code!~"partner_down|partner_export_limit|partner_ids_used_here|partner_ids_used_there|partner_import_limit",
-          code!~"partner_may_resume|partner_more_problems|partner_outdated|process_down|registry_copy_failing",
+          code!~"partner_may_resume|partner_more_problems|process_down|registry_copy_failing",
           code!~"registry_unavailable|reload_rejected|standby_blocked|standby_not_ready|standby_unreliable",
           code!~"topic_without_partner"}
           or {__name__=~"rmb_problems|relay_site_problems",

@@ -70,7 +70,7 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
         complain(NAME, _KEEP_OFFLINE)
     for channel in (COMMON, SITES):
         await writer.store.catch_up(directory, channel)
-    found = await too_old(network.store, directory, keys, writer.relay_key)
+    found = await too_old(network.store, directory)
     if flags.json:
         fields = {"network": name, "recovery_key": recovery.hex(), "created": is_new}
         print(json.dumps(fields | {"too_old": [one._asdict() for one in found]}))

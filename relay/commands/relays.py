@@ -117,15 +117,15 @@ def _warn(risk: AtRisk, name: str) -> None:
     if risk.sites:
         complain(
             "relays",
-            f"these sites may know no other relay: {', '.join(risk.sites)}. Keep {name} running, with 0.5.0 or later, "
+            f"these sites may know no other relay: {', '.join(risk.sites)}. Keep {name} running "
             "until they have connected: it refers them to the others. Otherwise each needs `rmb-peer join` with the "
             "output of `rmb-relay invite --address`",
         )
     if risk.partners:
         complain(
             "relays",
-            f"these partners may know no other relay: {', '.join(risk.partners)}. With 0.5.0 or later, they learn of "
-            "one when it reaches them. With 0.4.0, they must upgrade, or the partnership must be ended and made again",
+            f"these partners may know no other relay: {', '.join(risk.partners)}. They learn of one when it "
+            "reaches them",
         )
 
 
@@ -162,13 +162,13 @@ async def _remove(flags: argparse.Namespace, network: OpenNetwork) -> None:
     dropped = "requests and responses that still wait there are dropped: their callers get a timeout"
     handed_on = (
         f"it may hand on its waiting messages for {HAND_ON_S // 60} minutes (after a theft, repeat this with "
-        f"--no-hand-on). If it does not run in that time, or a relay is older than 0.5.0, {dropped}"
+        f"--no-hand-on). If it does not run in that time, {dropped}"
     )
     complain("relays", handed_on if hand_on else dropped)
     if had_key:
         complain(
             "relays",
-            f"open invitations may name only {name}. They work while it runs with 0.5.0 or later and refers to the "
+            f"open invitations may name only {name}. They work while it runs and refers to the "
             "others. Before you stop it, check `rmb-relay invite --list`, and replace those that are still needed",
         )
         complain(

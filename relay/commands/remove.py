@@ -8,12 +8,8 @@ from collections.abc import Sequence
 from relay.commands.common import EXIT_OK, complain, make_parser
 from relay.commands.network import EXIT_CODES, OpenNetwork, add_network_flags, read_site, report, run_in_network
 from relay.commands.relay_locator import LOCATOR_HELP
-from relay.directory.contacts import earlier_gateways
 from relay.network.invitations import NetworkInvitations
 from rmb_peer.runtime.configuration.settings import flag_type
-
-NAMED_MAX = 10
-"""Number of sites that a line of advice names."""
 
 _EXAMPLES = f"""\
 examples:
@@ -59,25 +55,8 @@ async def after_removal(network: OpenNetwork, twins: list[int]) -> list[str]:
     for name in sorted({ticket.name for ticket in used if not ticket.is_over(time.time())}):
         revoke = f"`rmb-relay invite --revoke {shlex.quote(name)}`"
         advice.append(f"the invitation that was used still admits new keys: {revoke} ends it")
-    if earlier := await _earlier_gateways(network):
-        deny = ", ".join(f'"{twin}:*"' for twin in twins[:NAMED_MAX]) + (", ..." if len(twins) > NAMED_MAX else "")
-        advice.append(
-            f"gateways before 0.4.0 still accept direct links from a removed site: upgrade {earlier}, or "
-            f"add {deny} to their `deny`"
-        )
     advice.append(
         "if a removed site had topic tickets or a px certificate for ordered lists, replace them; durable messages "
         "that wait for it fail (`rmb-peer dead`)"
     )
     return advice
-
-
-async def _earlier_gateways(network: OpenNetwork) -> str:
-    """Name some of the remaining sites that run an earlier release; return an empty string if there is none."""
-    found: list[str] = []
-    async for twins in earlier_gateways(network.store):
-        part = await network.writer.store.about_site(*twins)
-        found += (part.name_of(twin) or f"twin {twin}" for twin in twins if part.site(twin))
-        if len(found) > NAMED_MAX:
-            return ", ".join(sorted(found)[:NAMED_MAX]) + " and others (see `rmb-relay sites`)"
-    return ", ".join(sorted(found))

@@ -59,7 +59,7 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     if outcome.is_changed and outcome.name:
         complain("rename", f"change the rules and programs that use the name {outcome.name}")
         if partners:
-            effect = "until another site gets that name; with 0.4.0 they stop at once"
+            effect = "until another site gets that name"
             complain("rename", f"tell {', '.join(partners)}: their rules for {outcome.name} apply {effect}")
     remaining, removed = await changes.former_holders(flags.name, outcome.twin)
     if outcome.is_changed and (former := remaining + removed):

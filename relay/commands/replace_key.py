@@ -147,7 +147,7 @@ async def _replace(flags: argparse.Namespace, network: OpenNetwork) -> dict[str,
     choices = dict.fromkeys(flags.keep, True) | dict.fromkeys(flags.drop, False)
     decide = partial(Review, arrivals, flags.since, choices, own_key, writer.network.seed)
     _check_choices(review := decide(), arrivals, flags.since, choices)
-    outdated = await too_old(redis, Directory(review.kept.values()), writer.network.keys, own_key)
+    outdated = await too_old(redis, Directory(review.kept.values()))
     notes = warnings(review, arrivals, flags.since, is_void=bool(await writer.store.later()))
     for line in (*too_old_lines(outdated), *notes):
         complain(NAME, line)

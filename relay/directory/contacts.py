@@ -5,7 +5,7 @@ Each process notes sign-ins in memory and writes them to Redis in batches. Messa
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -19,7 +19,7 @@ from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store, is_available
 from rmb_peer.protocol.problem_reports import Reported
-from rmb_peer.protocol.user_agent import follows_keys
+from rmb_peer.protocol.user_agent import knows_partners
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.runtime.display.durations import span_text
@@ -33,11 +33,11 @@ RENEW_S = 60.0
 REPORT_S = 90
 """Seconds after which a site's reported problems expire, unless they are renewed."""
 
-EARLIER = " (no directory)"
-"""Suffix of the version of a gateway that knows neither networks nor the exclusions of a registry."""
+OUTDATED_S = 300
+"""Seconds for which the rejection of an outdated program is reported. It tries again every minute."""
 
 _FOLLOWS_KEYS = " (keys)"
-_AGENT = re.compile(r"rmb-peer/([0-9][0-9A-Za-z.+-]{0,31})( \(directory(?:, partners)?\))?(?: |\Z)")
+_AGENT = re.compile(r"rmb-peer/([0-9][0-9A-Za-z.+-]{0,31})(?: |\Z)")
 
 
 class Contact(NamedTuple):
@@ -63,7 +63,7 @@ class Contact(NamedTuple):
 def version_in(user_agent: str) -> str:
     """Return the release of rmb-peer in an untrusted `User-Agent` header; empty if it names none."""
     found = _AGENT.match(user_agent)
-    return "" if found is None else found[1] + ("" if found[2] else EARLIER)
+    return "" if found is None else found[1]
 
 
 class ContactBook:
@@ -78,18 +78,25 @@ class ContactBook:
         self._connected: dict[int, str] = {}
         self._unwritten: dict[int, str] = {}
         self._displaced: dict[int, str] = {}
+        self._outdated: dict[int, int] = {}
         self._renewed_s = now_s()
         self._writing = asyncio.Lock()
 
     def signed_in(self, twin: int, user_agent: str) -> None:
         """Note a new session of a site."""
-        self._connected[twin] = version = version_in(user_agent) + _FOLLOWS_KEYS * follows_keys(user_agent)
+        self._connected[twin] = version = version_in(user_agent) + _FOLLOWS_KEYS * knows_partners(user_agent)
         self._note(twin, version)
 
     def signed_out(self, twin: int) -> None:
         """Note that a site's last session with this process has ended."""
         if (version := self._connected.pop(twin, None)) is not None:
             self._note(twin, version)
+
+    def rejected_as_outdated(self, twin: int, user_agent: str) -> None:
+        """Note that a program of a site was rejected for its release."""
+        self._outdated[twin] = int(self._now_s())
+        if twin not in self._connected:
+            self._note(twin, version_in(user_agent))
 
     def displaced(self, twin: int, address: str) -> None:
         """Note that a newer connection has replaced that of a running gateway at `address`."""
@@ -131,6 +138,11 @@ class ContactBook:
         if is_available(self._redis, keys.VANISHED):
             with suppress(RegistryUnavailable):
                 await self.losses.write(self._redis)
+        if self._outdated and is_available(self._redis, keys.OUTDATED):
+            outdated, self._outdated = self._outdated, {}
+            with suppress(RegistryUnavailable):  # the next rejection is noted again
+                await answer_of(self._redis.zadd(keys.OUTDATED, outdated))
+                await answer_of(self._redis.expire(keys.OUTDATED, OUTDATED_S))
 
     async def _write_reports(self) -> None:
         if reports := dict(self.reports.unwritten):
@@ -191,13 +203,11 @@ async def read_contacts(
     return contacts
 
 
-async def earlier_gateways(store: Store) -> AsyncIterator[list[int]]:
-    """Yield, in pages, the sites whose version has the suffix `EARLIER`."""
+async def read_outdated(store: Store, now_s: float, limit: int) -> list[int]:
+    """Return up to `limit` of the sites of which a program was lately rejected for its release."""
     redis: Any = store
-    cursor = None
-    while cursor != 0:
-        cursor, page = await answer_of(redis.hscan(keys.CONTACTS, cursor or 0, count=PAGE))
-        yield [int(twin) for twin, value in page.items() if value.endswith(EARLIER.encode())]
+    found = await answer_of(redis.zrangebyscore(keys.OUTDATED, now_s - OUTDATED_S, "+inf", start=0, num=limit))
+    return sorted(map(int, found))
 
 
 def _parse(value: bytes) -> Contact:

@@ -17,7 +17,6 @@ class Condition(IntEnum):
     COPYING = 1
     UNREACHABLE = 2
     NOT_ALLOWED = 3
-    OLDER_RELAY = 4
 
 
 ADVICE = {
@@ -25,7 +24,6 @@ ADVICE = {
     Condition.COPYING: "it is being compared with the registry",
     Condition.UNREACHABLE: "the registry cannot be read (see the log), so sites cannot join or change their records",
     Condition.NOT_ALLOWED: "the registry does not let this relay read: add this address to its --registry-read-from",
-    Condition.OLDER_RELAY: "the registry's relay reports no suspensions, and deletions and names late: upgrade it",
 }
 
 

@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from relay.directory.alarm import read_alarm
+from relay.directory.contacts import read_outdated
 from relay.directory.store import DirectoryStore
 from relay.directory.takeovers import ADVICE, read_clones
 from relay.directory.vanished import AFTER_S, read_vanished
@@ -14,9 +15,10 @@ from relay.network.foreign_entries import foreign_advice
 from relay.network.listing import ListedSite, SiteListing
 from relay.network.partners.status import PartnerStatus, read_partners
 from relay.network.peer_state import CONTACT_S_MAX, RETIRED, PeerReport, PeerState, PeerStates
+from relay.signin.releases import UPGRADE
 from relay.store.answers import answer_of
 from relay.store.client import Store, is_available
-from relay.store.keys import REUSABLE, VANISHED
+from relay.store.keys import OUTDATED, REUSABLE, VANISHED
 from rmb_peer.protocol.directory.facts import Site, fact_of
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE, Keys
 from rmb_peer.protocol.directory.state import Directory
@@ -30,6 +32,9 @@ DROPPED_SHOWN = 3
 
 CLONED_SHOWN = 10
 """Number of sites with clones that the status has. `rmb-relay sites` shows all."""
+
+OUTDATED_SHOWN = 10
+"""Number of outdated sites that the problem names."""
 
 VANISHED_READ = 50
 VANISHED_SHOWN = 10
@@ -108,6 +113,7 @@ class NetworkStatus:
     partners: list[PartnerStatus] = field(default_factory=list, kw_only=True)
     cloned: list[ListedSite] = field(default_factory=list, kw_only=True)
     vanished: list[ListedSite] = field(default_factory=list, kw_only=True)
+    outdated: list[ListedSite] = field(default_factory=list, kw_only=True)
     keys: Keys | None = field(default=None, kw_only=True)
     is_shared: bool = field(default=False, kw_only=True)
     has_safe_defaults: bool = field(default=False, kw_only=True)
@@ -150,6 +156,13 @@ class NetworkStatus:
         for site in self.cloned:
             cause = f"Two gateways take turns as the site {site.name or site.twin}, from {', '.join(site.clones)}"
             yield notice("network_site_cloned", cause, ADVICE, joint=": ")
+        if self.outdated:
+            names = ", ".join(site.name or str(site.twin) for site in self.outdated)
+            yield notice(
+                "network_site_outdated",
+                f"This relay rejects an outdated gateway, bridge or direct client of these sites: {names}",
+                f"Ask their operators to {UPGRADE}. `rmb-relay sites` lists the versions of all sites",
+            )
         if self.vanished:
             yield _vanished_notice(self.vanished)
         for unnamed in self.displaced:
@@ -215,6 +228,8 @@ async def read_status(
     cloned = await listing.described(sorted(flagged)[:CLONED_SHOWN]) if flagged else []
     lost = await read_vanished(store, now_s, VANISHED_READ) if is_available(store, VANISHED) else []
     vanished = [site for site in await listing.described(lost) if site.is_expected] if lost else []
+    rejected = await read_outdated(store, now_s, OUTDATED_SHOWN) if is_available(store, OUTDATED) else []
+    outdated = await listing.described(rejected) if rejected else []
     pages = listing.current(limit=sites_max)
     while len(sites) < min(count, sites_max) and (page := await anext(pages, None)) is not None:
         sites += page
@@ -233,6 +248,7 @@ async def read_status(
         partners=partners,
         cloned=cloned,
         vanished=vanished,
+        outdated=outdated,
         keys=keys,
         is_shared=common.is_shared,
         has_safe_defaults=not await answer_of(store.exists(REUSABLE)),

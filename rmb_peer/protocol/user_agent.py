@@ -3,7 +3,6 @@
 import re
 
 _PARTNERS = re.compile(r"rmb-peer/\S+ \(directory, partners[,)]")
-_BEFORE_KEYS = re.compile(r"rmb-peer/0\.[0-4]\.")
 
 
 def user_agent(version: str, *, partners: bool = False) -> str:
@@ -14,8 +13,3 @@ def user_agent(version: str, *, partners: bool = False) -> str:
 def knows_partners(header: str) -> bool:
     """Return whether a program has announced that it may be given the envelopes of a partner's sites."""
     return _PARTNERS.match(header) is not None
-
-
-def follows_keys(header: str) -> bool:
-    """Return whether a program would follow a new signing key. It claims `partners` only if it uses the directory."""
-    return knows_partners(header) and not _BEFORE_KEYS.match(header)

@@ -14,7 +14,7 @@ ERRORS_THAT_CAN_WAIT = frozenset(
         *("network_changes_dropped", "network_primary_silent", "network_relay_silent", "partner_data_unused"),
         "partner_down",
         *("partner_export_limit", "partner_ids_used_here", "partner_ids_used_there", "partner_import_limit"),
-        *("partner_may_resume", "partner_more_problems", "partner_outdated", "process_down", "registry_copy_failing"),
+        *("partner_may_resume", "partner_more_problems", "process_down", "registry_copy_failing"),
         *("registry_unavailable", "reload_rejected", "standby_blocked", "standby_not_ready", "standby_unreliable"),
         "topic_without_partner",
     )

@@ -94,9 +94,9 @@ class ScriptedPartner:
 
     async def _extract(self, request: web.Request) -> web.Response:
         if (body := await request.json())["cursor"] != "all":
-            return web.json_response({"cursor": "all", "entries": self._entries, "twins": self._records})
+            return web.json_response({"cursor": "all", "revision": 2, "entries": self._entries, "twins": self._records})
         await asyncio.sleep(min(body["wait"], WAIT_S))
-        return web.json_response({"cursor": "all", "entries": self._entries[:2]})
+        return web.json_response({"cursor": "all", "revision": 2, "entries": self._entries[:2]})
 
     async def _follow(self, client: PartnerClient, inviter: Relay) -> None:
         body = {"cursor": "", "wait": WAIT_S, "not_imported": [], "entries": self._entries[:1]}

@@ -2,8 +2,8 @@
 
 import pytest
 
-from relay.directory.contacts import version_in
-from rmb_peer.protocol.user_agent import follows_keys, knows_partners, user_agent
+from relay.signin.releases import outdated_refusal
+from rmb_peer.protocol.user_agent import knows_partners, user_agent
 
 
 def test_only_a_program_that_says_so_knows_partners():
@@ -15,9 +15,12 @@ def test_only_a_program_that_says_so_knows_partners():
 
 
 @pytest.mark.parametrize(
-    ("version", "follows"),
-    [("0.1.0", False), ("0.4.10", False), ("0.5.0", True), ("0.10.0", True), ("0.40.0", True), ("10.1.0", True)],
+    ("agent", "is_rejected"),
+    [
+        *((agent, True) for agent in ("rmb-peer/0.1.0", user_agent("0.9.12", partners=True))),
+        *((user_agent(version), False) for version in ("0.10.0", "0.40.0", "1.0.0", "10.1.0")),
+        *((agent, False) for agent in ("", "other/0.1.0")),
+    ],
 )
-def test_a_version_is_read_as_numbers_of_any_length(version, follows):
-    header = user_agent(version, partners=True)
-    assert (version_in(header), follows_keys(header)) == (version, follows)
+def test_a_relay_rejects_only_our_own_old_releases(agent, is_rejected):
+    assert (outdated_refusal(agent) is not None) == is_rejected

@@ -160,6 +160,8 @@ async def test_a_lying_voter_causes_no_traceback(tmp_path, caplog, monkeypatch) 
 async def test_a_member_that_would_serve_removed_members_is_told_to_upgrade(members) -> None:
     members.make("ab")
     members.start("a")
+    members.start("b")
+    await members["a"].submit(b"both listen")
     hellos = Handshaker(members.settings("b"), pb.Card(member="b#1", application=Words.name))
     async with dialled(members, "b", "a") as stream:
         with pytest.raises(NotProven, match=r"upgrade b to 0\.10\.0 or later"):

@@ -1,7 +1,6 @@
 """Each problem of a relay has a test. Those in `problems/` cause most of them by real events."""
 
 import re
-import time
 from dataclasses import replace
 
 import pytest
@@ -11,7 +10,6 @@ from relay.commands import network_status
 from relay.monitoring import readiness
 from relay.monitoring.metrics import Metrics
 from relay.monitoring.problems import STORE_PROBLEMS, readiness_notices
-from relay.monitoring.registry_copy import Condition, CopyState
 from relay.network import monitor
 from relay.network.partners.link_state import LinkState
 from relay.network.partners.status import PartnerStatus
@@ -39,13 +37,9 @@ async def relay(tmp_path_factory):
             yield running
 
 
-def older_registry(app, patch):
-    patch.setattr(app.metrics, "registry_copy", lambda: CopyState(condition=Condition.OLDER_RELAY).gauges(0, time.time))
-
-
 def partner(**link):
     state = LinkState(990, 990, **link)
-    status = PartnerStatus(Partner(key_of(1), "globex", ""), state, [], {7: "shop"}, {}, [], [], 2)
+    status = PartnerStatus(Partner(key_of(1), "globex", ""), state, [], {7: "shop"}, {}, [], [])
 
     async def read(*arguments):
         return replace(await read_status(*arguments), now_s=1000, partners=[status])
@@ -58,8 +52,6 @@ def partner(**link):
 
 
 PATCHED = {
-    "registry_outdated": older_registry,
-    "partner_outdated": partner(is_outdated=True),
     "partner_import_limit": partner(over_limit=[1]),
 }
 """No relay of this release causes these at another one."""

@@ -17,6 +17,7 @@ from relay.network.partners.imports import Import
 from relay.network.partners.link_state import CONTACT_S_MAX, LISTED_MAX, LinkState, LinkStates
 from relay.network.partners.returned import EntryRenewal, take_returned
 from relay.registry.store import RegistryStore
+from relay.signin.releases import UPGRADE
 from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE
 from rmb_peer.protocol.directory.partner_facts import VOID, Partner, PartnerRelay
@@ -42,7 +43,6 @@ AGAIN_S = 10.0
 
 DELAYED = "the partner changes its extract too often or shares too many sites, so additions are delayed"
 
-_NEEDS_UPGRADE = "check first that it runs 0.5.0 or later, which a new signing key needs"
 _PROBLEMS_MAX = 10
 _WARN_AFTER_S = 5.0
 _LOG = get_logger("relay.partners")
@@ -139,6 +139,8 @@ class PartnerFollower:
         await self._renewal.take(body)
         if not isinstance(cursor := body.get("cursor"), str) or len(cursor) > CURSOR_CHARS_MAX or not cursor.isascii():
             raise BadRequest(f"{relay.name} sent no valid cursor")
+        if "revision" not in body:
+            raise BadRequest(f"{relay.name} runs an outdated release: ask its operator to {UPGRADE}")
         extract = await self._importer.read(self._partner, body)
         result, is_complete = await self._importer.take_page(self._partner, extract)
         if not is_complete and self._again_at_s is None:
@@ -147,7 +149,7 @@ class PartnerFollower:
         if self._is_reading_all and not has_more:
             await self._importer.take_last_page(self._partner, extract, is_delayed=self._again_at_s is not None)
             self._is_reading_all = False
-        self._expect_requests(is_outdated="revision" not in body)
+        self._expect_requests()
         self._succeeded(extract.exports, result, has_more=has_more)
         has_news = cursor != self._cursor
         self._cursor = cursor
@@ -189,8 +191,6 @@ class PartnerFollower:
             await self._importer.take_referral(self._partner, reply.body)
         if reply.status == HTTPStatus.UNAUTHORIZED and isinstance(reply.body, dict) and "entries" in reply.body:
             await live.learn(read_entries(reply.body))
-        if reply.status == HTTPStatus.UNAUTHORIZED and live.network.keys.generation:
-            raise RegistryUnavailable(f"{relay.name} answered 401 ({_NEEDS_UPGRADE}): {reply.error}")
         if reply.status != HTTPStatus.OK or not isinstance(reply.body, dict):
             raise RegistryUnavailable(f"{relay.name} answered {reply.status}: {reply.error or 'that is no extract'}")
         return reply.body
@@ -203,15 +203,14 @@ class PartnerFollower:
             key = told.relay.key if relay.is_retired else relay.key
             await self._importer.take_move(self._partner, key, {"entries": [one.to_json() for one in told.entries]})
 
-    def _expect_requests(self, *, is_outdated: bool) -> None:
-        """Note how often the partner must ask this relay. 0.4.0 stays with one relay for as long as that has news."""
+    def _expect_requests(self) -> None:
+        """Note how often the partner must ask this relay."""
         before = self._state
         now_s = time.time()
-        relays = len(self._live.directory.relays)
-        every_s = 0.0 if is_outdated and relays > 1 else relays * CONTACT_S_MAX
+        every_s = len(self._live.directory.relays) * CONTACT_S_MAX
         goes_on = every_s == before.asks_every_s and before.contact_s > now_s - CONTACT_S_MAX
         since_s = before.since_s if goes_on else now_s
-        self._state = replace(before, asks_every_s=every_s, since_s=since_s, is_outdated=is_outdated)
+        self._state = replace(before, asks_every_s=every_s, since_s=since_s)
 
     def _succeeded(self, ids: Iterable[int], result: Import, *, has_more: bool) -> None:
         before = self._state

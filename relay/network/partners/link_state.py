@@ -42,7 +42,6 @@ class LinkState:
         asked_s: when a relay of the partner last asked this relay for its extract.
         asks_every_s: the longest pause between such requests if the partner can reach this relay; 0 if unknown.
         since_s: since when the partner has been in contact, and so has had the chance to ask.
-        is_outdated: whether the partner's relay is below `REVISION`.
         throttled_in, throttled_out: when this relay's, and the partner's, `--partner-rate` was last reached, and its
             value.
     """
@@ -59,7 +58,6 @@ class LinkState:
     asked_s: float = 0.0
     asks_every_s: float = 0.0
     since_s: float = 0.0
-    is_outdated: bool = False
     throttled_in: Sequence[float] = (0, 0)
     throttled_out: Sequence[float] = (0, 0)
 

@@ -70,7 +70,6 @@ class PartnerStatus:
         groups: the own groups that are shared with it.
         exported, imported: the name of each own, and of each of its sites that is shared now, by twin id.
         relays: the names of its relays.
-        in_slots: the number of exported sites that have a slot; see `SHARED_MAX`.
         keys: the partner's keys, as pinned here.
         dormant: the own groups and sites that it gets back if it undoes its ending.
     """
@@ -82,7 +81,6 @@ class PartnerStatus:
     imported: dict[int, str]
     relays: list[str]
     outboxes: list[Outbox]
-    in_slots: int = 0
     keys: NetworkKeys | None = None
     dormant: tuple[str, ...] = ()
 
@@ -175,14 +173,6 @@ class PartnerStatus:
                 f"The partner {name} does not reach this relay, so its messages do not arrive here",
                 "Open this relay's address (see `rmb-relay relays`) to it; `rmb-relay partner list` at the partner "
                 "shows its error",
-            )
-        if state.is_outdated and self.in_slots:
-            yield notice(
-                "partner_outdated",
-                f"{name} runs 0.4.0, which gets only the first {SHARED_MAX} sites that were ever shared with it. "
-                f"It lacks {self.in_slots}",
-                "ask its operator to upgrade",
-                joint=": ",
             )
         yield from self._outbox_notices(now_s)
         if self.link(now_s) == "up" and (oldest_s := self.oldest_s(now_s) or 0) >= LATE_S:
@@ -380,7 +370,6 @@ def _status(
         _by_name((twin, partners.label(twin)) for twin in partners.shared_by(key)),
         sorted(relay.name for relay in relays if not relay.is_retired),
         [Outbox(one, names.get(one, one), view, read_health(view.health, now_s, 0)) for one, view in views.items()],
-        sum(one.is_shared and one.slot is not None for one in exports.values()),
         partners.keys_of(key),
     )
 

@@ -29,10 +29,10 @@ _POLL_S = 0.1
 
 
 class Process(NamedTuple):
-    """A relay process, as the field `process` of `/.well-known/rmb` describes it. The defaults stand for 0.4.0."""
+    """A relay process, as the field `process` of `/.well-known/rmb` describes it."""
 
-    name: str = ""
-    started_ms: int = 0
+    name: str
+    started_ms: int
 
 
 class IsCopy(StartFailed):
@@ -89,20 +89,17 @@ async def _process_at(listed: Relay, redis: Store, is_move: bool) -> Process | N
         case {"process": {"name": str(name), "started_ms": int(started_ms)}}:
             return Process(name, started_ms)
         case dict():
-            return Process()
+            return Process("", 0)  # it has no heartbeats, so it counts as a rival
     return None
 
 
 async def _sends_heartbeats(redis: Any, process: Process, own: Process | None) -> bool:
-    """Return whether a process uses this Redis. Only a new heartbeat counts: a copied directory has the old ones.
-
-    A process of 0.4.0 gives no name, so any other process is taken for it.
-    """
+    """Return whether a process uses this Redis. Only a new heartbeat counts: a copied directory has the old ones."""
 
     async def heartbeats() -> set[tuple[bytes, float]]:
         stored = await answer_of(redis.zrange(keys.PROCESSES, 0, -1, withscores=True))
         others = ((name, until) for name, until in stored if own is None or name.decode() != own.name)
-        return {(name, until) for name, until in others if process.name in ("", name.decode())}
+        return {(name, until) for name, until in others if process.name == name.decode()}
 
     before = await heartbeats()
     until_s = time.monotonic() + LIFE_S

@@ -60,8 +60,8 @@ NEW_KEY = (
 )
 
 TLS_CHANGED = (
-    "this relay's TLS differs from its entry in the directory. Sites follow since 0.5.0, if they trust its CA or it "
-    "has its own key. Upgrade sites of 0.4.0, or start this relay with its former TLS again"
+    "this relay's TLS differs from its entry in the directory. Sites follow if they trust its CA or it "
+    "has its own key. Otherwise start this relay with its former TLS again"
 )
 
 _LOG = get_logger("relay.network")

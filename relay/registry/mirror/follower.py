@@ -15,6 +15,7 @@ from typing import Any
 from relay.monitoring.registry_copy import ADVICE, Condition, CopyState
 from relay.registry.mirror.copy import RegistryCopy
 from relay.registry.mirror.pages import PAGE, list_in, position_in, read_page, read_twins
+from relay.signin.releases import UPGRADE
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
@@ -37,7 +38,7 @@ RETRY_S_FIRST = 0.5
 RETRY_S_MAX = 5.0
 
 COMPARE_EVERY_S = 6 * 3600.0
-"""Seconds between comparisons. They find what the feed does not report, such as the deletions of an older relay."""
+"""Seconds between comparisons. They find what the feed has not reported."""
 
 _LOG = get_logger("relay.registry")
 
@@ -101,6 +102,8 @@ class Follower:
         position = {"after": state.after, "wait": wait_s} if state.feed else {}
         page = await self._read("/changes", limit=PAGE, excluded=1, copy=1, **position)
         feed, following = position_in(page, self._registry)
+        if "names" not in page:
+            raise RegistryUnavailable(f"{self._registry.base} runs an outdated release: {UPGRADE}")
         if state.feed not in ("", feed):
             event(_LOG, logging.WARNING, "the registry was restored or recreated: comparing its copy with it")
             return await self._advance(CopyState(current_s=state.current_s), 0)
@@ -117,9 +120,7 @@ class Follower:
             state = replace(state, compared_to=reached, compared_s=now_s if reached is None else state.compared_s)
         if is_behind or not state.compared_s:
             return replace(state, condition=Condition.COPYING)
-        return replace(
-            state, current_s=now_s, condition=Condition.CURRENT if "names" in page else Condition.OLDER_RELAY
-        )
+        return replace(state, current_s=now_s, condition=Condition.CURRENT)
 
     async def _compare(self, after: int) -> int | None:
         """Make the copy equal to the next page of twins; return the page's last id, or `None` after the last page."""
@@ -139,7 +140,7 @@ class Follower:
             except (BadRequest, InvalidSignature, RegistryRefused) as error:
                 self._reject(error)
         names = {}
-        for value in self._list(page, "names") if "names" in page else await self._names_one_by_one(twin_ids):
+        for value in self._list(page, "names"):
             try:
                 signed = SignedName.from_json(value)
                 signed.verify()
@@ -148,10 +149,6 @@ class Follower:
                 self._reject(error)
         await self._copy.copy_names(twin_ids, names)
         return twin_ids
-
-    async def _names_one_by_one(self, twin_ids: list[int]) -> list[Any]:
-        """Read names from an older relay, whose pages lack them."""
-        return [name for twin_id in twin_ids if (name := await self._read(f"/twins/{twin_id}/name"))]
 
     async def _send_back(self, record: SignedTwin) -> None:
         reply = await self._registry.request("PUT", f"/twins/{record.twin.id}", body=record.with_prekey(b"").to_json())
@@ -165,7 +162,7 @@ class Follower:
             page = await self._read("/excluded", after=after, limit=PAGE)
             complete += self._exclusions(page)
             following = page.get("next")
-            if following is None and (page or not after):  # an older relay lacks the route
+            if following is None and page:
                 await self._copy.copy_exclusions(complete)
                 return
             if type(following) is not int or following <= after or len(complete) > EXCLUDED_MAX:

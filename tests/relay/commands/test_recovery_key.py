@@ -6,21 +6,17 @@ from asyncio import to_thread
 from dataclasses import replace
 
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import TestServer as Server
 
 from relay import cli
 from relay.directory.contacts import ContactBook
 from relay.directory.identity import read_network
-from relay.network.partners.link_state import LinkState, LinkStates
 from relay.network.recovery_key import read_recovery_key, write_recovery_key
 from relay.network.too_old import too_old, too_old_lines
 from relay.start_failed import StartFailed
 from relay.store import keys
 from rmb_peer.protocol.directory.entry import Version
-from rmb_peer.protocol.directory.facts import Relay, Removal, Site, sign_fact
+from rmb_peer.protocol.directory.facts import Removal, Site, sign_fact
 from rmb_peer.protocol.directory.keys import NetworkKeys
-from rmb_peer.protocol.directory.partner_facts import Partner
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.invitation import read_invitation
 from rmb_peer.protocol.signatures import Ed25519Signer
@@ -28,7 +24,6 @@ from rmb_peer.protocol.user_agent import user_agent
 from tests.support.directory import key_of
 from tests.support.named_network import named_relay
 from tests.support.partners import partner_command
-from tests.support.ports import CLOSED
 from tests.support.services import emptied
 from tests.support.waiting import until
 
@@ -98,24 +93,11 @@ async def test_no_key_is_endorsed_that_is_unsaved_unintended_or_on_the_relay(tmp
 
 
 async def test_only_those_known_to_follow_are_not_named(redis):
-    async def card(_):
-        return web.json_response({"relay_key": key_of(2).hex()})
-
-    book, links, signer = ContactBook(redis, time.time), LinkStates(redis), Ed25519Signer(bytes(32))
-    agents = user_agent("0.10.0", partners=True), user_agent("0.1.0", partners=True), user_agent("0.5.0"), ""
-    for twin, agent in enumerate(agents, 1):
+    book, signer = ContactBook(redis, time.time), Ed25519Signer(bytes(32))
+    for twin, agent in enumerate((user_agent("0.10.0", partners=True), user_agent("0.10.0"), ""), 1):
         book.signed_in(twin, agent)
     await book.write()
-    names = "new", "old", "adopted", None, "unseen", "removed"
-    facts = [Site(twin, key_of(twin), name) for twin, name in enumerate(names, 1)] + [Removal(6, (key_of(6),))]
-    facts += [Partner(key_of(number), name, "") for number, name in enumerate(("new", "old", "unseen"), 7)]
-    await links.save(key_of(7), LinkState(1, 1))
-    await links.save(key_of(8), LinkState(1, 1, is_outdated=True))
-    (app := web.Application()).router.add_get("/.well-known/rmb", card)
-    async with Server(app) as server:
-        old, silent = f"127.0.0.1:{server.port}", f"127.0.0.1:{CLOSED}"
-        facts += [Relay(key_of(number), f"ws://{name}") for number, name in enumerate((silent, old, silent), 1)]
-        directory = Directory(sign_fact(signer, fact, Version(1, 1)) for fact in facts)
-        found = await too_old(redis, directory, NetworkKeys(signer.account), key_of(1))
-    named = [line.rpartition(": ")[2] for line in too_old_lines(found)]
-    assert named == ["4, adopted, old", old, "old", "unseen", silent, "unseen"]
+    names = "new", "adopted", None, "unseen", "removed"
+    facts = [Site(twin, key_of(twin), name) for twin, name in enumerate(names, 1)] + [Removal(5, (key_of(5),))]
+    found = await too_old(redis, Directory(sign_fact(signer, fact, Version(1, 1)) for fact in facts))
+    assert [line.rpartition(": ")[2] for line in too_old_lines(found)] == ["3, adopted", "unseen"]

@@ -10,7 +10,6 @@ import pytest
 from relay.cli import main
 from relay.commands.network import network_in
 from relay.directory import store as directory_store
-from relay.directory.contacts import ContactBook
 from relay.directory.identity import NetworkIdentity, keep_network
 from relay.registry.store import RegistryStore
 from relay.signin.invitations import InvitationRecord, Invitations, RelayDescription
@@ -133,16 +132,13 @@ async def test_a_removal_bars_the_keys_of_that_site_only_and_says_what_is_left(a
     for key in (working, neighbour):
         twin = with_new_key(twin, key, 10**9, 2**32 - 1)
     await acme.registry.store(sign_twin(twin, own))
-    invitations, contacts = Invitations(acme.store, int), ContactBook(acme.store, int)
+    invitations = Invitations(acme.store, int)
     for name, once in (("all shops", False), ("single", True)):
         await invitations.add(name, InvitationRecord(name, 0, None, once))
         await invitations.admit(2, name)
-    contacts.signed_in(1, "rmb-peer/0.1.0")
-    contacts.signed_in(3, "rmb-peer/0.1.0 (directory)")
-    await contacts.write()
     advice = orjson.loads((await acme.run("remove porto --json")).out)["advice"]
     assert (await acme.writer.store.about_site(2)).removed[2].keys == (own.account, working.account)
-    assert "--revoke 'all shops'" in advice[0] and 'upgrade lisbon, or add "2:*"' in advice[1] and len(advice) == 3
+    assert "--revoke 'all shops'" in advice[0] and len(advice) == 2
     assert len((await acme.run("remove lisbon")).err.splitlines()) == 1
 
 

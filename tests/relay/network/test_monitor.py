@@ -25,7 +25,7 @@ from tests.support.waiting import NEVER_S, until
     ("agent", "version"),
     [
         ("rmb-peer/1.2.0 (directory)", "1.2.0"),
-        ("rmb-peer/0.1.0", "0.1.0 (no directory)"),
+        ("rmb-peer/0.1.0", "0.1.0"),
         *((agent, "") for agent in ("", "Mozilla/5.0", "rmb-peer/1\x1b[2J", "rmb-peer/" + "1" * 99, "rmb-peer/1\n")),
     ],
 )

@@ -4,7 +4,9 @@ import asyncio
 import re
 
 import pytest
+from websockets.exceptions import InvalidStatus
 
+from relay.directory.contacts import OUTDATED_S
 from relay.directory.takeovers import QUIET_S, REPEATS
 from relay.directory.vanished import AFTER_S
 from relay.network.peer_state import DROPPED_KEEP_S
@@ -138,6 +140,20 @@ async def test_only_a_gateway_that_stays_away_without_closing_has_vanished(netwo
     await relay.run("remove site1")
     async with relay.now.client(killed):
         await relay.is_healthy()
+
+
+@story
+async def test_an_outdated_site_is_rejected_and_named(network):
+    relay = await machine(network, "acme", "--network=acme")
+    client = relay.now.client(await relay.now.join("shop"))
+    client.user_agent_header = "rmb-peer/0.9.0 (directory, partners)"
+    with pytest.raises(InvalidStatus) as rejected:
+        await client
+    assert b"upgrade to 0.10.0 or later" in rejected.value.response.body
+    await relay.shows("network_site_outdated")
+    assert "sites: shop" in relay.now.app.network.monitor.notices[0].text
+    clock().leap(OUTDATED_S)
+    await relay.is_healthy()
 
 
 @story

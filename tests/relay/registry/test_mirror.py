@@ -187,17 +187,19 @@ async def test_the_copy_follows_a_recreated_registry(stores):
         assert await copy.exclusions.ids() == {4}  # the deleted site, under its new id
 
 
-async def test_an_older_relay_is_copied_without_its_forgeries(stores):
+async def test_a_registry_is_copied_without_its_forgeries_unless_it_is_outdated(stores, caplog):
     good, forged = record("a", 1), record("b", 2).to_json() | {"version": 9}
     name, rejected, now = SignedName.make(signer("a"), 1, "lisbon", 1), [], [1e9]
     async with scripted_host() as (host, url):
         host.answers["GET /changes"] = (200, {"feed": "f", "next": 2, "twins": []})
-        host.answers["GET /twins"] = (200, {"twins": [good.to_json(), forged, 7], "next": None})
-        host.answers["GET /twins/1/name"] = (200, name.to_json() | {"twin": good.to_json()})
+        host.answers["GET /twins"] = (200, {"twins": [good.to_json(), forged, 7], "names": [name.to_json()]})
+        host.answers["GET /excluded"] = (200, {"excluded": [], "next": None})
         options = {"on_rejected": lambda: rejected.append(1), "now_s": lambda: now[0]}
         async with follower_of(url, stores[1], **options) as (copy, catch_up):
+            assert (await catch_up()).condition == Condition.UNREACHABLE and "upgrade to 0.10.0" in caplog.text
+            host.answers["GET /changes"] = (200, {"feed": "f", "next": 2, "twins": [], "names": []})
             state = await catch_up()
-            assert (state.condition, state.public, len(rejected)) == (Condition.OLDER_RELAY, False, 2)
+            assert (state.condition, state.public, len(rejected)) == (Condition.CURRENT, False, 2)
             assert (await copy.page(0, 10), await copy.id_of_name("lisbon")) == ([good], 1)
             host.answers["GET /twins"] = (200, {"twins": [], "next": None})
             await catch_up()

@@ -81,7 +81,7 @@ async def test_a_dishonest_partner_learns_and_gains_nothing(tmp_path, monkeypatc
 
     async def send(*entries, twins=(), about=None):
         listed = [one.to_json() for one in (about or entry(about_us, 5), *entries)]
-        await respond({"entries": listed, "twins": list(twins), "cursor": str(next(cursors))})
+        await respond({"entries": listed, "twins": list(twins), "cursor": str(next(cursors)), "revision": 2})
         return await state_with(acme, NETWORK.account, lambda _: True)
 
     (app := web.Application()).router.add_post("/{rest:.*}", extract)

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import time
-from dataclasses import replace
 
 import aiohttp
 import pytest
@@ -45,7 +44,6 @@ def status_of(state, *outboxes):
         (status_of(LinkState(990, 990, asks_every_s=45, since_s=980)), "connecting", None),
         (status_of(LinkState(990, 990, asks_every_s=45, since_s=1, asked_s=950)), "up", None),
         (status_of(LinkState(990, 990, asks_every_s=45, since_s=1, asked_s=900)), "one-way", "does not reach"),
-        (replace(status_of(LinkState(990, 990, is_outdated=True)), in_slots=2), "up", "It lacks 2"),
         (status_of(LinkState(990, 0)), "catching up", None),
         (status_of(LinkState(990, 990, error="timeout")), "retrying", None),
         (status_of(LinkState(error="timeout")), "down", "Last error: timeout"),
