@@ -55,7 +55,7 @@ def health(status: Status, *, liveness: bool = False) -> tuple[int, dict[str, An
                     **_state(one["last_error"], checked_ms),
                     "behind_messages": one["behind_messages"],
                     "last_message_s_ago": one["last_message_s_ago"],
-                    "skipped_messages": one.get("skipped", {}).get("total", 0),
+                    "skipped_messages": one["skipped"]["total"],
                 }
                 for one in status["subscribed"]
             ],

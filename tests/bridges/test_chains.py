@@ -175,39 +175,23 @@ async def test_a_queue_gets_no_job_twice_however_many_gaps_there_are(chain, monk
     assert reader.counts["stored"] == 8
 
 
-async def test_a_mirror_of_an_earlier_release_is_read_but_not_called_healthy(chain):
+@pytest.mark.parametrize("outdated", ["subscriber", "mirror"])
+async def test_a_bridge_without_bookmarks_is_told_to_upgrade(chain, outdated):
     source, mirror, end = chain
     await write(source, range(2))
     async with mirroring(mirror, source):
-        mirror.ignore_bookmarks()
-        async with end.following(source, "s.>", also=(2,)) as reader:
-            await holds(end, range(2))
-            await write(source, [2])
-            await holds(end, range(3))
-            assert "upgrade" in reader.last_error
+        await holds(mirror, range(2))
+        answer = mirror.server.answer
 
+        async def without_bookmarks(twin, data):
+            if outdated == "subscriber":
+                return await answer(twin, replace(MessagesRequest.from_bytes(data), bookmark=None).to_bytes())
+            return replace(Reply.from_bytes(await answer(twin, data)), bookmark=b"").to_bytes()
 
-@pytest.mark.parametrize("is_first_stream", [True, False])
-async def test_a_subscriber_without_bookmarks_gets_a_stream_that_its_mirror_begins_later(chain, is_first_stream):
-    source, mirror, end = chain
-    if is_first_stream:  # the mirror learns the stream's name, and nothing else
-        answer = source.server.answer
-        source.server.answer = lambda twin, data: answer(0 if MessagesRequest.from_bytes(data).stream else twin, data)
-    async with mirroring(mirror, source):
-        mirror.ignore_bookmarks()
-        if not is_first_stream:
-            await write(source, [0])
-            await holds(mirror, [0])
+        mirror.server.answer = without_bookmarks
         async with end.following(source, "s.>", also=(2,)) as reader:
-            await until(lambda: "upgrade" in reader.last_error)
-            if is_first_stream:
-                await write(source, [0])
-                source.publish(FOR_THE_MIRROR)
-            else:
-                await holds(end, [0])
-                await recreate(source)
-            await write(source, [1, 2])
-            await holds(end, range(3))
+            await until(lambda: "0.10.0 or later" in reader.last_error)
+            assert not reader.counts["stored"]
 
 
 async def test_mirrors_do_not_vouch_for_each_other(chain):

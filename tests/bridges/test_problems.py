@@ -331,7 +331,7 @@ async def test_the_status_says_why_no_relay_is_connected(tmp_path):
 
 def test_every_code_is_tested_and_documented():
     source = "".join(path.read_text() for path in (ROOT / "rmb_peer/bridges").rglob("*.py"))
-    rows = {(cause.__name__, severity) for cause, severity in SEVERITIES.items()} | {("unclassified", "error")}
+    rows = {(cause.__name__, severity) for cause, severity in SEVERITIES.items()}
     rows.add(("publisher_absent", "warning"))  # in test_absence.py
     rows.add(("name_unknown", "warning"))  # in test_waiting_entries.py
     rows.add(("access_denies_all", "warning"))  # likewise

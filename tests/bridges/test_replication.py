@@ -120,9 +120,7 @@ async def test_a_restored_source_loses_and_repeats_nothing(pair, new):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("knows_bookmarks", "passed_on"), [(True, 20), (False, 8)])
-async def test_a_restore_is_noticed_after_reading_a_holder(tmp_path, knows_bookmarks, passed_on):
-    """Without bookmarks, a mirror stops at the first reused sequence."""
+async def test_a_restore_is_noticed_after_reading_a_holder(tmp_path):
     async with clusters(tmp_path, 3) as (a, b, c):
         await write(a, range(3))
         back_up(a)
@@ -130,8 +128,6 @@ async def test_a_restore_is_noticed_after_reading_a_holder(tmp_path, knows_bookm
             await holds(c, range(3))
         async with b.following(a, "s.>", readers=None) as holder:
             b.publish(followers=[holder])
-            if not knows_bookmarks:
-                b.ignore_bookmarks()
             await write(a, range(3, 8))
             await holds(b, range(8))
             await restore(a)
@@ -139,7 +135,7 @@ async def test_a_restore_is_noticed_after_reading_a_holder(tmp_path, knows_bookm
             await holds(b, range(20))
             a.reachable = False
             async with c.following(a, "s.>", also=(2,)):
-                await holds(c, range(passed_on))
+                await holds(c, range(20))
                 b.reachable = False
                 a.reachable = True
                 await write(a, [20])

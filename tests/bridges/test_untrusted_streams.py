@@ -191,7 +191,7 @@ async def test_a_holder_cannot_move_the_position(nats, claim):
 
     def holder(question):
         asked.append(question.stream)
-        return replace(Reply("S", 1, question.after, streams=["S"]), **claim)
+        return replace(Reply("S", 1, question.after, streams=["S"], bookmark=b"1"), **claim)
 
     author.add("plant.a")
     async with subscribed(nats, author, "plant.>", [author, holder]) as follower:
@@ -235,7 +235,11 @@ async def test_a_holder_without_records_does_not_hide_the_next(nats):
     author = Author()
     author.add("plant.a")
     author.online = False
-    peers = [author, lambda question: Reply("S", 1, question.after, [], 10**9, streams=["FAKE"]), author.reply]
+    peers = [
+        author,
+        lambda question: Reply("S", 1, question.after, [], 10**9, streams=["FAKE"], bookmark=b"1"),
+        author.reply,
+    ]
     async with subscribed(nats, author, "plant.>", peers) as follower:
         await reaches(follower, 1)
         assert follower.streams["S"].sequence == 1

@@ -4,7 +4,6 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import replace
 from pathlib import Path
 
 from nacl.signing import SigningKey
@@ -12,7 +11,6 @@ from nacl.signing import SigningKey
 from rmb_peer.bridges.configuration.subscription import CopyOptions, Publication
 from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import Record, from_stored
-from rmb_peer.bridges.core.requests import MessagesRequest
 from rmb_peer.bridges.messages.message_server import MessageServer
 from rmb_peer.bridges.messages.subscriber import Follower, Subscription
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsUnavailable
@@ -56,13 +54,6 @@ class Side:
     def publish(self, *publications: Publication, followers=()) -> MessageServer:
         self.server = new_server(self.key, self.connection, publications, followers)
         return self.server
-
-    def ignore_bookmarks(self) -> None:
-        """Respond as a mirror of 0.5.0 does."""
-        answer = self.server.answer
-        self.server.answer = lambda twin, data: answer(
-            twin, replace(MessagesRequest.from_bytes(data), bookmark=None).to_bytes()
-        )
 
     async def ask(self, twin: int, command: str, payload: bytes, timeout_s: float) -> bytes:
         """As through relays: an error or silence when the other side is away."""

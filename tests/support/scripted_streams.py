@@ -54,9 +54,12 @@ class Author:
         """The response of the author, or of a holder that lacks the sequences in `without`."""
         if not question.stream:
             return Reply(streams=self.streams)
-        sequences = [one for one in self.messages if one > question.after and one not in without]
+        after = int(question.bookmark or question.after)
+        sequences = [one for one in self.messages if one > after and one not in without]
         records = [self.signed(self.record(question.stream, one)) for one in sequences]
-        return Reply(question.stream, 1, question.after, records, max([question.after, *self.messages]))
+        through = max([after, *self.messages])
+        as_holder = {} if question.bookmark is None else {"bookmark": b"%d" % through, "hops": 1}
+        return Reply(question.stream, 1, after, records, through, **as_holder)
 
     def __call__(self, question):
         if not self.online:

@@ -15,10 +15,14 @@ Action = Literal["read", "move", "restart"]
 """What follows a response: verify and store it; continue from the position that it names; or repeat the request."""
 
 
-def action_for(
-    reply: Reply, cursor: Position, peer: str, *, is_author: bool, is_first: bool, starts_at_all: bool
-) -> Action:
-    """Decide what to do with a response whose signatures are not verified yet.
+def named_position(reply: Reply, peer: str) -> Position:
+    """Return the position at which a response ends, or raise `BadRecord` if it is out of range."""
+    _check_number(max(reply.incarnation_ns, reply.through), peer)
+    return Position(reply.incarnation_ns, reply.through, reply.through_time_ns)
+
+
+def action_for(reply: Reply, cursor: Position, peer: str, *, is_first: bool, starts_at_all: bool) -> Action:
+    """Decide what to do with an author's response whose signatures are not verified yet.
 
     `is_first` is set for the response to the first request of a pipeline. `starts_at_all` is false while the author has
     yet to name the position that the subscription's `start` stands for.
@@ -27,13 +31,13 @@ def action_for(
         BadRecord: the response cannot belong to the request.
     """
     _check_number(max(reply.incarnation_ns, reply.through), peer)
-    if is_author and reply.moved:
+    if reply.moved:
         return "move" if is_first else "restart"  # later requests name a position that is not stored yet
     if not starts_at_all:
-        raise BadRecord(f"{peer} runs 0.2.0, which can only start at `all`: upgrade it")
+        raise BadRecord(f"{peer} has ignored `start`: upgrade it to 0.10.0 or later")
     if is_first and reply.after > cursor.sequence:
         raise BadRecord(f"{peer} responded from sequence {reply.after}, not {cursor.sequence}")
-    if is_author and not is_first and reply.through_time_ns and reply.after != cursor.sequence:
+    if not is_first and reply.through_time_ns and reply.after != cursor.sequence:
         return "restart"  # the author validated an earlier position than the current one
     return "read"
 
@@ -58,6 +62,7 @@ def mirrored_step(cursor: Position, response: VerifiedResponse, peer: str) -> St
     Raises:
         BadRecord: the records are of several incarnations, or have too large a sequence.
     """
+    _check_number(max(response.incarnation_ns, response.through), peer)
     if (made := checked_step(Position(), replace(response, after=0), peer, "")) is None:
         raise BadRecord(f"{peer} sent records of another incarnation than it named")
     return Step(cursor, made.records, cursor)

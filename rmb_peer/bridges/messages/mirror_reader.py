@@ -8,7 +8,7 @@ from functools import partial
 from rmb_peer.bridges.core.coverage import is_within
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step
-from rmb_peer.bridges.core.reply_checks import action_for, checked_step, mirrored_step
+from rmb_peer.bridges.core.reply_checks import mirrored_step, named_position
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import NEW
 from rmb_peer.bridges.core.subjects import uncovered
@@ -39,7 +39,6 @@ class MirrorReader:
         self._peer = peer_name(twin)
         self._copy = copy
         self._accepts_key = accepts_key
-        self._cursor = Position()  # for a mirror that knows no bookmarks
         self.error = "not asked yet"
         self.hops = 0
         self.share: tuple[str, ...] = ()
@@ -56,43 +55,29 @@ class MirrorReader:
         Pause for `idle_s` after one without messages. Stop if a response is lost or out of order.
         """
         progress = self._copy.progress
-        cursor = max(self._cursor, progress.reached)
+        cursor = progress.reached
         question = replace(request_at(cursor), bookmark=bytes.fromhex(progress.bookmarks.get(str(self.twin), "")))
         through = None
         await requests.ensure_one(replace(question, wait_s=0) if self.error else question)
         while True:
             reply = await requests.take()
-            if reply.bookmark and through not in (None, reply.after):
-                return
             is_new = progress.start == NEW  # the one position that a chain must take from its mirror
-            if reply.moved and not is_new:  # another mirror was faster
+            if reply.moved:
+                if is_new:  # otherwise another mirror was faster
+                    await self._copy.move(named_position(reply, self._peer))
                 return
-            end = Position(reply.incarnation_ns, reply.through, reply.through_time_ns)
-            if is_new and not reply.moved:
-                raise BadRecord("it cannot start at `new`: upgrade it")
-            is_first = through is None and not reply.bookmark
-            if action_for(reply, cursor, self._peer, is_author=is_new, is_first=is_first, starts_at_all=True) == "move":
-                await self._copy.move(end)
-            if is_new:
+            if is_new or not reply.bookmark:
+                raise BadRecord(f"{self._peer} does not respond as a mirror: upgrade it to 0.10.0 or later")
+            if through not in (None, reply.after):
                 return
-            if reply.bookmark:
-                question = replace(question, bookmark=reply.bookmark)
-            else:
-                question = replace(
-                    question, incarnation_ns=end.incarnation_ns, after=end.sequence, after_time_ns=end.time_ns
-                )
+            question = replace(question, bookmark=reply.bookmark)
             through = reply.through
             requests.fill(question, under_way)
             author = reply.earlier_author or question.author
             answer, signatures = await in_thread_unless_small(
                 partial(reply.verified, replace(question, author=author)), reply.count, reply.unpacked_bytes(question)
             )
-            if reply.bookmark:
-                made = mirrored_step(cursor, answer, self._peer)
-            elif found := checked_step(cursor, answer, self._peer, question.stream):
-                made = found
-            else:
-                return
+            made = mirrored_step(cursor, answer, self._peer)
             is_valid = author == question.author or await self._accepts_key(author)
             async with self._storing:
                 if not is_valid:
@@ -110,7 +95,6 @@ class MirrorReader:
                     self._copy.list_missed(
                         first_unread, reply.removed, "were removed or skipped", f"the mirror {self._peer}"
                     )
-                cursor = self._cursor = made.end
                 progress.bookmarks.update(bookmarks)
                 await self._copy.save()
             await asyncio.sleep(0 if made.records else idle_s)
@@ -125,8 +109,6 @@ class MirrorReader:
             progress.list_skipped(missed[0].sequence, reason, len(missed))
 
     def _error_of(self, reply: Reply) -> str:
-        if not reply.bookmark:
-            return f"the mirror {self._peer} cannot tell whether it is up to date: upgrade it"
         return "" if 0 < reply.hops < HOPS_MAX else f"the mirror {self._peer} is not up to date: see its status"
 
 

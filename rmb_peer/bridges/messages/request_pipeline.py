@@ -93,7 +93,7 @@ class RequestPipeline:
 
         `is_spare` means that the request only waits for messages that have not been published yet.
         """
-        if not self._turn:  # the peer may be an older bridge, which neither compresses nor knows `wire_bytes`
+        if not self._turn:  # nothing is known about the flow yet
             return max(SMALL_BYTES, self._pacing.wire_bytes)
         return min(ANSWER_BYTES, max(SMALL_BYTES, 4 * self.plain_bytes)) if is_spare else ANSWER_BYTES
 
@@ -125,10 +125,10 @@ class RequestPipeline:
             raise
         now_s = self._clock()
         started_s = transfer.started_s + reply.held_s
-        if started_s < now_s and (reply.turn or (wire_bytes and reply.pending)):
+        if started_s < now_s and reply.turn:
             path.finish(transfer._replace(started_s=started_s), now_s, len(data))
             self._pacing.measured(now_s - started_s)
-        else:  # an older bridge does not say how long it has held the request
+        else:
             path.abandon(transfer)
         self.plain_bytes = max(len(data), reply.unpacked_bytes(question))
         self._wire_bytes = len(data)

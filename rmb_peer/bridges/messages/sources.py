@@ -5,7 +5,7 @@ The messages come from a stream that this site publishes, or from its replica of
 
 import struct
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import astuple
 from typing import TYPE_CHECKING, Protocol
 
@@ -268,83 +268,3 @@ class BookmarkedStream:
             self.gaps += cursor.position - self.place.sequence
             self.place = Position(self.place.incarnation_ns, cursor.position, cursor.newest_ns)
         return self.place.sequence
-
-
-class MirroredStream:
-    """A converter that passes another site's messages on to subscribers, from their replica in a local stream.
-
-    It serves subscribers that know no bookmarks, and so can follow only ascending sequences of one key.
-    """
-
-    signing = Signing.EACH
-    first = 0  # messages expire independently at the author and here
-
-    def __init__(
-        self,
-        author: bytes,
-        name: str,
-        after: int,
-        position: Callable[[], Position],
-        filters: Sequence[str] = (">",),
-        time_ns: int = 0,
-    ) -> None:
-        """Prepare to serve subscribers from the local replica of the author's stream `name`.
-
-        Serving starts after the sequence number `after`; `time_ns` is that message's timestamp. Only subjects that
-        match `filters` are served. `position` returns how far this bridge has replicated the stream.
-        """
-        self.time_ns = time_ns
-        self.dropped = Counter[str]()
-        self._filters = filters
-        self._verifier = Verifier(author)
-        self._went_back = False
-        self.name = name
-        self._author = author
-        self._position = position
-        self._known = position()
-        self.incarnation_ns = self._known.incarnation_ns
-        self._last = after
-
-    @property
-    def is_outdated(self) -> bool:
-        """Whether this bridge has begun another incarnation of the stream, which only a new converter serves."""
-        return self._known.incarnation_ns != self.incarnation_ns
-
-    def records(self, messages: Sequence[StreamMessage]) -> list[tuple[bytes, bytes]]:
-        """Convert replicated NATS messages back to what their author signed; return (encoding, signature) pairs.
-
-        Messages that were already returned, belong to another stream, miss the subject filters or fail verification are
-        omitted.
-        """
-        found = []
-        for message in messages:
-            held = from_stored(message.subject, message.headers, message.payload)
-            if held is None:
-                continue
-            record, signature = held
-            if (record.author, record.stream, record.incarnation_ns) != (self._author, self.name, self.incarnation_ns):
-                continue
-            is_next = record.sequence > self._last
-            if self._went_back or not (is_next or 0 < self.time_ns < record.timestamp_ns):
-                continue
-            if not any(matches(one, record.subject) for one in self._filters):
-                continue
-            if not is_signed(record, signature, self._verifier):
-                self.dropped[UNSIGNED if len(signature) == DIGEST_BYTES else ALTERED] += 1
-            elif is_next:
-                found.append((encode(record), signature))
-                self._last = record.sequence
-                self.time_ns = record.timestamp_ns
-            else:  # the author's stream was restored, and only the author can tell the reader where to continue
-                self._went_back = True
-        if not (messages or self._went_back or self.is_outdated):  # everything up to the known position has been sent
-            self._last = max(self._last, self._known.sequence)
-        self._known = self._position()
-        return found
-
-    def through(self, cursor: Cursor | PeekingCursor) -> int:
-        """Return the sequence number, in the original publisher's stream, up to which messages have been passed on.
-
-        `cursor` is not used.
-        """
-        return self._last

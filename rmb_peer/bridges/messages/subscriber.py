@@ -853,7 +853,7 @@ class Follower:
                 reading.gave_up = False
                 reading.timeouts = 0
                 starts_at_all = copy.progress.start == ALL
-                action = action_for(reply, cursor, peer, is_author=True, is_first=is_first, starts_at_all=starts_at_all)
+                action = action_for(reply, cursor, peer, is_first=is_first, starts_at_all=starts_at_all)
                 end = Position(reply.incarnation_ns, reply.through, reply.through_time_ns)
                 if action == "move":
                     await copy.move(end)

@@ -26,7 +26,7 @@ _UNFINISHED = "listing unfinished"
 def print_buckets(buckets: dict[str, Any], names: Mapping[int, str] | None = None) -> None:
     """Print tables of a bridge's published and subscribed S3 buckets, and of their stuck or skipped objects.
 
-    `buckets` comes from the bridge's status. Fields that a bridge of an earlier release does not report are left out.
+    `buckets` comes from the bridge's status.
     """
     rows = [_published(one, names or {}) for one in buckets["published"]]
     rows += [_subscribed(one, names or {}) for one in buckets["subscribed"]]

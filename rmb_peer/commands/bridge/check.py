@@ -140,7 +140,7 @@ def _wait_for_bridge(settings: "BridgeSettings", bucket: str | None) -> None:
 
 
 def _differing(result: dict[str, Any]) -> int:
-    """A running bridge of 0.9.0 reports no `restored`."""
+    """Return the number of copies that differ from their source."""
     return sum(result.get(state, 0) for state in ("missing", "replaced", "restored"))
 
 

@@ -114,6 +114,9 @@ def show_status(
         complain(PROG, "no bridge runs with this file: start `rmb-peer bridge --config FILE`")
         return EXIT_FAILED
     status = json.loads(text)
+    if "problems" not in status:
+        complain(PROG, "the running bridge is of an outdated release: restart it with this one")
+        return EXIT_FAILED
     known = asyncio.run(site_names(settings, local_names or {}))
     shown = _twins_in(status)
     names = {twin: known[twin] for twin in known if twin in shown}
@@ -224,8 +227,8 @@ def blocked_text(
 
 
 def _print_skipped(subscription: dict[str, Any], names: Mapping[int, str]) -> None:
-    skipped = subscription.get("skipped")  # absent while a bridge of an earlier release runs
-    if not skipped or not skipped["total"]:
+    skipped = subscription["skipped"]
+    if not skipped["total"]:
         return
     source = source_text(subscription["source"], names)
     print(printable(f"skipped in {subscription['subject']} from {source}: {skipped['total']}"))

@@ -1,4 +1,4 @@
-"""What a subscriber does with a response, from the publisher and from a mirror."""
+"""What a subscriber does with a response from the publisher."""
 
 import pytest
 
@@ -10,40 +10,35 @@ from rmb_peer.bridges.core.requests import NUMBER_MAX, Reply
 CURSOR = Position(5, 10)
 TOO_LARGE = f"twin 7 sent a sequence or incarnation above {NUMBER_MAX}"
 AHEAD = "twin 7 responded from sequence 11, not 10"
-OLD_RELEASE = "twin 7 runs 0.2.0, which can only start at `all`: upgrade it"
+OLD_RELEASE = "twin 7 has ignored `start`: upgrade it to 0.10.0 or later"
 
-# The response's fields, whether it is the first, whether the start is `all`; the outcome for the author and a mirror.
+# The response's fields, whether it is the first, whether the start is `all`; the outcome.
 TABLE = {
-    "first": ({"after": 10}, True, True, "read", "read"),
-    "later": ({"after": 10, "through_time_ns": 1}, False, True, "read", "read"),
-    "first, overlapping": ({"after": 9, "through_time_ns": 1}, True, True, "read", "read"),
-    "first, leaving a gap": ({"after": 11}, True, True, AHEAD, AHEAD),
-    "later, overlapping": ({"after": 9, "through_time_ns": 1}, False, True, "restart", "read"),
-    "later, leaving a gap": ({"after": 11, "through_time_ns": 1}, False, True, "restart", "read"),
-    "later, without a time": ({"after": 9}, False, True, "read", "read"),
-    "first, moved": ({"moved": True, "after": 11}, True, True, "move", AHEAD),
-    "later, moved": ({"moved": True, "after": 10}, False, True, "restart", "read"),
-    "moved to the start": ({"moved": True}, True, False, "move", OLD_RELEASE),
-    "start ignored": ({"after": 10}, True, False, OLD_RELEASE, OLD_RELEASE),
-    "largest sequence": ({"through": NUMBER_MAX}, True, True, "read", "read"),
-    "moved too far": ({"moved": True, "through": NUMBER_MAX + 1}, True, True, TOO_LARGE, TOO_LARGE),
-    "incarnation too large": ({"incarnation_ns": NUMBER_MAX + 1}, False, True, TOO_LARGE, TOO_LARGE),
+    "first": ({"after": 10}, True, True, "read"),
+    "later": ({"after": 10, "through_time_ns": 1}, False, True, "read"),
+    "first, overlapping": ({"after": 9, "through_time_ns": 1}, True, True, "read"),
+    "first, leaving a gap": ({"after": 11}, True, True, AHEAD),
+    "later, overlapping": ({"after": 9, "through_time_ns": 1}, False, True, "restart"),
+    "later, leaving a gap": ({"after": 11, "through_time_ns": 1}, False, True, "restart"),
+    "later, without a time": ({"after": 9}, False, True, "read"),
+    "first, moved": ({"moved": True, "after": 11}, True, True, "move"),
+    "later, moved": ({"moved": True, "after": 10}, False, True, "restart"),
+    "moved to the start": ({"moved": True}, True, False, "move"),
+    "start ignored": ({"after": 10}, True, False, OLD_RELEASE),
+    "largest sequence": ({"through": NUMBER_MAX}, True, True, "read"),
+    "moved too far": ({"moved": True, "through": NUMBER_MAX + 1}, True, True, TOO_LARGE),
+    "incarnation too large": ({"incarnation_ns": NUMBER_MAX + 1}, False, True, TOO_LARGE),
 }
 
 
 @pytest.mark.parametrize("case", TABLE)
 def test_what_follows_a_response(case):
-    fields, is_first, starts_at_all, *expected = TABLE[case]
-
-    def outcome(is_author):
-        try:
-            return action_for(
-                Reply(**fields), CURSOR, "twin 7", is_author=is_author, is_first=is_first, starts_at_all=starts_at_all
-            )
-        except BadRecord as error:
-            return str(error).removeprefix(str(BadRecord("")))
-
-    assert [outcome(True), outcome(False)] == expected
+    fields, is_first, starts_at_all, expected = TABLE[case]
+    try:
+        outcome = action_for(Reply(**fields), CURSOR, "twin 7", is_first=is_first, starts_at_all=starts_at_all)
+    except BadRecord as error:
+        outcome = str(error).removeprefix(str(BadRecord("")))
+    assert outcome == expected
 
 
 def test_a_verified_response_advances_the_position_only_without_a_gap():
