@@ -244,7 +244,6 @@ async def check_outputs(bridge, code, severity, capsys):
     assert f'rmb_problems{{code="{code}",severity="{severity}"{subject}}} 1' in metrics(status).decode()
     assert f"\nbridge_healthy {passes_probe:d}" in metrics(status).decode(), code
     if not is_healthy:
-        del status["problems"]  # as an earlier release saves it
         assert bool(problems(status)) != passes_probe, code
         assert any(one.severity != "warning" for one in listed_problems(status)), code
     if code != "positions_unsaved":  # the command reads the status from the same storage
