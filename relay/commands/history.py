@@ -27,7 +27,7 @@ examples:
   rmb-relay history lisbon --json
 
 Times are in UTC. The user `(relay)` is the running relay, as when a site joins. `(no record)` marks a change
-that version 0.4.0 made, whose record was lost, or that someone else signed.
+whose record is missing, or that someone else signed.
 {_LIMIT}
 {EXIT_CODES}
 {LOCATOR_HELP}"""

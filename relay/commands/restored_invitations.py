@@ -62,7 +62,7 @@ async def settle_invitations(redis: Any, network: NetworkIdentity, unrevoked: Co
 async def _unmigrated(
     redis: Any, unrevoked: Container[bytes] | None, *, is_shared: bool
 ) -> tuple[list[Terms], list[Terms]]:
-    """Return the invitations of a backup of 0.4.0 that stay, and those that this function has deleted."""
+    """Return the unmigrated invitations of a backup that stay, and those that this function has deleted."""
     kept = list[Terms]()
     ended = list[Terms]()
     with suppress(ResponseError):  # `read_access` reports what is unreadable

@@ -2,7 +2,7 @@
 
 Each side has an *epoch*, which it raises to end the link. Every frame names both epochs, and counts only if they are
 the current ones. A link is up once a frame has shown that the other side knows this side's epoch. So nothing is sent to
-a process that does not respond, such as one of an older release.
+a process that does not respond.
 
 Nothing is sent twice. A gap or silence ends the link, and all items without an outcome end as `LOST`. The other side
 has then processed a prefix of them. Time is counted in ticks, so a process that was paused first reads what has

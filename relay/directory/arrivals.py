@@ -93,6 +93,6 @@ def _values(present: Entry, stored: bytes | None) -> list[Arrival]:
     for at, until, origin, order, value in orjson.loads(stored or "[]"):
         version = Version(int(order[:8], 16), int(order[8:], 16))
         values.append(Arrival(int(at), int(until), origin, Entry(present.place, version, value, b"")))
-    if not values or values[-1].entry.value != present.value:  # 0.4.0 takes no notes
+    if not values or values[-1].entry.value != present.value:  # the present value has no note
         values.append(Arrival(values[-1].at_us if values else 0, 0, UNKNOWN, present._replace(signature=b"")))
     return values

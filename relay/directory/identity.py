@@ -69,7 +69,7 @@ def parse_network(stored: bytes, stated: bytes | None = None) -> NetworkIdentity
 async def keep_network(store: Store, network: NetworkIdentity, *, overwrite: bool = False) -> NetworkIdentity:
     """Store `network` unless this Redis has one already, and return the one that it has now.
 
-    Releases without networks then reject this Redis, and 0.4.0 does once the signing key was replaced.
+    A relay that does not know networks, or replaced signing keys, then rejects this Redis.
     """
     redis: Any = store
     fields: dict[str, object] = {"name": network.name, "key": network.key, "seed": network.seed or b""}

@@ -24,11 +24,11 @@ class Terms(NamedTuple):
         digest: the hash of its ticket, in hex. Each kind has its own hash function.
         kind: `SITE`, `RELAY` or `PARTNER`.
         is_private: as in `Partner`.
-        salt: what 0.4.0 hashed with the ticket of a relay or partner.
+        salt: what was hashed with the ticket of a migrated invitation for a relay or partner.
         was_used: whether someone used it before it was moved into the directory.
         needs: the further limits that it has. A relay that does not know one of them admits nobody with it.
         epoch: the epoch in which it was moved into the directory, which its entry's version does not show.
-        moved_by: the key of the relay that moved it there, in hex; 0.5.0 left it empty.
+        moved_by: the key of the relay that moved it there, in hex; empty if unknown.
     """
 
     digest: str

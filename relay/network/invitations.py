@@ -154,7 +154,7 @@ class NetworkInvitations(Invitations):
         return count
 
     async def migrate(self) -> None:
-        """Move the invitations of 0.4.0 into the directory. Not for commands: a relay of 0.4.0 may still be running."""
+        """Move the invitations of `keys.INVITATIONS` into the directory. Only a running relay may do that."""
         await follow_rollback(self._store, self._writer, self._by_slot)
         await migrate_invitations(self._store, self._writer)
 
@@ -163,7 +163,7 @@ class NetworkInvitations(Invitations):
 
     async def find(self, digests_of: Callable[[str], Iterable[str]]) -> Held | None:
         """Return a ticket's invitation, even if it has expired. `digests_of` gives its possible hashes for a salt."""
-        await self.migrate()  # a command of 0.4.0 may just have stored it
+        await self.migrate()  # Redis may have been unavailable at the start, or restored since
         restored, awaited = await self._awaited()  # first, so that what those relays have sent is read below
         held = await self._copy.read()
         salts = {one.terms.salt for one in held.values()}
@@ -212,7 +212,7 @@ class NetworkInvitations(Invitations):
 
     async def listed(self) -> list[tuple[InvitationRecord, list[int]]]:
         """Return all invitations, oldest first, each with the sites that have joined with it."""
-        # as 0.4.0 stored them
+        # those that are not migrated yet
         found = await super().listed()
         earlier = await self._guests_by_digest()
         held = await self._copy.read()

@@ -52,7 +52,7 @@ async def promote_relay(writer: DirectoryWriter, *, force: bool) -> tuple[Relay 
         if await card_of(old, writer.network.keys):
             raise RegistryRefused(f"the primary, {old.name}, responds: to take over from it, add --force")
     await writer.promote()
-    if own is not None and old == own:  # a partner of 0.4.0 may hold the entry of a copy, and does not return it
+    if own is not None and old == own:  # a partner may hold the entry of a copy
         await writer.add(own)
     return own, old
 

@@ -43,7 +43,7 @@ VARIABLE = "RMB_RELAY_PROCESS"
 """Environment variable that marks a process as a worker: `<number>:<port>:<admin port>:<file descriptor>`."""
 
 SETTINGS_VARIABLE = "RMB_RELAY_PROCESS_SETTINGS"
-"""Announces the line `settings`. A supervisor that runs since before an upgrade may send none."""
+"""Announces the line `settings`, so that a worker never waits for one that does not come."""
 
 SEED_BYTES = 32
 

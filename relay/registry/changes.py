@@ -127,7 +127,7 @@ def is_routine(record: bytes, mark: bytes | None, seen: int) -> bool:
     """Return whether a changed record can matter to no cache that knows all changes up to the number `seen`.
 
     That is true for a twin's first version, and if only the prekey has been replaced since. `mark` is the twin's entry
-    in `keys.PREKEY_MARKS`. In case of doubt, as after a write by an older release, a change is not routine.
+    in `keys.PREKEY_MARKS`. If it is missing or stale, a change is not routine.
     """
     try:
         fields = orjson.loads(record)

@@ -1,7 +1,7 @@
 """Applies suspensions to a running relay process.
 
 The relay that hosts the registry publishes its suspensions there. Each process does so for every change that it sees,
-which is idempotent. So it also covers suspensions by an earlier release, and those made while no relay was running.
+which is idempotent. So it also covers suspensions made while no relay was running.
 """
 
 from collections.abc import Callable, Container

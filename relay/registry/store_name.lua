@@ -29,7 +29,7 @@ if before then
     redis.call('HDEL', names, before.name)
     if before.name ~= name then remember(before.name) end
 end
-if holder then redis.call('HDEL', names, holder) end -- an older release deletes a twin without its name
+if holder then redis.call('HDEL', names, holder) end -- a deleted twin may have left its name
 redis.call('HSET', names, name, id, id, signed)
 redis.call('ZADD', changes, redis.call('INCR', last_change), id) -- for the copies of other relays
 return 'stored'

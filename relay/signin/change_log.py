@@ -16,7 +16,7 @@ async def log_change(store: Any, counter: str, log: str, twins: Iterable[int], k
 async def changed_twins(store: Any, log: str, seen: int | None, number: int) -> list[int] | None:
     """Return the twins of the changes after `seen` up to `number`.
 
-    Return `None` if the log lacks a change: it is too old, or was only counted, as by an older release.
+    Return `None` if the log lacks a change: it is too old, or was only counted.
     """
     if seen is None:
         return None

@@ -270,7 +270,7 @@ class Invitations:
             if (former := await self.about()) and former.key != about.key:
                 await self._store.sadd(FORMER_KEYS, former.key)
         fields = {name: value for name, value in asdict(about).items() if value is not None}
-        await self._store.set(ABOUT, orjson.dumps(fields))  # older commands reject a field that they do not know
+        await self._store.set(ABOUT, orjson.dumps(fields))
 
     async def about(self) -> RelayDescription | None:
         """Return the description that the relay stored at its last start; `None` if no relay has used this Redis."""

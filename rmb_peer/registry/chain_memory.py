@@ -19,7 +19,7 @@ class ChainMemory:
     """Genesis hashes by the name of the first configured node. A failure of the storage is logged.
 
     Attributes:
-        is_new: whether this run found no stored block time, as after an upgrade from 0.5.0.
+        is_new: whether this run found no stored block time.
     """
 
     def __init__(self, table: PinTable, pins: Scope | None = None) -> None:

@@ -4,7 +4,7 @@ One table has four kinds of entries:
 
 - `NAME REGISTRY`: `ID ACCOUNT`, the pin.
 - `holders:NAME REGISTRY`: `ID ID ...`, the twins that the name has stood for here. A pin whose twin is not among them
-  is unconfirmed: an earlier release stored it, perhaps only because that twin sent a message.
+  is unconfirmed: it may have been stored only because that twin sent a message.
 - `ID REGISTRY`: `NAME`, the name that was last pinned to a twin.
 - `rule:NAME REGISTRY`: `ID ACCOUNT`, the accepted holder of a full name in the settings. It is no pin, and only
   serves to report a change.

@@ -155,7 +155,7 @@ def _restate(result: Import, before: Guest | None, stated: Guest, record: int) -
     guest = stated if before is None or stated.stated > before.stated else before
     guest = guest._replace(record=max(record, before.record if before and before.account == guest.account else 0))
     if guest.former is None and guest.stated == stated.stated:
-        guest = guest._replace(former=stated.former)  # a primary of 0.4.0 has left them out
+        guest = guest._replace(former=stated.former)  # the stored entry may lack them
     if guest.former is None and before and before.stated != VOID and (before.is_shared or before.is_suspended):
         guest = guest._replace(former=former_after(before, guest.name))
     if guest.is_shared:

@@ -67,7 +67,7 @@ def stored_format(settings: Settings) -> str | None:
 
 
 def _mark_as_network(settings: Settings) -> None:
-    """Change the format of a journal in use. Earlier releases, which would skip the new entries, then reject it."""
+    """Change the format of a journal in use. A member that would skip a network's entries then rejects it."""
     if stored_format(settings) == FORMAT:
         with closing(Journal(settings.data, settings.name, FORMAT)) as journal:
             journal.identify(journal.identity._replace(application=NETWORK_FORMAT))

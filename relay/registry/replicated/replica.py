@@ -86,7 +86,7 @@ async def position_of(redis: Any) -> Position:
     name = (feed or b"").decode()
     if number is None or not name.startswith(SHARED_FEED_PREFIX):
         return Position("", 0, whole=False)
-    checksum = stored.decode() if stored and stored.startswith(number + b":") else ""  # older releases leave it stale
+    checksum = stored.decode() if stored and stored.startswith(number + b":") else ""  # it may be stale
     return Position(name.removeprefix(SHARED_FEED_PREFIX), int(number), whole == b"1", checksum)
 
 

@@ -28,7 +28,7 @@ class KeyPage(NamedTuple):
         last: the bucket's last sequence, whatever its subject.
         more: further revisions follow.
         first: a sequence from which on neither limits nor a purge of the stream have removed anything; 0 if unknown.
-        is_confirmed: the stream's leader has no further revision. Publishers before 0.7.0 do not ask it.
+        is_confirmed: the stream's leader has no further revision.
     """
 
     filters: tuple[str, ...]

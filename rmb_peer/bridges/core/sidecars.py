@@ -35,7 +35,7 @@ def meta_key(key: str) -> str:
 
 
 def former_key(key: str, ending: str) -> str | None:
-    """Return the S3 key that older releases used for an object's hash file (sidecar).
+    """Return the unshortened S3 key, under which a bucket may still have an object's hash file (sidecar).
 
     `ending` is the suffix of the sidecar's name. Return `None` if the old key equals the current one or is too long for
     S3. The two keys differ only for objects with a long last path segment.

@@ -47,7 +47,7 @@ def check_filter(text: str) -> str:
         BadSubject: the filter is invalid.
     """
     tokens = _tokens(text)
-    if not text.isprintable():  # probably pasted by mistake, and earlier releases reject it
+    if not text.isprintable():  # probably pasted by mistake
         raise BadSubject(f"{text!r} contains an invisible character: remove it, or use a wildcard for its token")
     if REST in tokens[:-1]:
         raise BadSubject(f"{text!r} has '>' in the middle: it may only be the last token")

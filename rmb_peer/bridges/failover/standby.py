@@ -231,7 +231,7 @@ class Standby:
         files = [local]
         settings = self._settings()
         if settings.configured_data and (configured := left_in(settings.configured_data)):
-            key = await configured.load(SAVED_BY)  # releases up to 0.5.0 saved none
+            key = await configured.load(SAVED_BY)  # it may be missing
             if key == self._author.hex() or (key is None and await shared.load(TERM) is None):
                 await leave(configured, self._author)
                 files.append(configured)
@@ -317,7 +317,7 @@ class _CopiedPositions:
         return await self._shared.load(name)
 
     async def load_all(self) -> dict[str, str]:
-        """Return all values. NATS lacks the names of those that 0.5.0 saved, so take them from the local copy."""
+        """Return all values. NATS may hold some without their names, so take those names from the local copy."""
         values = await self._shared.load_all()
         unnamed = (await self._local.load_all()).keys() - values.keys() if self._is_in_nats else ()
         return values | {name: text for name in unnamed if (text := await self.load(name)) is not None}

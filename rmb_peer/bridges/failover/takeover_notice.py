@@ -90,5 +90,5 @@ class RecentReaders:
 
 
 async def _notify(ask: Ask, peer: int) -> None:
-    with suppress(RmbError, TimeoutError):  # the peer is offline or runs an earlier release, and recovers by itself
+    with suppress(RmbError, TimeoutError):  # the peer is offline, and recovers by itself
         await ask(peer, TAKEOVER, b"", TIMEOUT_S)

@@ -213,7 +213,7 @@ class Authors:
         The author key is the key with which a bridge signs its data. Return `None` if the bridge now uses a different
         author key.
 
-        Earlier releases did not save the signer. In that case, ask the twin until it responds; `key` stays in use
+        If no signer is saved, ask the twin until it responds; `key` stays in use
         meanwhile.
         """
         while (signer := await self._stored_signer(twin, key)) is None:

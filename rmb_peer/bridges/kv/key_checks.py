@@ -178,7 +178,7 @@ class KeyChecks:
         try:
             await self._compare(progress)
         except _Unsupported:
-            self.cannot_compare("its publisher is older than 0.6.0")
+            self.cannot_compare("its publisher needs an upgrade")
             if is_object_stream(self.stream):  # or chunks would wait for a comparison
                 progress.gap = 0
         finally:
@@ -246,7 +246,7 @@ class KeyChecks:
             filters if is_object_stream(self.stream) or len(filters) == 1 else (self.subscription.subject,),
             self.stream,
             after=after,
-            bytes_max=1,  # an older publisher responds with records
+            bytes_max=1,  # a publisher that ignores `keys` responds with records
             keys=True,
             key_value=with_value,
         )

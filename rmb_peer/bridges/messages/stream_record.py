@@ -18,7 +18,7 @@ from rmb_peer.bridges.core.start import NEW, Start
 from rmb_peer.bridges.core.subjects import overlap
 from rmb_peer.bridges.core.succession import Scope, inherited
 from rmb_peer.bridges.identity.earlier_keys import earlier_keys
-from rmb_peer.bridges.messages.earlier_filters import Sample, identify, unconverted
+from rmb_peer.bridges.messages.filter_migration import Sample, identify, unconverted
 from rmb_peer.bridges.state.positions import Positions
 
 _CHANGING: WeakValueDictionary[tuple[int, str], asyncio.Lock] = WeakValueDictionary()
@@ -83,7 +83,7 @@ class StreamRecord:
         is_blank: neither this subscription nor a predecessor has left a position.
         unsearched: until then, `Progress.local` of each predecessor, which may have stored more after its last save.
         unwatched: the predecessors whose subjects return. Nobody has refilled those after a restore of the target.
-        may_lack_predecessor: an earlier release has copied this stream with a filter that could not be found.
+        may_lack_predecessor: this stream has an unlisted position whose filter could not be found.
     """
 
     def __init__(self, positions: Positions, subscription: Subscription, stream: str) -> None:

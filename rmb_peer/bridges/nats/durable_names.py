@@ -50,7 +50,7 @@ class DurableNames:
     async def others(self, connection: NatsConnection, stream: str, subject: str, own: str) -> dict[str, bool]:
         """Return the consumers that may be from a former key, and whether each holds messages that nobody asks for.
 
-        Releases before 0.6.0 do not name their site, so such a consumer may also be that of another bridge.
+        A consumer that names no site may also be that of another bridge.
         """
         return {
             one["name"]: not one["num_waiting"] and one["num_pending"] + one["num_ack_pending"] > 0

@@ -42,7 +42,7 @@ class History:
         is_same = position.incarnation_ns in (0, created_ns)
         if is_same and not after:
             return Position(created_ns, 0, position.time_ns)
-        if not position.time_ns:  # saved by an earlier release
+        if not position.time_ns:  # a saved position may lack it
             return await self._at(after if is_same and after <= self._facts.last else 0)
         found = await self.first_from(after)
         if found == (after, position.time_ns):

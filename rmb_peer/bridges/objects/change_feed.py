@@ -151,7 +151,7 @@ class BucketChangeFeed:
     def is_total_known(self) -> bool:
         """False while the publisher's first listing, or the first reading of its change log, is seen to continue."""
         listing = self.listing
-        if listing is None:  # an earlier release, or no response yet
+        if listing is None:  # the publisher has not stated it yet
             return self.has_reached_end or self._notes.number > 0 or bool(self._mirror_positions)
         is_listed = listing.is_complete or (listing.age_s is not None and not listing.hashing)
         return is_listed and self.has_reached_end

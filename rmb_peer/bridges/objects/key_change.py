@@ -1,7 +1,7 @@
 """Keeps a bucket subscription's rows when its publisher gets a new key.
 
 The table `publishers` files each subscription under its publisher's twin. The subscription's name begins with the key
-that has signed its stored changes. Releases before 0.6.0 find it by that name, and ignore the table.
+that has signed its stored changes.
 """
 
 from collections.abc import Collection
@@ -29,7 +29,7 @@ def file_under_twin(
             (suffix,),
         ).fetchall()
         of_twin = [(id_, known) for id_, known, owner in alike if known in names or owner == str(twin)]
-        newest, newest_name = max(of_twin, default=(None, name))  # earlier releases added one for each key
+        newest, newest_name = max(of_twin, default=(None, name))  # a database may have one for each key
         if newest_name != name:
             rows.execute("UPDATE subscriptions SET name = 'replaced ' || id WHERE name = ?", (name,))
             rows.execute(

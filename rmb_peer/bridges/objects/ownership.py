@@ -98,7 +98,7 @@ class Ownership:
 
         `authors` are the publisher's current key, and then its earlier ones.
         With `may_write`, the hash tree of an object that is recognized by its content is written to the bucket.
-        With `has_standbys`, a sidecar without `owned` counts too, since a process of 0.5.0 may have been active.
+        With `has_standbys`, a sidecar without `owned` counts too, since another process may have written it.
         """
         self._authors = authors
         self._local = local

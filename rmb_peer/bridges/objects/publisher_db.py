@@ -49,7 +49,7 @@ CREATE TRIGGER removed AFTER DELETE ON objects WHEN old.root != zeroblob(32) BEG
 _VERSION_3 = r"""
 UPDATE objects SET etag = 'unknown' WHERE instr(headers, '\u00');
 """
-"""SQL migration that repairs object headers which earlier releases may have decoded as Latin-1 instead of UTF-8.
+"""SQL migration that repairs object headers which may be stored as decoded from Latin-1 instead of UTF-8.
 
 It resets the recorded ETag of those objects, so that the publisher reads them again.
 """

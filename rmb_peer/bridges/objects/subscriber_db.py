@@ -16,7 +16,7 @@ from rmb_peer.bridges.core.changes import GONE, Change, encode
 from rmb_peer.bridges.core.sidecars import Meta
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.publisher_db import KEEP_GONE_S
-from rmb_peer.bridges.objects.repair_default import mark_earlier_subscriptions, repair_of
+from rmb_peer.bridges.objects.repair_migration import mark_earlier_subscriptions, repair_of
 from rmb_peer.bridges.objects.tombstones import Tombstones
 from rmb_peer.bridges.s3.headers import Headers
 
@@ -36,7 +36,7 @@ The copy is deleted once the `max-delete` limit allows it, or an operator confir
 SCAN_ROWS = 1000
 
 _NEVER = "'never'"
-"""Value of `needs_sidecar` while no version of a copy has had a sidecar. It is false in SQL, also for 0.7.0."""
+"""Value of `needs_sidecar` while no version of a copy has had a sidecar. It is false in SQL."""
 
 OUTDATED = "; the local bucket keeps an older version"
 """The end of the reason for skipping an object that has outgrown `largest`."""
@@ -51,7 +51,7 @@ IS_NO_MARKER = "(held_size OR key NOT LIKE '%/')"
 """SQL condition for the copies that are more than an empty folder marker."""
 
 _AFTER_RESTORE = 2
-"""Value of `compares` while a log is read from its start. With 1, release 0.7.0 would delete what the log lacks."""
+"""Value of `compares` while a log is read from its start."""
 
 _VERSION_1 = """
 CREATE TABLE subscriptions (
@@ -206,7 +206,7 @@ class SubscribedBucket:
             self.id, self.incarnation_ns, self.number, self._round, self._compares = rows.execute(
                 "SELECT id, incarnation_ns, number, round, compares FROM subscriptions WHERE name = ?", (name,)
             ).fetchone()
-            # These are no migration, so that an earlier release can still open the database.
+            # These leave the format version as it is, so that a rollback can open the database.
             rows.execute("CREATE TABLE IF NOT EXISTS runs (subscription INTEGER PRIMARY KEY, run INTEGER)")
             rows.execute(f"CREATE INDEX IF NOT EXISTS outdated ON objects (subscription) WHERE {_IS_OUTDATED}")
             rows.execute(f"CREATE INDEX IF NOT EXISTS kept ON objects (subscription) WHERE {IS_KEPT}")

@@ -106,7 +106,7 @@ def _ascii_disposition(value: str) -> str:
 def has_headers(stored: Headers, announced: Headers, *, tags: bool) -> bool:
     """Return whether an object with the metadata `stored` has the metadata `announced`; its tags only with `tags`.
 
-    A default type equals none: servers add or drop it, and publishers up to 0.5.0 do not announce it.
+    A default type equals none: servers add or drop it, and a stored change may lack it.
     A copy's own mark is no difference, and neither is the `portable` spelling.
     """
     return any(_are_equal(stored, spelling, tags=tags) for spelling in {announced, portable(announced)})

@@ -73,8 +73,7 @@ class Configuration(NamedTuple):
         voters: member ids in ascending order.
         invited: names of members that become voters as soon as they have caught up.
         recovers: the entry was written by disaster recovery, not by consensus, and starts a new cluster.
-        removed: names that may neither read nor write. None until the first removal, and in the entries of releases
-            before 0.6.0.
+        removed: names that may neither read nor write. None until the first removal.
     """
 
     voters: tuple[str, ...]

@@ -109,11 +109,11 @@ class Beaten(NamedTuple):
         mark: the sender's commit index.
         number: the number of the last message that the sender delivered.
         digest: the cumulative hash of all messages up to that message.
-        time_ms: the sender's wall clock; 0 from older releases.
+        time_ms: the sender's wall clock.
         seen_ballot: the highest ballot that the sender has seen the receiver promise.
         seen_slot: the highest slot that the sender has seen the receiver accept.
         abstains: whether the sender has stopped voting because its journal may be an old copy (DESIGN.md, R11).
-        unsynced: how far the commit index on the sender's disk is below `mark`; 0 from older releases.
+        unsynced: how far the commit index on the sender's disk is below `mark`.
     """
 
     round: int

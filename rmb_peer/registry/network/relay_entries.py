@@ -45,7 +45,7 @@ async def fetch_relay_entries(
         get: requests a path with its query from that address, for a caller that restricts addresses.
 
     Raises:
-        RegistryUnavailable: no relay of this network responds there, or it is older than 0.5.0.
+        RegistryUnavailable: no relay of this network responds there.
     """
     nonce = secrets.token_bytes(NONCE_BYTES)
     reply = await (get or partial(_request, "GET", url))(f"{REGISTRY_PATH}/network/relays?nonce={nonce.hex()}")
