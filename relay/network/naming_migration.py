@@ -8,7 +8,7 @@ from rmb_peer.protocol.directory.facts import PRIMARY_PLACE, Naming, Site, fact_
 from rmb_peer.registry.errors import RegistryUnavailable
 
 
-async def announce_naming_migration(live: LiveDirectory) -> None:
+async def announce_past_namings(live: LiveDirectory) -> None:
     """Announce them when this relay starts as the primary or becomes it, until cancelled."""
     due = asyncio.Event()
     live.listeners.append(lambda entries: due.set() if any(one.place == PRIMARY_PLACE for one in entries) else None)

@@ -23,7 +23,7 @@ from relay.network.founding import found_network
 from relay.network.invitations import NetworkInvitations
 from relay.network.members import Excluded, Members
 from relay.network.monitor import NetworkMonitor
-from relay.network.naming_migration import announce_naming_migration
+from relay.network.naming_migration import announce_past_namings
 from relay.network.partners.guest_routes import Guests
 from relay.network.partners.service import PartnerLinks
 from relay.network.peers.client import RelaySigner
@@ -130,7 +130,7 @@ class NetworkRelay:
     def start(self, run: Callable[..., None]) -> None:
         """Pass the network's long-lived coroutines to `run`, once the registry has opened."""
         run(self.live.run(), self.peers.run(), self.links.run(), Returns(self.live).run(), self.border.sent.run())
-        run(self.announcer.run(), announce_naming_migration(self.live), self.grants.withdraw_resubmitted())
+        run(self.announcer.run(), announce_past_namings(self.live), self.grants.withdraw_resubmitted())
 
     def start_monitor(
         self, redis: Store, run: Callable[..., None], metrics: Metrics, now_s: Callable[[], float]

@@ -13,8 +13,8 @@ from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.runtime.display.printable import printable
 
 _TEXTS = {
-    True: "sites that cannot follow a new key until they run rmb-peer and use the directory",
-    False: "sites that this relay has not seen, so check that they run rmb-peer and use the directory",
+    True: "sites that cannot follow a new key until they use the directory",
+    False: "sites that this relay has not seen, so check that they use the directory",
 }
 
 

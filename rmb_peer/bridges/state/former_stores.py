@@ -24,6 +24,9 @@ class Former(Protocol):
     async def load(self, name: str) -> str | None:
         """Return the value saved under `name`, or `None`."""
 
+    async def load_all(self) -> dict[str, str]:
+        """Return all saved values by name."""
+
 
 class TakingOver:
     """The store `own`, which takes over a value of `former` at its first use, if its own is missing or behind."""

@@ -162,7 +162,7 @@ class NetworkRegistry(RelayHostedRegistry):
         self._save(record)
 
     async def put_name(self, signer: Signer, name: str) -> None:
-        """Sign the name that the directory gives this site, for clients that read only the registry. Reject any other."""
+        """Sign the name that the directory gives this site, for readers of the registry. Reject any other."""
         twin = self._own_records.get(signer.account) or await self.get_by_account(signer.account)
         if twin is not None and (listed := await self.name_of(twin.id)) != name:
             raise RegistryRefused(name_mismatch(twin.id, listed, name))
