@@ -218,17 +218,6 @@ def prepare(folder: Path, invitation: "Invitation", redis: str | None) -> Path:
     return site.file
 
 
-def config_text(folder: Path, invitation: "Invitation", redis: str) -> str:
-    """Return the TOML configuration of a new site. Its paths are relative, so it is the same for every `folder`.
-
-    Raises:
-        BadRequest: a value is not UTF-8.
-    """
-    from rmb_peer.commands.joining.directory import new_config
-
-    return new_config(invitation, redis)
-
-
 def _read_input() -> str:
     try:
         text = sys.stdin.read(INPUT_CHARS_MAX + 1)

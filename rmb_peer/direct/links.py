@@ -7,7 +7,7 @@
     except NoDirectLink:
         ...                                        # send the same request through relays
 
-Peers are identified by twin id. Without a registry, `ask_key` addresses a peer by its public key. `Peers` maps peers to
+Peers are identified by twin id. Without a registry, `peer_of_key` makes an id from a public key. `Peers` maps peers to
 their keys and addresses.
 """
 
@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from rmb_peer.direct.core.addresses import Address
 from rmb_peer.direct.core.frames import QUESTION_BYTES_MAX, BadFrame, Question, Reply
-from rmb_peer.direct.core.peers import peer_name, peer_of_key
+from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.direct.core.redial import RETRY_S_FIRST, Redial
 from rmb_peer.direct.dispatcher import Handler, RequestDispatcher
 from rmb_peer.direct.errors import NoAnswerInTime, NoDirectLink
@@ -210,13 +210,6 @@ class Links:
             NoDirectLink: the link could not be opened in time.
         """
         await self._link(peer)
-
-    async def ask_key(self, key: bytes, command: str, payload: bytes = b"", timeout_s: float = 30) -> bytes:
-        """Send a request to the peer with this public key, and return the response payload.
-
-        Raises the same errors as `ask`.
-        """
-        return await self.ask(peer_of_key(key), command, payload, timeout_s)
 
     async def tell(self, peer: int, frames: Sequence[bytes]) -> None:
         """Send one-way messages (`frames`) to a peer over an existing direct link.

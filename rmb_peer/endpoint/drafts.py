@@ -107,13 +107,6 @@ class Draft(NamedTuple):
         """The size of the payload in bytes."""
         return len(self.envelope.plain) if self.large is None else self.large.payload_bytes
 
-    def expired(self, tried: bool) -> None:
-        """Report to the `failed` callback that this outgoing message has expired.
-
-        `tried` means that it had been written to a connection, so it may have arrived.
-        """
-        DraftSending(self).expired(tried)
-
     def step(self, what: Callable[[], None]) -> None:
         """Run the callback `what` as soon as this outgoing message may proceed.
 

@@ -16,7 +16,6 @@ import random
 import time
 from collections import Counter
 from collections.abc import Callable, Coroutine
-from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -30,7 +29,7 @@ from rmb_peer.endpoint.format_1 import Format1Rules
 from rmb_peer.endpoint.gate import Gate, Matcher
 from rmb_peer.endpoint.guests import Guests
 from rmb_peer.endpoint.in_flight_limit import InFlightLimit
-from rmb_peer.endpoint.policy import ALL_OWN_SITES, Policy
+from rmb_peer.endpoint.policy import Policy
 from rmb_peer.endpoint.receiver import Receiver, ReceiverCallbacks
 from rmb_peer.endpoint.relays import Relays
 from rmb_peer.endpoint.renewals import Renewals
@@ -131,7 +130,7 @@ class Endpoint:
         journal: Journal | None = None,
         keyring: Keyring | None = None,
         names: SiteNames | None = None,
-        policy: Policy = ALL_OWN_SITES,
+        policy: Policy,
     ) -> None:
         """Create the endpoint; `run` connects it.
 
@@ -144,7 +143,7 @@ class Endpoint:
             journal: records message events.
             keyring: a persisted keyring (`sealing.prekey_store`); by default a new one.
             names: if given, it learns each sender's site name before that sender's first message is dispatched.
-            policy: who may call what. The default is for programs written before 0.5.0.
+            policy: who may call what.
         """
         self.who = who
         self.message_bytes_max = relays.message_bytes_max
@@ -392,14 +391,6 @@ class Endpoint:
         self._requests.append((prefix, _Route(handler, keeps_marks)))
         self._requests.sort(key=lambda entry: len(entry[0]), reverse=True)
         self._last_route = None
-
-    def admit_by(self, check: Callable[[Arrival], None]) -> None:
-        """Set the access check that each verified incoming request must pass before it is processed.
-
-        `check` raises an exception to reject the request. If the payload is large or compressed, it is also called
-        before that is read, and then sees an empty one.
-        """
-        self.gate.enforce(replace(self.gate.policy, check=check, is_stable=False))
 
     def on_answer(self, handler: Handler, *, keeps_marks: bool = False, matches: Matcher | None = None) -> None:
         """Register the default callback for received responses and errors.

@@ -6,7 +6,7 @@ The options are kept in memory only. After a restart, the response is sent uncom
 import hashlib
 
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.endpoint.drafts import Draft, DraftSending, Sending
+from rmb_peer.endpoint.drafts import Sending
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.delimited import delimited
 from rmb_peer.runtime.lru import Lru
@@ -40,11 +40,6 @@ class ResponseOptions:
             options = self._options.get(_key(message.destination, message.uid))
             if options is not None:
                 item.compress, message.unordered = options
-
-    def applied(self, draft: Draft) -> Draft:
-        """Like `apply`, for a `Draft`."""
-        self.apply(item := DraftSending(draft))
-        return draft._replace(envelope=item.to_envelope(), compress=item.compress)
 
 
 def _key(caller: Address, uid: str) -> bytes:

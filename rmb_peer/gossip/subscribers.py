@@ -51,7 +51,6 @@ class Subscriber:
         held: new messages with their publishers, held back until the requested past messages have been delivered.
         held_bytes: their size as list entries, without `json`.
         behind: by publisher, the last message that the subscriber missed and has not been told about yet.
-        full_since_s: unused; accepted for compatibility.
         given: by publisher, the last message pushed to the list, without its content.
         known_since_s: monotonic time at which the subscription started or was loaded from Redis.
         named: the subscription's `from`, if that has site names.
@@ -68,7 +67,6 @@ class Subscriber:
     held: list[tuple[PeerId, Publication]] | None = None
     held_bytes: int = 0
     behind: dict[PeerId, Push] = field(default_factory=dict)
-    full_since_s: float | None = None
     given: dict[PeerId, Push] = field(default_factory=dict)
     known_since_s: float = field(default_factory=time.monotonic)
     named: NamedAuthors | None = None

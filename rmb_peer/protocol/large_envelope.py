@@ -50,12 +50,6 @@ def for_routing(data: bytes) -> Envelope:
     return parse_envelope(data) if light.WhichOneof("message") == "ping" else light
 
 
-def destination_twin(data: bytes) -> int | None:
-    """Return the destination twin id of a serialised envelope, or `None` if it cannot be parsed."""
-    envelope = readable(data)
-    return None if envelope is None else envelope.destination.twin
-
-
 def source_twin(data: bytes) -> int | None:
     """Return the unverified source twin id of a serialised envelope, or `None` if it cannot be parsed."""
     envelope = readable(data)

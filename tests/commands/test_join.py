@@ -11,6 +11,7 @@ import pytest
 from aiohttp import ClientSession
 
 from rmb_peer.commands import join, service, status
+from rmb_peer.commands.joining.directory import new_config
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import Invitation, read_invitation
 from tests.support.ports import CLOSED
@@ -141,7 +142,7 @@ async def test_mistakes(tmp_path: Path) -> None:
 )
 def test_a_registry_elsewhere(registry: tuple[str, ...], line: str) -> None:
     """It is named in the configuration."""
-    text = join.config_text(Path("/etc/rmb"), Invitation("ws://a", bytes(32), registry), "redis://h")
+    text = new_config(Invitation("ws://a", bytes(32), registry), "redis://h")
     assert [one for one in text.splitlines() if one.startswith(("registry", "substrate"))] == ([line] if line else [])
 
 
@@ -164,9 +165,9 @@ def test_a_registry_must_be_a_server(registry, tmp_path):
 def test_the_configuration_is_toml_for_every_character():
     invitation = Invitation("ws://a.test", bytes(32))
     redis = "".join(map(chr, [*range(0xD800), *range(0xE000, 0x10100), 0x10FFFF]))
-    assert tomllib.loads(join.config_text(Path("/etc/rmb"), invitation, redis))["redis"] == redis
+    assert tomllib.loads(new_config(invitation, redis))["redis"] == redis
     with pytest.raises(BadRequest, match="UTF-8"):
-        join.config_text(Path("/etc/rmb"), invitation, "unix:///\udcff")
+        new_config(invitation, "unix:///\udcff")
 
 
 async def test_standard_input_is_not_read_to_its_end(tmp_path, monkeypatch):

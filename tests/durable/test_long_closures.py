@@ -273,7 +273,7 @@ async def test_retrying_each_letter_at_both_sites_runs_a_late_failure_once(sites
     if has_returned:
         await settle(shop, hub)
     assert await hub.dead("retry", *await hub.letters(), exit_code=0) == []
-    assert "--take-over" in hub._inspect(lambda store: store.retry(*store.letters()))
+    assert hub._inspect(lambda store: [letter.is_late_copy for letter in store.letters()]) == [True]
     await settle(shop, hub)
     await retry(shop, hub)
     assert await jobs(hub) == ["job"]

@@ -1,16 +1,11 @@
 """The gate's decisions on costly payloads, without an endpoint whose later checks could hide a wrong one."""
 
-import ast
 from dataclasses import replace
-from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
-import rmb_peer
 from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import NotAllowed, SourceExcluded
@@ -106,22 +101,3 @@ def test_nothing_is_allowed_before_the_rules_are_loaded():
     with pytest.raises(NotAllowed):
         lone_gate(NOBODY).check_request(costly(SHOP, "work"))
     assert not NOBODY.may_continue(SHOP, "work")
-
-
-def test_admit_by_replaces_only_the_check():
-    endpoint = SimpleNamespace(gate=lone_gate(NOBODY))
-    Endpoint.admit_by(endpoint, print)
-    assert endpoint.gate.policy == replace(NOBODY, check=print)
-
-
-def test_every_endpoint_of_the_product_names_its_policy():
-    """The parameter has a default only because the constructor was released without it."""
-    calls = [
-        (path, {keyword.arg for keyword in node.keywords})
-        for path in Path(rmb_peer.__file__).parent.rglob("*.py")
-        if "Endpoint(" in (text := path.read_text(encoding="utf-8"))
-        for node in ast.walk(ast.parse(text))
-        if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "Endpoint"
-    ]
-    assert calls
-    assert [path for path, keywords in calls if "policy" not in keywords] == []

@@ -7,7 +7,6 @@ import pytest
 
 from rmb_peer.endpoint import gate as gate_module
 from rmb_peer.endpoint.checks import Arrival
-from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.gateway.access_control.access import Access
 from rmb_peer.protocol.address import Address
@@ -107,9 +106,9 @@ def test_rules_are_evaluated_once_for_a_bounded_number_of_calls(monkeypatch):
     assert asked == {"a": 2, "b": 1, "c": 1}
 
 
-def test_the_check_of_a_program_sees_every_request():
+def test_the_check_of_an_unstable_policy_sees_every_request():
     site, seen = Site(), []
     assert may_call(site.gate, SHOP)
-    Endpoint.admit_by(site, seen.append)
+    site.gate.enforce(replace(site.gate.policy, check=seen.append, is_stable=False))
     assert may_call(site.gate, SHOP) and may_call(site.gate, SHOP)
     assert len(seen) == 2

@@ -101,7 +101,7 @@ async def test_a_list_without_room_is_reported_and_keeps_its_subscription(redis,
     try:
         lists.give(subscriber, 8, publication, message_of("news", 8, publication))
         await lists.written()
-        assert (subscriber.overflows, subscriber.full_since_s) == (True, None)
+        assert subscriber.overflows
         await redis.delete("unread")
         lists.name_missed(subscriber)
         await lists.written()
@@ -112,7 +112,7 @@ async def test_a_list_without_room_is_reported_and_keeps_its_subscription(redis,
 
 async def test_a_list_that_stays_full_keeps_its_subscription_and_entries(redis, store):
     await redis.lpush("unread", "{}")
-    subscriber = Subscriber(Subscription(None, "news", "unread"), 0, full_since_s=time.monotonic() - 3 * 86_400)
+    subscriber = Subscriber(Subscription(None, "news", "unread"), 0, overflows=True)
     topic = SimpleNamespace(subscribers={"unread": subscriber})
     membership = SimpleNamespace(topics={"news": topic})
     await Subscriptions(1, membership, None, None, AsyncMock(), store, time.time).look_after()

@@ -13,7 +13,6 @@ from rmb_peer.protocol.large_envelope import (
     LARGE_BYTES,
     PAYLOAD_FIELDS,
     PLAIN_FIELD,
-    destination_twin,
     for_routing,
     open_large,
     seal_and_sign_large,
@@ -113,7 +112,7 @@ def test_relays_read_everything_but_the_payload() -> None:
     data = envelope.SerializeToString()
     light = for_routing(data)
     assert (light.plain, light.uid, light.destination.connection) == (b"", "u", "c")
-    assert (source_twin(data), destination_twin(data), destination_twin(small)) == (7, 9, 9)
+    assert (source_twin(data), source_twin(small), light.destination.twin) == (7, 7, 9)
     envelope.ping.SetInParent()
     assert for_routing(envelope.SerializeToString()).plain == PAYLOAD
 
@@ -122,6 +121,5 @@ def test_noise_has_no_address() -> None:
     """What is no envelope belongs to no conversation, and a relay is told so."""
     noise = b"\xff" * (LARGE_BYTES + 1)
     assert source_twin(noise) is None
-    assert destination_twin(noise) is None
     with pytest.raises(InvalidPayloadData):
         for_routing(noise)

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from rmb_peer.protocol.envelope import MESSAGE_BYTES_MAX
-from rmb_peer.protocol.large_envelope import destination_twin
+from rmb_peer.protocol.large_envelope import for_routing
 from rmb_peer.protocol.link.fragments import PART_BYTES
 from rmb_peer.protocol.link.outcomes import IS_AT_PEER, OutcomeCode
 from tests.support.link_client import link_client
@@ -13,6 +13,10 @@ from tests.support.relay import TestBed, request
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+
+def destination_twin(data: bytes) -> int:
+    return for_routing(data).destination.twin
 
 
 @pytest.mark.slow

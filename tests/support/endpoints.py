@@ -37,7 +37,7 @@ async def running_endpoint(
     twin = await registry.put(identity.signer, frozenset({"localhost"}), identity.public_key)
     async with until_stopped() as tasks:
         cache = CachedRegistry(registry, absent_s=0.05, refresh_s=0.0)
-        endpoint = Endpoint(LocalTwin(twin.id, identity), Relays([relay_url]), cache, tasks)
+        endpoint = Endpoint(LocalTwin(twin.id, identity), Relays([relay_url]), cache, tasks, policy=ALL_OWN_SITES)
         for prefix, handler in handlers.items():
             endpoint.on_request(prefix, handler)
         running = tasks.create_task(endpoint.run())

@@ -66,7 +66,7 @@ class FormatPins:
         name = str(address).encode()
         value = pin.SerializeToString()
         self.restore(name, value)
-        self.on_change(name, value)
+        self._tell(name, value)
 
     def restore(self, name: bytes, value: bytes) -> None:
         """Load one saved pin.
@@ -87,10 +87,9 @@ class FormatPins:
             names.remove(oldest)
             if not names:
                 del self._names_of_twin[_twin_of(oldest)]
-            self.on_change(oldest, b"")
+            self._tell(oldest, b"")
 
-    def on_change(self, name: bytes, value: bytes) -> None:
-        """Tell the listeners. A program may assign its own function to this released name."""
+    def _tell(self, name: bytes, value: bytes) -> None:
         for listener in self.listeners:
             listener(name, value)
 

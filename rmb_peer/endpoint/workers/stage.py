@@ -118,10 +118,6 @@ class JobScheduler:
         jobs, size_bytes = self._load.get(kind, (0, 0))
         return jobs < self._jobs_max and size_bytes < self._bytes_max
 
-    def count_of(self, kind: int) -> int:
-        """Return the number of pending jobs of one kind: `SEAL` (encrypt and sign) or `OPEN` (verify and decrypt)."""
-        return self._load.get(kind, (0, 0))[0]
-
     def held_by(self, worker: int) -> int:
         """Return the number of jobs assigned to a worker."""
         assignment = self._assignments.get(worker)

@@ -52,15 +52,15 @@ async def test_a_node_is_asked_by_its_key_and_again_after_it_was_killed(monkeypa
     async with links_to(nodes) as links:
         async with other_program("127.0.0.1:0") as address:
             nodes[KEY] = [address.replace("127.0.0.1", "localhost")]
-            assert await links.ask_key(KEY, "echo", b"1", timeout_s=PATIENCE_S) == b"1"
+            assert await links.ask(peer_of_key(KEY), "echo", b"1", timeout_s=PATIENCE_S) == b"1"
         with pytest.raises(NoDirectLink):
-            await links.ask_key(KEY, "echo", b"2", timeout_s=PATIENCE_S)
+            await links.ask(peer_of_key(KEY), "echo", b"2", timeout_s=PATIENCE_S)
         assert "keepalive timed out" in reasons  # and not the later timeout of QUIC itself
         async with other_program(address):
             async with asyncio.timeout(PATIENCE_S):
                 while True:
                     try:
-                        assert await links.ask_key(KEY, "echo", b"3", timeout_s=PATIENCE_S) == b"3"
+                        assert await links.ask(peer_of_key(KEY), "echo", b"3", timeout_s=PATIENCE_S) == b"3"
                         break
                     except NoDirectLink:
                         await asyncio.sleep(0.1)
@@ -69,7 +69,7 @@ async def test_a_node_is_asked_by_its_key_and_again_after_it_was_killed(monkeypa
 async def test_nobody_says_where():
     async with links_to({}) as links:
         with pytest.raises(NoDirectLink, match=f"no address is configured for node {KEY.hex()}"):
-            await links.ask_key(KEY, "echo")
+            await links.ask(peer_of_key(KEY), "echo")
         with pytest.raises(NoDirectLink, match="no address is configured for twin 7"):
             await links.ask(7, "echo")
 

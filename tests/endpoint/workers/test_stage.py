@@ -95,7 +95,7 @@ def test_there_is_room_below_both_limits_and_kinds_do_not_share_it() -> None:
     told.submit(stage, 1, b"1")
     assert stage.has_room(OPEN)
     told.submit(stage, 1, b"2")
-    assert (stage.has_room(OPEN), stage.has_room(SEAL), stage.count_of(OPEN)) == (False, True, 2)
+    assert (stage.has_room(OPEN), stage.has_room(SEAL)) == (False, True)
     one, two = stage.take(1)
     answer(stage, 1, two)
     assert not stage.has_room(OPEN)  # it waits for the first
