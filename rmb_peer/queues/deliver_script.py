@@ -35,7 +35,6 @@ def deliver_arguments(
     deliveries: Sequence[Delivery],
     modes: Sequence[str],
     lives_s: Sequence[int],
-    is_compact: bool,
     letters: Sequence[DeadLetter] = (),
     entries: Sequence[str] = (),
     large_entries: Collection[str] = (),
@@ -48,7 +47,6 @@ def deliver_arguments(
         deliveries: the messages to push.
         modes: the mode of each, as the script describes it.
         lives_s: for each, the minimum time to live of its list, or 0.
-        is_compact: whether data format 2 may be written.
         letters: the dead letters to add.
         entries: the outbox entries to delete.
         large_entries: those among them whose content has its own key.
@@ -68,7 +66,7 @@ def deliver_arguments(
         marks_s = min(ttl_s, (kept_s if alone else 2 * kept_s) + MARKS_SPARE_S)
         how = "e" if ours else "a"
         words += name, len(marks), marks_s, mode, life_s, how, uid, "" if alone else str(twin), str(kept_s)
-    plan: list[object] = [words, *digests_and_names(all_marks), is_compact, exempt or {}]
+    plan: list[object] = [words, *digests_and_names(all_marks), exempt or {}]
     if letters or entries:
         described = [(letter.kind, letter.reason, letter.uid, letter.list_name, letter.ending) for letter in letters]
         plan += described, list(entries), [keys.OUTBOX_LARGE_PREFIX + entry for entry in large_entries]

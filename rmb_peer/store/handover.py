@@ -1,7 +1,6 @@
 """Decides which of the processes that compete for a standby lease should hold it. No I/O; the caller passes the time.
 
-Each process adds these details to the list of members. A process of an earlier release adds none, and is never handed
-the lease.
+Each process adds these details to the list of members.
 
 - `no_relay_s`: as the holder, for how long it has had no relay.
 - `checked_s`: as a standby that can work, how long ago it last reached a relay.
@@ -11,6 +10,7 @@ the lease.
 
 import hashlib
 import json
+import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -42,6 +42,7 @@ REST_S_MAX = 900.0
 It limits the handovers between processes that pass their checks, and then cannot work.
 """
 
+_UNSUPPORTED_VERSION = re.compile(r"0\.\d\.")
 _CANNOT_WORK, _UNKNOWN, _CAN_WORK = range(3)
 
 
@@ -172,7 +173,10 @@ def differing_rules(members: Sequence[Member]) -> str | None:
 def member_problems(members: Sequence[Member], program: str) -> Iterator[tuple[str, str]]:
     """Yield each problem of the processes, as untrusted text, and what to do. `program` is "gateway" or "bridge"."""
     for one in members:
-        if (outage_s := no_relay_s(one)) >= HEAD_START_S:
+        if not one.silent and _UNSUPPORTED_VERSION.match(str(one.details.get("version"))):
+            text = f"The {program} on {one.place} is too old to share data with this version"
+            yield text, "upgrade it to 0.10.0 or later, or stop it"
+        elif (outage_s := no_relay_s(one)) >= HEAD_START_S:
             text = f"The active {program} on {one.place} has had no relay for {outage_s:.0f} s"
             yield text, f"see its log; after {NO_RELAY_S:.0f} s it hands over to a standby that reaches one"
         elif not (one.active or one.silent) and "problem" in one.details:

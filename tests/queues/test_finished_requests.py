@@ -1,14 +1,11 @@
 """What a finished request leaves in Redis: marks in shared sets, and packed records."""
 
-import asyncio
 import os
 import uuid
 
 import pytest
 from redis.exceptions import ResponseError
 
-from rmb_peer.gateway.configuration.config import GatewayConfig
-from rmb_peer.gateway.failover.standby import standing_by
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DamagedRecord, Delivery, DeliveryResult, PendingRequest, RequestEnding
 from rmb_peer.queues.database.connection import connect
@@ -129,30 +126,14 @@ async def test_a_set_goes_when_its_time_has_passed(site):
 
 async def test_format_2_begins_with_the_first_set(site):
     queues, redis = site
-    queues.needs_format_1 = lambda: True
-    records = await answered(queues, PACK_RECORDS)
-    await queues.deliver([request("old")])
-    await queues.settle(["1-0"])
-    assert await redis.exists("rmb:seen:old", "rmb:backlog:" + records[0].uid) == 2
+    await redis.set("rmb:seen:old", "")  # a mark of format 1
     await check_format(redis, keys.FORMAT, "Redis")
-    queues.needs_format_1 = lambda: False
     assert await queues.deliver([request("old"), request("new")]) == [REPEATED, DELIVERED]
     assert await redis.sunion(await redis.keys("rmb:marks:*")) == {b"Cn08PLmC9xv4fPrc"}  # a stored format
     await check_format(redis, keys.FORMAT, "Redis", newest=COMPACT_FORMAT)
     with pytest.raises(DataUnfit, match=r"install release 0\.5\.0"):
         await check_format(redis, keys.FORMAT, "Redis")
-    queues.needs_format_1 = lambda: True
     assert await queues.deliver([request("new")]) == [REPEATED]
-
-
-@pytest.mark.parametrize(("version", "own_keys"), [("0.1.0", 1), ("0.5.0", 0)])  # 0.4.0 reports 0.1.0
-async def test_format_1_is_kept_for_an_older_standby(tmp_path, version, own_keys):
-    async with valkey(tmp_path) as (server, redis), standing_by(server.url, bytes(32), None) as standby:
-        now_s, _ = await redis.time()
-        await redis.hset(keys.STANDBY + ":members", "other", f'{now_s}000 {{"version": "{version}"}}')
-        async with standby.active_store(GatewayConfig(redis=server.url), asyncio.Event(), lambda: None) as store:
-            await store.queues.deliver([request("a")])
-        assert await redis.exists("rmb:seen:a") == own_keys
 
 
 async def test_a_damaged_key_loses_and_repeats_nothing_of_its_batch(site):
@@ -164,7 +145,7 @@ async def test_a_damaged_key_loses_and_repeats_nothing_of_its_batch(site):
     await queues.call(*DELIVER.load)
     for _ in range(2):
         with pytest.raises(ResponseError, match=r"^WRONGTYPE"):  # which the gateway retries
-            await queues.call(*DELIVER.words, *deliver_arguments(batch, "000", [0] * 3, True))
+            await queues.call(*DELIVER.words, *deliver_arguments(batch, "000", [0] * 3))
     assert await redis.lrange("list", 0, -1) == [b"request", b"error"]
 
 

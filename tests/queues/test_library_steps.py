@@ -103,7 +103,7 @@ async def test_a_caller_repeats_each_step_on_a_full_redis(redis):
 async def test_only_the_list_of_a_library_expires_and_gets_not_run(redis):
     deliveries = [Delivery(name, local_error("r", code, "no"), (), 0) for name in (RET, "own") for code in (103, 504)]
     script = with_constants("marks.lua", "answered.lua", "deliver.lua")
-    await redis.eval(script, 0, *deliver_arguments(deliveries, "0000", [0] * 4, True))
+    await redis.eval(script, 0, *deliver_arguments(deliveries, "0000", [0] * 4))
     assert await redis.ttl(RET) > 0 > await redis.ttl("own")
     errors = await redis.rpop(RET, 2) + await redis.rpop("own", 2)
     assert [json.loads(error).get("not_run") for error in errors] == [True, None, None, None]

@@ -155,7 +155,15 @@ def test_checks_are_rare_on_a_metered_link_and_respect_the_delay_that_a_relay_as
     assert [handover.is_check_due(now_s, []) for now_s in (59, 60)] == [False, True]
 
 
-def test_silent_older_and_damaged_members_are_no_problem():
+def test_a_member_of_an_unsupported_version_is_a_problem():
+    versions = ("0.1.0", "0.9.0", "0.10.0", "0.11.0", "1.0.0")
+    members = [Member(False, 0, {"host": version, "version": version}) for version in versions]
+    problems = list(member_problems([*members, Member(False, 30, {"version": "0.9.0"})], "gateway"))
+    assert [text.split()[4] for text, _ in problems] == ["0.1.0", "0.9.0"]
+    assert all("upgrade it to 0.10.0" in advice for _, advice in problems)
+
+
+def test_silent_and_damaged_members_are_no_problem():
     members = [
         Member(True, 0, {"rules": "a", "no_relay_s": "long"}),
         Member(False, 0, {}),

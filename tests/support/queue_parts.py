@@ -8,7 +8,7 @@ from rmb_peer.store.capacity import Capacity, unknown_disk
 
 
 def new_queues(redis, kind=RedisQueues, **options):
-    return kind(redis, disk=unknown_disk, needs_format_1=lambda: False, **options)
+    return kind(redis, disk=unknown_disk, **options)
 
 
 def new_capacity(call):

@@ -41,10 +41,6 @@ POLL_S = 0.2
 HANDOVER_S_MAX = 0.5
 """Timeout for draining in-flight messages at shutdown while a standby waits. The standby sends the rest."""
 
-OLDER_AWAITED_S = 600
-"""Seconds for which a gateway that reads only data format 1 is expected back after it was last seen."""
-
-_FORMAT_1_VERSION = "0.1.0"  # what every version up to 0.4.0 reports
 _LOG = get_logger("gateway")
 
 
@@ -77,7 +73,6 @@ class Standby:
         self._url = url
         self._key_check = key_check
         self._is_redis_checked = False
-        self._older_until_s = 0.0
         self._plain_until_s = 0.0
         """Until this time, a gateway without `--standby` that was seen before may still be reconnecting."""
 
@@ -111,10 +106,7 @@ class Standby:
             async with AsyncExitStack() as stack:
                 fence = await stack.enter_async_context(self._term(stop, on_lost))
                 try:
-                    opening = open_store(
-                        config, stop, fence, check_owner=check_owner, needs_format_1=self._expects_older
-                    )
-                    store = await stack.enter_async_context(opening)
+                    store = await stack.enter_async_context(open_store(config, stop, fence, check_owner=check_owner))
                 except (RedisUnavailable, AnotherGateway) as error:
                     event(_LOG, logging.WARNING, "cannot take over; going back to standby", reason=str(error))
                 else:
@@ -124,17 +116,6 @@ class Standby:
                     yield store
                     return
             await unless_stopped(asyncio.sleep(2 * POLL_S), stop)  # long enough for another standby to try
-
-    def _expects_older(self) -> bool:
-        """Return whether a gateway that reads only data format 1 competes for the lease, or did so recently."""
-        now_s = asyncio.get_running_loop().time()
-        for member in self.lease.members:
-            if member.details.get("version") == _FORMAT_1_VERSION:
-                if now_s >= self._older_until_s:
-                    text = "another gateway is older than 0.5.0, and cannot take over data of format 2: upgrade it"
-                    event(_LOG, logging.WARNING, text, gateway=member.place)
-                self._older_until_s = now_s + OLDER_AWAITED_S
-        return now_s < self._older_until_s
 
     def _rollback_reported(self) -> None:
         self.lease.rolled_back = False
@@ -213,7 +194,6 @@ class Standby:
         return None
 
     def _note_holder(self, is_free: bool) -> None:
-        self._expects_older()
         if is_free:
             self._report("a standby that reaches a relay to take over")
             return
@@ -227,7 +207,7 @@ class Standby:
             self._report(f"the active gateway on {holder.place}")
 
     async def _plain_gateway_runs(self) -> bool:
-        """Return whether a gateway that knows no lease uses this database: one without the flag, or an older one."""
+        """Return whether a gateway without `--standby` uses this database."""
         now_s = asyncio.get_running_loop().time()
         plain = [
             client

@@ -85,7 +85,6 @@ class RedisQueues(LocalQueues):
         capacity: the source of all quotas.
         service_lists: enforces the quotas of service lists.
         rollbacks: detects that Redis has lost data.
-        needs_format_1: returns whether the data must stay readable for a standby that is older than 0.5.0.
     """
 
     def __init__(
@@ -94,7 +93,6 @@ class RedisQueues(LocalQueues):
         *,
         random_bytes: Callable[[int], bytes],
         disk: Callable[[], DiskRoom | None],
-        needs_format_1: Callable[[], bool],
         dead_letter_limits: DeadLetterLimits = DeadLetterLimits(),  # noqa: B008  # immutable
         waiting_limits: WaitingLimits = WaitingLimits(),  # noqa: B008  # immutable
         stated_memory: StatedMemory = NOTHING_STATED,
@@ -106,7 +104,6 @@ class RedisQueues(LocalQueues):
             redis: a client without response decoding; closed by `close`.
             random_bytes: generates the secret from which request ids (uids) are derived, and names of temporary keys.
             disk: see `Capacity`.
-            needs_format_1: see the class.
             dead_letter_limits: the retention of dead letters.
             waiting_limits: the limits on requests queued for services.
             stated_memory: replaces a memory limit that Redis hides.
@@ -120,7 +117,6 @@ class RedisQueues(LocalQueues):
         self._retrying = RetryingStore(self._store)
         self._large_values = LargeValues(address, answer_s_max=ANSWER_S_MAX, random_bytes=random_bytes)
         self._answered = AnsweredRecords(self._retrying)
-        self.needs_format_1 = needs_format_1
         self.rollbacks = Rollbacks(self._retrying)
         self._taker = Dequeuer(
             address,
@@ -320,16 +316,15 @@ class RedisQueues(LocalQueues):
         """
         if not (deliveries or letters or entries):
             return []
-        is_compact = not self.needs_format_1()
         large_entries = self._taker.large.intersection(entries) if self._taker.large else ()
         if bury_failed:  # errors and dead letters replace what they are about
             for letter in letters:
                 self.dead_letters.added(len(letter.raw))
             modes = "1" * len(deliveries)
-            arguments = deliver_arguments(deliveries, modes, lives_s, is_compact, letters, entries, large_entries)
+            arguments = deliver_arguments(deliveries, modes, lives_s, letters, entries, large_entries)
             answers = await self._retrying.run(DELIVER_DESPITE_FULL, arguments, _has_large(arguments))
         else:
-            answers = await self._retrying.until_done(partial(self._push, deliveries, lives_s, is_compact))
+            answers = await self._retrying.until_done(partial(self._push, deliveries, lives_s))
         self._taker.large.difference_update(large_entries)
         self._taker.in_flight.difference_update(entries)
         outcomes = []
@@ -343,7 +338,7 @@ class RedisQueues(LocalQueues):
                 length = -answer
                 ending = delivery.ending
                 outcomes.append(DeliveryResult.DELIVERED)
-                if is_compact and ending and ending.request and ending.alone and not ending.ours and delivery.marks:
+                if ending and ending.request and ending.alone and not ending.ours and delivery.marks:
                     self._answered.add(ending.request, delivery.marks[0])
             else:
                 outcomes.append(DeliveryResult.FAILED)
@@ -355,7 +350,7 @@ class RedisQueues(LocalQueues):
             self.service_lists.all_pushed(charged, lengths)
         return outcomes
 
-    async def _push(self, deliveries: Sequence[Delivery], lives_s: Sequence[int], is_compact: bool) -> Any:
+    async def _push(self, deliveries: Sequence[Delivery], lives_s: Sequence[int]) -> Any:
         """Run `deliver.lua` once for received messages.
 
         If Redis is full, those that count against a quota are rejected. Awaited responses get the reserve, or wait.
@@ -367,7 +362,7 @@ class RedisQueues(LocalQueues):
         ]
         names = {delivery.list_name for delivery in deliveries if delivery.sender}
         exempt = {name: count for name in names if (count := self.service_lists.scheduled.exempt(name))}
-        arguments = deliver_arguments(deliveries, modes, lives_s, is_compact, exempt=exempt)
+        arguments = deliver_arguments(deliveries, modes, lives_s, exempt=exempt)
         large = _has_large(arguments)
         try:
             if "p" in modes:
@@ -377,9 +372,7 @@ class RedisQueues(LocalQueues):
             self._taker.reserve.note(error)
             if not all(delivery.sender for delivery in deliveries) and not await self._taker.reserve.allows(error, 2):
                 raise
-        arguments = deliver_arguments(
-            deliveries, ["x" if delivery.sender else "0" for delivery in deliveries], lives_s, is_compact
-        )
+        arguments = deliver_arguments(deliveries, ["x" if delivery.sender else "0" for delivery in deliveries], lives_s)
         return await self._store.run(DELIVER_DESPITE_FULL, arguments, large)
 
     async def _write_parcels(self, arguments: Sequence[bytes | str | int | float], parcels: Sequence[int]) -> Any:
