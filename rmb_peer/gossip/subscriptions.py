@@ -274,18 +274,12 @@ class Subscriptions:
         return subscriber
 
     def _stored(self, subscriber: Subscriber) -> bytes:
-        """Encode a subscription as JSON for Redis.
-
-        Its expiry time (`ends_at_s`) is converted to Unix time; only older releases of rmb-peer read that field.
-        """
+        """Encode a subscription as JSON for Redis."""
         wants = orjson.loads(write_subscription(subscriber.wants))
-        ends_at_s = subscriber.ends_at_s
-        if ends_at_s is not None:
-            ends_at_s += self._wall_clock() - time.monotonic()
         optional: dict[str, object] = {} if subscriber.named is None else {"from": subscriber.named.sites}
         if subscriber.dropped:
             optional["dropped"] = subscriber.dropped, subscriber.dropped_at_s + self._wall_clock() - time.monotonic()
-        return orjson.dumps({"wants": wants, "since_s": subscriber.since_s, "ends_at_s": ends_at_s, **optional})
+        return orjson.dumps({"wants": wants, "since_s": subscriber.since_s, **optional})
 
     def _confirmation(self, wants: Subscription) -> Delivery:
         now_s = int(self._wall_clock())

@@ -62,11 +62,6 @@ _OF_SITES: _Sentences = (
     (413, r"(a|the service's) part of \d+ bytes is too large: the limit is .*", Cause.RESPONSE_LIMIT),
     (413, r"the `shm` of the service's part is longer than \d+ characters", Cause.RESPONSE_LIMIT),
     (429, "the service pushed a part beyond its credit: .*", Cause.RESPONSE_LIMIT),
-    # Only earlier releases send the following.
-    (413, "the response is .*; request it as a stream, through gateways that support streams", Cause.RESPONSE_LIMIT),
-    (429, r"this caller has \d+ open event streams; close one, or raise --workers of serve", Cause.RESPONSE_LIMIT),
-    (429, r"twin \d+ has \d+ open streams here: close some, or try again later", Cause.RESPONSE_LIMIT),
-    (429, "this gateway has too many open streams: try again later", Cause.RESPONSE_LIMIT),
 )
 
 _OF_LOCAL_GATEWAY: _Sentences = (

@@ -91,10 +91,10 @@ async def test_either_reload_is_enough_and_a_mismatch_allows_nothing(tmp_path, m
             await client.call(far.twin, "echo", b"")
 
         reload_gateway(narrow + "bogus = 1")
-        await until_slowly(lambda: "bogus" in str(StoreReader(redis).status()["live"]["group_problems"]))
+        await until_slowly(lambda: "bogus" in str(StoreReader(redis).status()["live"]["problems"]))
         file.write_text(narrow)
         runner.reload()
-        await until_slowly(lambda: not StoreReader(redis).status()["live"]["group_problems"])
+        await until_slowly(lambda: "group_unusable" not in str(StoreReader(redis).status()["live"]["problems"]))
 
         file.write_text(f'deny = ["{near.twin}:echo"]' + narrow.replace("[99]", '["*", 98765]'))
         runner.reload()

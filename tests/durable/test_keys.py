@@ -62,7 +62,6 @@ def test_the_bytes_of_a_replacement_and_what_an_older_receiver_makes_of_it():
     assert Message(replaced=True).SerializeToString() == bytes.fromhex("c00101")
     assert Ack(has_replacements=True).SerializeToString() == bytes.fromhex("4801")
     assert ReplacedRequest("u", "work").encode() == b'{"replaced":"u","cmd":"work"}'
-    assert [wire.result_of(Ack(has_replacements=is_new), 404, message) for is_new in (False, True)] == [501, 404]
     record.destination = "2"
     letters = [parse_request(request_entry(record, may_replace=may)) for may in (True, False)]
     assert [(one.command, one.durability.replaces) for one in letters] == [("work", True), ("work", False)]

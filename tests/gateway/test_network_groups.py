@@ -14,7 +14,6 @@ from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.gateway.configuration import live_rules
 from rmb_peer.gateway.configuration.config import config_of
 from rmb_peer.gateway.configuration.live_rules import PEERS_PER_GROUP
-from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.protocol.directory.facts import Membership, Removal
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.groups import LIVE_SETS_MAX
@@ -114,8 +113,7 @@ def test_a_hidden_group_and_an_empty_one_are_reported():
     site.tell(Membership(8, "shosp"))
     assert site.problems() == [hidden]
     site.tell(Removal(8, (key_of(8),)))
-    live = {"group_problems": [{"text": text, "advice": advice} for text, advice in site.rules.groups.problems()]}
-    assert [problem.cause for problem in gateway_problems(live, None)] == [empty, hidden]
+    assert site.problems() == [empty, hidden]
 
 
 def test_joining_lifts_a_block():

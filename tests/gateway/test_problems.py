@@ -207,7 +207,6 @@ async def test_a_waiting_standby_shows_why_it_cannot_take_over(site):
 async def test_a_new_problem_needs_only_its_source(site):
     site.patch(site.collector, "problem_sources", [lambda: [Problem("novel", Severity.ERROR, *TEXTS[0])]])
     await shows(site, "novel", "error")
-    assert site.collector.live()["group_problems"] == [{"text": "It is broken", "advice": "repair it"}]
 
 
 async def test_scrapes_neither_wait_for_a_slow_scan_nor_repeat_it(site):

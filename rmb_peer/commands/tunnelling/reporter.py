@@ -26,7 +26,7 @@ LOOK_S_MAX = 1.0
 TABLE_S_MAX = 3.0
 """Seconds for which a service waits for the gateway to load its table before it counts as failed."""
 
-_NO_GATEWAY = "no gateway enforces its `allow`: start the gateway, in version 0.5.0 or later"
+_NO_GATEWAY = "no gateway enforces its `allow`: start the gateway"
 _NO_TABLE = "the gateway does not enforce its `allow`: run the gateway with this file; see `rmb-peer status`"
 
 
@@ -49,7 +49,6 @@ class Reporter:
         self._sent: object = None
         self._looked = asyncio.Event()
         self._link = GatewayLink(redis_url, self._on_message, self._on_link, Counter())
-        self._gateway_answers = True
         self._questions: dict[str, asyncio.Future[Verdict]] = {}
 
     async def until_enforced(self, command: str) -> None:
@@ -62,13 +61,13 @@ class Reporter:
             raise Unavailable(self._obstacle) from None
 
     async def allowed_as(self, twin: int, command: str) -> list[str]:
-        """Ask the gateway, until it knows, which words of a table allow a twin. A gateway of 0.5.0 names none."""
+        """Ask the gateway, until it knows, which words of a table allow a twin."""
         id_ = secrets.token_hex(8)
         answered: asyncio.Future[Verdict] = asyncio.get_running_loop().create_future()
         self._questions[id_] = answered
         pause_s = LOOK_S_MIN
         try:
-            while self._gateway_answers:
+            while True:
                 self._link.send(QUESTION, Question(id_, self._report().digest, twin, command).encode())
                 await asyncio.wait([answered], timeout=pause_s)
                 if answered.done():
@@ -76,7 +75,6 @@ class Reporter:
                     self._on_loaded(verdict.digest, verdict.load)
                     return verdict.words
                 pause_s = min(2 * pause_s, LOOK_S_MAX)
-            return []
         finally:
             del self._questions[id_]
 
@@ -122,7 +120,6 @@ class Reporter:
         self._obstacle = _NO_TABLE
         self._looked.set()
         self._looked.clear()
-        self._gateway_answers = "answers" in status
         self._on_loaded(digest, load)
         name = (report := self._report()).client_name
         if self._sent != (occasion := (name, name in status["heard"] or live["at_s"])):

@@ -34,10 +34,6 @@ def test_a_request_that_no_gateway_dequeued():
 @pytest.mark.parametrize(
     ("code", "text"),
     [
-        (429, "this caller has 16 open event streams; close one, or raise --workers of serve"),
-        (429, "twin 7 has 256 open streams here: close some, or try again later"),
-        (429, "this gateway has too many open streams: try again later"),
-        (413, "the response is an event stream; request it as a stream, through gateways that support streams"),
         (413, "the service's answer was too large: 17 MiB"),
         (502, "given up: a worker ended without finishing the request"),
         (503, "the service was stopped"),
