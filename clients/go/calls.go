@@ -6,18 +6,6 @@ import (
 	"sync"
 )
 
-// noScheduling is how a gateway before 0.8.0 rejects a scheduled message.
-const noScheduling = "malformed request: `one_way` must be true or false"
-
-// noReplacing is how a gateway of 0.8.0 rejects a replacement.
-const noReplacing = "malformed request: as an object, `one_way` must have \"not_before\" and no other key"
-
-// noSuperseding is how a gateway of 0.9.0 rejects a superseding message.
-const noSuperseding = "malformed request: as an object, `one_way` must have \"not_before\", \"replace\" or both, and no other key"
-
-// noFiles is how a gateway of 0.10.0 rejects a message with a file.
-const noFiles = "malformed request: as an object, `one_way` must have \"not_before\", \"replace\" or \"supersede\", and no other key"
-
 // Outcome is the result or the error of one site.
 type Outcome struct {
 	Site   string
@@ -105,8 +93,8 @@ func (c *Client) Send(ctx context.Context, site, command string, payload any, op
 		return Receipt{}, err
 	}
 	for _, one := range responses {
-		if one.Err != nil && isUnknownOption(one.Err.Message) {
-			return Receipt{}, tooOldFor(options)
+		if one.Err != nil && lacksFeature(one.Err.Message) {
+			return Receipt{}, unavailable(errOldGateway)
 		}
 		if one.Err != nil && len(responses) > 1 {
 			one.NotRun = false // other members may have the message
@@ -114,22 +102,4 @@ func (c *Client) Send(ctx context.Context, site, command string, payload any, op
 		}
 	}
 	return Receipt{responses[0].UID, responses[0].Receipt}, responses[0].failure()
-}
-
-func isUnknownOption(text string) bool {
-	return text == noScheduling || text == noReplacing || text == noSuperseding || text == noFiles
-}
-
-func tooOldFor(options *SendOptions) *Error {
-	lack := "schedule messages; upgrade it to 0.8.0"
-	if options != nil && options.Replace {
-		lack = "replace messages; upgrade it to 0.9.0"
-	}
-	if options != nil && options.Supersede {
-		lack = "supersede messages; upgrade it to 0.10.0"
-	}
-	if options != nil && options.File != "" {
-		lack = "send files; upgrade it to 0.11.0"
-	}
-	return rejected(codeOldGateway, "the local gateway cannot "+lack)
 }

@@ -13,12 +13,8 @@ import (
 const (
 	defaultCancelTimeout = 5 * time.Second
 	firstPollPause       = 5 * time.Millisecond
-	// noKeys is how a gateway before 0.9.0 rejects a key.
-	noKeys = "malformed cancellation: give the request's `uid`, or its `ref` and `ret`"
-	// noOrder is how a gateway before 0.10.0 begins to reject a cancellation among the requests.
-	noOrder      = "malformed request: `json` is missing"
-	notTakenText = "the local gateway has not confirmed the cancellation in time; it stays queued"
-	silentText   = "the site has not responded in time; an offline site gets the cancellation when it returns"
+	notTakenText         = "the local gateway has not confirmed the cancellation in time; it stays queued"
+	silentText           = "the site has not responded in time; an offline site gets the cancellation when it returns"
 )
 
 // CancelOptions are the options of Cancel and CancelKey. Nil gives the defaults.
@@ -233,10 +229,8 @@ func isComplete(results []CancelResult) bool {
 func finalResults(results []CancelResult) ([]CancelResult, error) {
 	for index, result := range results {
 		switch {
-		case result.Detail == noKeys:
-			return nil, &Error{Code: codeOldGateway, Message: "nothing was cancelled: the local gateway cannot cancel by key; upgrade it to 0.9.0"}
-		case strings.HasPrefix(result.Detail, noOrder):
-			return nil, &Error{Code: codeOldGateway, Message: "nothing was cancelled: the local gateway cannot cancel in order; upgrade it to 0.10.0"}
+		case lacksFeature(result.Detail):
+			return nil, unavailable(errOldGateway)
 		case result.Outcome == "invalid":
 			return nil, invalid(result.Detail)
 		case result.Outcome == "sent":

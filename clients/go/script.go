@@ -13,49 +13,42 @@ import (
 
 // script is the Lua script that the gateway provides.
 type script struct {
-	loaded atomic.Pointer[loadedScript]
+	loaded atomic.Pointer[string] // its SHA-1
 }
 
-type loadedScript struct {
-	sha      string
-	canWatch bool
-}
-
-// run returns the reply of a step. That is nil for a step that a gateway of 0.7.0 lacks.
+// run returns the reply of a step.
 func (s *server) run(ctx context.Context, client *redis.Client, keys []string, arguments []any) (any, error) {
-	loaded, err := s.script.load(ctx, client)
-	if err != nil || !loaded.canWatch && (arguments[0] == "watch" || arguments[0] == "uid") {
+	sha, err := s.script.load(ctx, client)
+	if err != nil {
 		return nil, err
 	}
-	reply, err := s.evaluate(ctx, client, loaded.sha, keys, arguments)
+	reply, err := s.evaluate(ctx, client, sha, keys, arguments)
 	if err != nil {
 		s.script.loaded.Store(nil) // another version of the gateway may have started
 	}
 	return reply, err
 }
 
-func (s *script) load(ctx context.Context, client *redis.Client) (*loadedScript, error) {
-	if loaded := s.loaded.Load(); loaded != nil {
-		return loaded, nil
+func (s *script) load(ctx context.Context, client *redis.Client) (string, error) {
+	if sha := s.loaded.Load(); sha != nil {
+		return *sha, nil
 	}
 	source, err := client.Get(ctx, "rmb:worker-script").Result()
 	if err == redis.Nil {
-		return nil, errNoGateway
+		return "", errNoGateway
 	}
 	if err != nil {
-		return nil, err
+		return "", err
 	}
 	firstLine, _, _ := strings.Cut(source, "\n")
-	if !strings.Contains(firstLine, "libraries") {
-		return nil, errOldGateway
+	if !strings.Contains(firstLine, "can watch") {
+		return "", errOldGateway
 	}
 	sha, err := client.ScriptLoad(ctx, source).Result()
-	if err != nil {
-		return nil, err
+	if err == nil {
+		s.loaded.Store(&sha)
 	}
-	loaded := &loadedScript{sha, strings.Contains(firstLine, "can watch")}
-	s.loaded.Store(loaded)
-	return loaded, nil
+	return sha, err
 }
 
 // digest identifies an entry to the script, so that the entry need not be sent back.

@@ -45,10 +45,7 @@ func (w *worker) watch(ctx context.Context, leases []string) error {
 		return w.renew(ctx, leases)
 	}
 	reply, err := w.renewals.step(ctx, held, step...).Result()
-	cancelled, canWatch := reply.([]any)
-	if err == nil && !canWatch {
-		return w.renew(ctx, leases)
-	}
+	cancelled, _ := reply.([]any)
 	for index, isCancelled := range cancelled {
 		if isCancelled == int64(1) {
 			jobs[index].cancel()

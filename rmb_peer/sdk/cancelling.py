@@ -15,7 +15,7 @@ from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX, is_key
 from rmb_peer.queues.codec.messages import MalformedMessage
 from rmb_peer.queues.codec.program_side import ordered_cancellation_json
 from rmb_peer.sdk.calls import check_timeout
-from rmb_peer.sdk.durable import NOT_SUPPORTED
+from rmb_peer.sdk.durable import NOT_SUPPORTED, TOO_OLD
 from rmb_peer.sdk.errors import GatewayError, StoreUnavailable
 from rmb_peer.sdk.reply_lists import REPLY_LIST_PREFIX
 from rmb_peer.store import exceptions
@@ -30,12 +30,10 @@ CANCEL_S_DEFAULT = 5.0
 """Default seconds to wait for the sites to confirm a cancellation."""
 
 NOT_TAKEN = (
-    "the local gateway has not responded yet: it is busy, stopped or older than 0.3.0, which `rmb-peer status` shows; "
+    "the local gateway has not responded yet: it is busy or stopped, which `rmb-peer status` shows; "
     "the cancellation stays queued"
 )
 
-_NO_KEYS = "nothing was cancelled: the local gateway cannot cancel by key; upgrade it to 0.9.0, or give the uid"
-_NO_ORDER = "nothing was cancelled: the local gateway cannot cancel in order; upgrade it to 0.10.0"
 _POP_S_MIN = 0.01  # BRPOP takes a shorter timeout for none
 _LATE_S = LIFETIME_S_MAX + 60
 
@@ -90,7 +88,7 @@ async def cancel_request(
         await _collect(redis, confirm, progress, end_s)
     results = progress.results(uid, timeout_s)
     if key is not None and any(result.outcome == "invalid" for result in results):
-        raise GatewayError(_NO_KEYS, code=NOT_SUPPORTED)
+        raise GatewayError(TOO_OLD, code=NOT_SUPPORTED)
     return results
 
 
@@ -156,7 +154,7 @@ class _OrderedProgress(_Progress):
 
     def record(self, entry: bytes) -> None:
         if "results" not in orjson.loads(entry):  # the arguments are valid, so the gateway lacks this request
-            raise GatewayError(_NO_ORDER, code=NOT_SUPPORTED)
+            raise GatewayError(TOO_OLD, code=NOT_SUPPORTED)
         super().record(entry)
 
     def _subject(self, result: CancelResult) -> object:

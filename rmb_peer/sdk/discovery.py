@@ -56,12 +56,6 @@ async def _ask_gateway(caller: Caller, own_twin: bytes | None, query: object, ti
         raise
     except NoAnswer:
         raise NoAnswer("the gateway did not respond; it needs a connected relay: see `rmb-peer status`") from None
-    except RemoteError as error:
-        if error.code != NOT_FOUND:
-            raise
-        raise GatewayError(
-            "the local gateway is too old to list sites: upgrade it to 0.3.0 or later", code=NOT_FOUND
-        ) from None
 
 
 async def list_commands(caller: Caller, site: int | str, timeout_s: float) -> CommandList:
@@ -75,7 +69,7 @@ async def list_commands(caller: Caller, site: int | str, timeout_s: float) -> Co
     except RemoteError as error:
         if error.code != NOT_FOUND:
             raise
-        text = "the site cannot list its commands: it runs 0.2.0 or earlier, or other RMB software. Calls still work"
+        text = "the site cannot list its commands: it runs other RMB software. Calls still work"
         raise RemoteError(text, code=NOT_FOUND, twin=error.twin, source=error.source, name=error.name) from None
     return _read(answer, read_commands)
 

@@ -97,7 +97,7 @@ async def cancellation_reports_each_site_and_an_older_gateway(bench):
     async def expect_upgrade_hint():
         outcome = await bench.outcome()
         assert failure(outcome) == (501, False)
-        assert "0.9.0" in outcome["error"]["message"]
+        assert "too old for this library" in outcome["error"]["message"]
 
     if bench.language.name == "python":
         pytest.skip("the SDK waits for a real gateway")

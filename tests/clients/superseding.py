@@ -131,11 +131,11 @@ async def older_gateway_gives_the_advice_to_upgrade(bench):
         assert not await bench.open(servers.url)
         bench.begin("send", json=1, key="k", supersede=True)
         assert (await reject(NO_SUPERSEDING))["one_way"] == {"supersede": True}
-        await expect_error(501, "upgrade it to 0.10.0")
+        await expect_error(501, "too old for this library")
 
         bench.begin("cancel", site="7", key="k", in_order=True)
         request = await reject(NO_ORDER)
-        await expect_error(501, "upgrade it to 0.10.0")
+        await expect_error(501, "too old for this library")
         assert (request["dst"], request["cancel"], "cmd" in request) == ([7], "k", False)
         assert not await redis.exists(request["confirm"])
 

@@ -78,7 +78,7 @@ async def test_an_older_gateway_gives_an_error_that_says_so(project, tmp_path):
     attempts = "[new rmb.Client().call('porto', 'work'), rmb.serve('work', String)]"
     program = f"rmb = require('rmb-peer'); Promise.any({attempts}).catch((all) => {{ throw all.errors.join() }})"
     async with valkey(tmp_path, port=0) as (server, redis):
-        await redis.set("rmb:worker-script", 'local VERSION = "0123456789abcdef"\n')
+        await redis.set("rmb:worker-script", 'local VERSION = "0123456789abcdef" -- can retry, libraries\n')
         output = await project.run(f'! RMB_REDIS={server.url} node -e "{program}"')
     assert output.count("RmbError: the gateway is too old") == 2
 

@@ -44,7 +44,7 @@ async def test_wrong_usage_is_explained(line, advice):
 
 async def test_a_silent_gateway_may_be_busy(redis_url, redis):
     ended = await run_here(main, *CANCEL, "--timeout", "0.01", "-r", redis_url)
-    assert (ended.code, b"it is busy, stopped" in ended.out) == (3, True)
+    assert (ended.code, b"it is busy or stopped" in ended.out) == (3, True)
     assert await redis.llen(keys.CANCELLATIONS) == 1
 
 
@@ -54,7 +54,7 @@ async def test_a_gateway_that_cannot_cancel_by_key_is_named(redis_url, redis):
         await redis.lpush(json.loads(entry)["confirm"], confirmation_json([CancelResult(None, None, "invalid")]))
 
     ended, _ = await asyncio.gather(run_here(main, *CANCEL, "--timeout", str(PATIENCE_S), "-r", redis_url), reject())
-    assert (ended.code, "upgrade it to 0.9.0" in ended.err) == (1, True)
+    assert (ended.code, "too old for this library" in ended.err) == (1, True)
 
 
 @pytest.mark.parametrize("command", ["cancel", "where"])

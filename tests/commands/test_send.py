@@ -95,15 +95,14 @@ async def test_a_time_is_claimed_only_if_it_is_set(redis_url, redis, flags, is_d
 
 
 @pytest.mark.parametrize(
-    ("option", "known", "version"),
-    [("replace", '"not_before"', "0.9.0"), ("supersede", '"not_before", "replace" or both,', "0.10.0")],
+    ("option", "known"), [("replace", '"not_before"'), ("supersede", '"not_before", "replace" or both,')]
 )
-async def test_a_gateway_that_lacks_an_option_is_named(redis_url, redis, option, known, version) -> None:
+async def test_a_gateway_that_lacks_an_option_is_named(redis_url, redis, option, known) -> None:
     error = {"code": 400, "message": f"malformed request: as an object, `one_way` must have {known} and no other key"}
     async with scripted_gateway(redis, lambda request: [response(request, source="", err=error)]):
         ended = await _send(redis_url, "--key", "k", f"--{option}")
     assert ended.code == 1
-    assert f"was not sent: the local gateway cannot {option} messages; upgrade it to {version}" in ended.err
+    assert "too old for this library" in ended.err
 
 
 async def test_a_delay_counts_from_now(redis_url: str, redis: Redis) -> None:
@@ -168,7 +167,7 @@ async def test_a_gateway_that_cannot_schedule_is_named(redis_url: str, redis: Re
                 await client.send("lisbon", "order.new", not_before=datetime.now(UTC))
     assert (raised.value.code, raised.value.may_have_run) == (501, False)
     assert (ended.code, ended.out) == (1, b"")
-    assert "was not sent: the local gateway cannot schedule messages; upgrade it to 0.8.0" in ended.err
+    assert "too old for this library" in ended.err
 
 
 async def test_a_plain_response_is_not_taken_for_a_receipt(redis_url: str, redis: Redis) -> None:

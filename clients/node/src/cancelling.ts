@@ -2,17 +2,13 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { briefly, type Connection } from "./connection.js";
-import { inRange, isPermanent, RmbError, unavailable } from "./errors.js";
+import { gatewayTooOld, LACKS_FEATURE, inRange, isPermanent, RmbError, unavailable } from "./errors.js";
 import type { Response } from "./receiver.js";
 
 export const CANCELLATIONS = "msgbus.system.cancel";
 
 const FIRST_PAUSE_MS = 5;
 const PAUSE_MS_MAX = 200;
-/** How a gateway before 0.9.0 rejects a key. */
-const NO_KEYS = "malformed cancellation: give the request's `uid`, or its `ref` and `ret`";
-/** How a gateway before 0.10.0 begins to reject a cancellation among the requests. */
-const NO_ORDER = "malformed request: `json` is missing";
 const NOT_TAKEN = "the local gateway has not confirmed the cancellation in time; it stays queued";
 const SILENT = "the site has not responded in time; an offline site gets the cancellation when it returns";
 
@@ -153,9 +149,5 @@ function isComplete(results: Confirmed[]): boolean {
 function finalResult(result: Confirmed): CancelResult {
   if (result.outcome === "sent") return { ...result, outcome: "unconfirmed", detail: SILENT, mayHaveRun: true };
   if (result.outcome !== "invalid") return result;
-  if (result.detail?.startsWith(NO_ORDER)) {
-    throw new RmbError(501, "nothing was cancelled: the local gateway cannot cancel in order; upgrade it to 0.10.0");
-  }
-  if (result.detail !== NO_KEYS) throw new RmbError(400, result.detail!);
-  throw new RmbError(501, "nothing was cancelled: the local gateway cannot cancel by key; upgrade it to 0.9.0");
+  throw LACKS_FEATURE.test(result.detail!) ? gatewayTooOld() : new RmbError(400, result.detail!);
 }

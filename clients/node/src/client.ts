@@ -1,21 +1,12 @@
 import { setMaxListeners } from "node:events";
 import { types } from "node:util";
 import type { CancelKeyOptions, CancelOptions, CancelResult, KeyTarget, Target } from "./cancelling.js";
-import { inRange, RmbError } from "./errors.js";
+import { gatewayTooOld, inRange, LACKS_FEATURE, RmbError } from "./errors.js";
 import { Exchanges, isGroup, type WaitOptions } from "./exchanges.js";
 import { recogniseAcrossBundles } from "./marks.js";
 import { decode, type Format } from "./payload.js";
 import type { Response } from "./receiver.js";
 import { serverOf } from "./server.js";
-
-/** How a gateway before 0.8.0 rejects a scheduled message. */
-const NO_SCHEDULING = "malformed request: `one_way` must be true or false";
-/** How a gateway of 0.8.0 rejects a replacement. */
-const NO_REPLACING = 'malformed request: as an object, `one_way` must have "not_before" and no other key';
-/** How a gateway of 0.9.0 rejects a superseding message. */
-const NO_SUPERSEDING = 'malformed request: as an object, `one_way` must have "not_before", "replace" or both, and no other key';
-/** How a gateway of 0.10.0 rejects a message with a file. */
-const NO_FILES = 'malformed request: as an object, `one_way` must have "not_before", "replace" or "supersede", and no other key';
 
 const SEND_OPTIONS: (keyof SendOptions)[] = ["keepSeconds", "key", "orderingKey", "notBefore", "replace", "supersede", "file", "timeoutSeconds", "signal", "traceparent"];
 /** The options that get no warning, or no further one. OpenTelemetry injects the last two beside `traceparent`. */
@@ -104,18 +95,7 @@ export class Client {
     const failed = receipts.filter((receipt) => receipt.err);
     if (!failed.length) return { uid: receipts[0].uid!, stage: "accepted" };
     const error = errorOf(failed[0]);
-    if (options.file != null && [NO_SCHEDULING, NO_REPLACING, NO_SUPERSEDING, NO_FILES].includes(error.message)) {
-      throw new RmbError(501, "the message was not sent: the local gateway cannot send files; upgrade it to 0.11.0");
-    }
-    if (options.supersede && [NO_SCHEDULING, NO_REPLACING, NO_SUPERSEDING].includes(error.message)) {
-      throw new RmbError(501, "the message was not sent: the local gateway cannot supersede messages; upgrade it to 0.10.0");
-    }
-    if (options.replace && [NO_SCHEDULING, NO_REPLACING].includes(error.message)) {
-      throw new RmbError(501, "the message was not sent: the local gateway cannot replace messages; upgrade it to 0.9.0");
-    }
-    if (error.message === NO_SCHEDULING) {
-      throw new RmbError(501, "the message was not sent: the local gateway cannot schedule messages; upgrade it to 0.8.0");
-    }
+    if (LACKS_FEATURE.test(error.message)) throw gatewayTooOld();
     if (receipts.length === 1) throw error;
     throw new RmbError(error.code, `failed for ${failed.map(({ member }) => member).join(", ")}: ${error.message}`, true);
   }
@@ -162,7 +142,7 @@ function warnOfUnknown(options: SendOptions): void {
   }
 }
 
-/** An older gateway rejects `file` here, but would ignore the field of that name. */
+/** A gateway without files rejects `file` here, but would ignore the field of that name. */
 function oneWay({ notBefore, replace, supersede, file }: SendOptions): true | { not_before?: string; replace?: true; supersede?: true; file?: true } {
   const flags = { replace: replace || undefined, supersede: supersede || undefined, file: file != null || undefined };
   if (notBefore == null) return replace || supersede || flags.file ? flags : true;

@@ -1,7 +1,7 @@
 // A connection that opens on demand, and runs commands and the steps of the gateway's script.
 import { createHash } from "node:crypto";
 import type { Redis, RedisOptions } from "ioredis";
-import { replyCode, RmbError } from "./errors.js";
+import { gatewayTooOld, replyCode, RmbError } from "./errors.js";
 import { createRedis, ONE_ATTEMPT, opened } from "./redis.js";
 
 export type Word = string | number | Buffer;
@@ -10,12 +10,7 @@ export type Word = string | number | Buffer;
 export interface Gateway {
   options: RedisOptions;
   replicas: number;
-  script?: Script;
-}
-
-interface Script {
-  sha: string;
-  canWatch: boolean;
+  scriptSha?: string;
 }
 
 const BRIEF_MS = 2000;
@@ -54,15 +49,13 @@ export class Connection {
     }
   }
 
-  step<T>(name: string, keys: string[], ...words: Word[]): Promise<T> {
-    return this.#withScript(({ sha }) => this.#evaluate<T>(sha, name, keys, words));
-  }
-
-  /** Runs a step that gateways have from 0.8.0. With an older one, returns `undefined`. */
-  stepIfKnown<T>(name: "watch" | "uid", keys: string[], ...words: Word[]): Promise<T | undefined> {
-    return this.#withScript(async ({ sha, canWatch }) => {
-      return canWatch ? this.#evaluate<T>(sha, name, keys, words) : undefined;
-    });
+  async step<T>(name: string, keys: string[], ...words: Word[]): Promise<T> {
+    try {
+      return await this.#evaluate<T>(this.gateway.scriptSha ?? (await this.#loadScript()), name, keys, words);
+    } catch (error) {
+      if (replyCode(error) !== "NOSCRIPT") throw error;
+      return this.#evaluate<T>(await this.#loadScript(), name, keys, words);
+    }
   }
 
   /** Waits for the URL's replicas. Call it in the same tick as the write, so that both use the same connection. */
@@ -87,25 +80,14 @@ export class Connection {
     return Promise.all([result, write, this.confirm()]).then(() => result);
   }
 
-  async #withScript<T>(run: (script: Script) => Promise<T>): Promise<T> {
-    try {
-      return await run(this.gateway.script ?? (await this.#loadScript()));
-    } catch (error) {
-      if (replyCode(error) !== "NOSCRIPT") throw error;
-      return run(await this.#loadScript());
-    }
-  }
-
-  async #loadScript(): Promise<Script> {
+  async #loadScript(): Promise<string> {
     const script = await this.command<Buffer | null>("get", "rmb:worker-script");
-    if (!script) throw new Error("no gateway of 0.7.0 or later has used this database");
+    if (!script) throw new Error("no gateway has used this database");
     const [firstLine] = script.toString().split("\n", 1);
-    if (!firstLine.includes("libraries")) {
-      throw new RmbError(501, "the gateway is too old for this library: upgrade it to 0.7.0 or later");
-    }
+    if (!firstLine.includes("can watch")) throw gatewayTooOld();
     const sha = await this.command<Buffer>("script", "load", script);
-    this.gateway.script = { sha: sha.toString(), canWatch: firstLine.includes("can watch") };
-    return this.gateway.script;
+    this.gateway.scriptSha = sha.toString();
+    return this.gateway.scriptSha;
   }
 
   #open(): Promise<Redis> {

@@ -62,7 +62,7 @@ export class Sender {
   async findUid(ref: string): Promise<string | undefined> {
     const endAt = performance.now() + UID_MS_MAX;
     while (performance.now() < endAt) {
-      const uid = await briefly(this.connection.stepIfKnown<Buffer | 0>("uid", [this.ret], ref), endAt - performance.now());
+      const uid = await briefly(this.connection.step<Buffer | 0>("uid", [this.ret], ref), endAt - performance.now());
       if (uid !== 0) return uid?.toString() || undefined;
       await sleep(UID_PAUSE_MS);
     }

@@ -23,10 +23,9 @@ export class Watch {
     }
     const slots = jobs.length ? jobs.map(({ slot }) => slot) : [this.firstSlot];
     const triples = jobs.length ? jobs.flatMap(tripleOf) : ["", "", 0];
-    const cancelled = await this.connection.stepIfKnown<number[]>("watch", slots, this.seconds, ...triples);
-    if (!cancelled) await this.connection.step("renew", [this.firstSlot], this.seconds);
+    const cancelled = await this.connection.step<number[]>("watch", slots, this.seconds, ...triples);
     jobs.forEach((job, index) => {
-      if (cancelled?.[index] && this.running.has(job)) job.fire(new RmbError(499, "the request was cancelled", true));
+      if (cancelled[index] && this.running.has(job)) job.fire(new RmbError(499, "the request was cancelled", true));
     });
     await this.readClock();
   }

@@ -45,5 +45,8 @@ interface Caller
         float $timeout = 30,
         ?string $traceparent = null,
         ?DateTimeInterface $notBefore = null,
+        bool $replace = false,
+        bool $supersede = false,
+        ?string $file = null,
     ): Receipt;
 }

@@ -13,21 +13,14 @@ use RmbPeer\Internal\Connection;
 use RmbPeer\Internal\Entry;
 use RmbPeer\Internal\Exchange;
 use RmbPeer\Internal\FileCopy;
+use RmbPeer\Internal\OldGateway;
 use RmbPeer\Internal\RedisUrl;
 use RmbPeer\Internal\Socket;
 use SensitiveParameter;
 
 /** Calls commands at other sites. A payload is a `Payload`, or any value for `json_encode`. Times are in seconds. */
-final class Client implements FileSender
+final class Client implements Superseder
 {
-    /** How gateways of 0.7.0 to 0.10.0 reject an option of `send` that they lack. */
-    private const UNKNOWN_OPTION = [
-        'malformed request: `one_way` must be true or false',
-        'malformed request: as an object, `one_way` must have "not_before" and no other key',
-        'malformed request: as an object, `one_way` must have "not_before", "replace" or both, and no other key',
-        'malformed request: as an object, `one_way` must have "not_before", "replace" or "supersede", and no other key',
-    ];
-
     private readonly Connection $connection;
 
     /** The URL is from `rmb-peer app add`, by default in RMB_REDIS. The first call connects. */
@@ -131,7 +124,7 @@ final class Client implements FileSender
         ?string $file = null,
     ): Receipt {
         $time = $notBefore ? self::utcText($notBefore) : null;
-        // An older gateway rejects `file` in `one_way`, but would ignore the field of that name.
+        // A gateway without files rejects `file` in `one_way`, but would ignore the field of that name.
         $oneWay = ['not_before' => $time, 'replace' => $replace, 'supersede' => $supersede, 'file' => $file !== null];
         $oneWay = array_filter($oneWay) ?: true;
         $fields = ['cmd' => $command, 'exp' => 0, 'keep' => $keep, 'one_way' => $oneWay, 'receipt' => 'accepted'];
@@ -143,14 +136,8 @@ final class Client implements FileSender
             : $this->sendWithFile(new FileCopy($file, $exchange->outDirectory()), $site, $fields, $payload, $timeout);
         foreach ($responses as $response) {
             $error = Entry::error($response);
-            if (in_array($error?->getMessage(), self::UNKNOWN_OPTION, true)) {
-                $reason = match (true) {
-                    $file !== null => 'the local gateway cannot send files; upgrade it to 0.11.0',
-                    $supersede => 'the local gateway cannot supersede messages; upgrade it to 0.10.0',
-                    $replace => 'the local gateway cannot replace messages; upgrade it to 0.9.0',
-                    default => 'the local gateway cannot schedule messages; upgrade it to 0.8.0',
-                };
-                throw new RmbError(501, "the message was not sent: $reason", mayHaveRun: false);
+            if (OldGateway::lacksFeature($error?->getMessage())) {
+                throw OldGateway::error();
             }
             if ($error) {
                 $mayHaveRun = $error->mayHaveRun || isset($responses[1]);

@@ -13,7 +13,7 @@ use RmbPeer\Internal\SentMessages;
 use Throwable;
 
 /** Runs handlers without a network. A `ServiceError` becomes an `RmbError`; other exceptions pass through. */
-final class FakeClient implements FileSender
+final class FakeClient implements Superseder
 {
     /** @var list<array{site: string, command: string, payload: Payload, options: array}> */
     public array $requests = [];

@@ -20,7 +20,7 @@ if ARGV[1] == "clock" then
 end
 
 if ARGV[1] == "uid" and #KEYS == 1 and #ARGV == 2 then
-  if is_replaced() then return redis.error_reply(REPLACED) end -- a gateway of 0.7.0 would cancel the request
+  if is_replaced() then return redis.error_reply(REPLACED) end
   local confirm = KEYS[1] .. ".uid." .. ARGV[2]
   local confirmation = redis.call("LINDEX", confirm, 0)
   if confirmation then return confirmation:match('"uid":"([^"]+)"') or "" end

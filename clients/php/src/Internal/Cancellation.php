@@ -11,10 +11,6 @@ use RmbPeer\RmbError;
 /** @internal The cancellation of a sent message, and its results so far. No I/O. */
 final class Cancellation
 {
-    /** How a gateway before 0.9.0 rejects a key. */
-    private const NO_KEYS = "malformed cancellation: give the request's `uid`, or its `ref` and `ret`";
-    /** How a gateway before 0.10.0 begins to reject a cancellation among the requests. */
-    private const NO_ORDER = 'malformed request: `json` is missing';
     private const NOT_TAKEN = 'the local gateway has not confirmed the cancellation in time; it stays queued';
     private const SILENT = 'the site has not responded in time; an offline site gets the cancellation when it returns';
 
@@ -78,13 +74,8 @@ final class Cancellation
 
     private static function finalResult(array $result): CancelResult
     {
-        if ($result['detail'] === self::NO_KEYS) {
-            $reason = 'the local gateway cannot cancel by key; upgrade it to 0.9.0';
-            throw new RmbError(RmbError::GATEWAY_TOO_OLD, "nothing was cancelled: $reason", mayHaveRun: false);
-        }
-        if (str_starts_with($result['detail'] ?? '', self::NO_ORDER)) {
-            $reason = 'the local gateway cannot cancel in order; upgrade it to 0.10.0';
-            throw new RmbError(RmbError::GATEWAY_TOO_OLD, "nothing was cancelled: $reason", mayHaveRun: false);
+        if (OldGateway::lacksFeature($result['detail'])) {
+            throw OldGateway::error();
         }
         $site = isset($result['site']) ? (string) $result['site'] : null;
         $mayHaveRun = $result['may_have_run'] ?? true; // a gateway before 0.11.0 omits it

@@ -4,8 +4,6 @@ declare(strict_types=1);
 
 namespace RmbPeer\Internal;
 
-use RmbPeer\RmbError;
-
 /** @internal Runs commands and the steps of the gateway's script. It connects when needed, and repeats only steps. */
 final class Connection
 {
@@ -20,7 +18,6 @@ final class Connection
     public ?Deadline $deadline = null;
     private ?Socket $socket = null;
     private ?string $sha = null;
-    private bool $canWatch = false;
     private int $process = 0;
     private Deadline $idle;
     private readonly Sentinels $sentinels;
@@ -49,7 +46,7 @@ final class Connection
         }
     }
 
-    /** Returns null for a step that a gateway of 0.7.0 lacks. If an open connection fails, a new one is tried once. */
+    /** If an open connection fails, a new one is tried once. */
     public function step(string $key, string $name, string|int ...$arguments): mixed
     {
         $this->closeIfDead($key);
@@ -120,9 +117,6 @@ final class Connection
 
     private function evaluate(string $sha, string $key, string $name, array $arguments): mixed
     {
-        if (!$this->canWatch && in_array($name, ['watch', 'uid'], true)) {
-            return null;
-        }
         $result = $this->command('EVALSHA', $sha, 1, $key, $name, ...$arguments);
         if ($this->url->replicas > 0 && in_array($name, self::LEASE_STEPS, true)) {
             // WAIT covers only what precedes this connection's last write, and these two write nothing if repeated.
@@ -141,12 +135,10 @@ final class Connection
             throw new RedisFailure('no gateway has started on this Redis database');
         }
         [$firstLine] = explode("\n", $script, 2);
-        if (!str_contains($firstLine, 'libraries')) {
-            $message = 'the gateway is too old for this library: upgrade it to 0.7.0 or later';
-            throw new RmbError(RmbError::GATEWAY_TOO_OLD, $message, mayHaveRun: false);
+        if (!str_contains($firstLine, 'can watch')) {
+            throw OldGateway::error();
         }
         $this->sha = $this->command('SCRIPT', 'LOAD', $script);
-        $this->canWatch = str_contains($firstLine, 'can watch');
         return $this->sha;
     }
 }

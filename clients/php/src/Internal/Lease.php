@@ -57,11 +57,7 @@ final class Lease
     {
         // The step lets a heartbeat age before it renews it, but a handler counts on the whole lease from now.
         $seconds = min(86400, $this->seconds + min(10, intdiv($this->seconds, 2)));
-        $cancelled = $this->connection->step($this->key, 'watch', $seconds, $source, $ref, $late);
-        if ($cancelled === null) {
-            $this->connection->step($this->key, 'renew', $this->seconds);
-        }
-        return $cancelled === [1];
+        return $this->connection->step($this->key, 'watch', $seconds, $source, $ref, $late) === [1];
     }
 
     /** Give back a request that has not started, and end the heartbeat. */

@@ -4,7 +4,7 @@
 
 declare(strict_types=1);
 
-use RmbPeer\{Client, FakeClient, FileSender, Interrupted, Job, Outcome, Payload, RetryLater, RmbError, ServiceError, Superseder, Worker};
+use RmbPeer\{Caller, Client, FakeClient, Interrupted, Job, Outcome, Payload, RetryLater, RmbError, ServiceError, Superseder, Worker};
 
 require __DIR__ . '/vendor/autoload.php';
 
@@ -67,7 +67,7 @@ function many(Client $client, object $order): array
     return ['outcomes' => array_map($show, $outcomes)];
 }
 
-function send(FileSender $client, object $order): array
+function send(Caller $client, object $order): array
 {
     $options = array_intersect_key((array) $order, array_flip(['keep', 'key', 'replace', 'timeout', 'traceparent', 'file']));
     $options['supersede'] = $order->supersede ?? false;

@@ -1,7 +1,6 @@
 package rmbpeer;
 
 import static rmbpeer.RmbException.CANCELLED;
-import static rmbpeer.RmbException.GATEWAY_TOO_OLD;
 import static rmbpeer.RmbException.UNAVAILABLE;
 
 import java.util.LinkedHashMap;
@@ -17,11 +16,6 @@ import redis.clients.jedis.exceptions.JedisException;
 final class Cancellation {
   static final String LIST = "msgbus.system.cancel";
 
-  /** How a gateway before 0.9.0 rejects a key. */
-  private static final String NO_KEYS =
-      "malformed cancellation: give the request's `uid`, or its `ref` and `ret`";
-  /** How a gateway before 0.10.0 begins to reject a cancellation among the requests. */
-  private static final String NO_ORDER = "malformed request: `json` is missing";
   private static final String NOT_TAKEN =
       "the local gateway has not confirmed the cancellation in time; it stays queued";
   private static final String SILENT =
@@ -140,13 +134,8 @@ final class Cancellation {
   }
 
   private static CancelResult finalResult(CancelResult result) {
-    if (NO_KEYS.equals(result.detail())) {
-      String reason = "the local gateway cannot cancel by key; upgrade it to 0.9.0";
-      throw new RmbException(GATEWAY_TOO_OLD, "nothing was cancelled: " + reason, false);
-    }
-    if (result.detail() != null && result.detail().startsWith(NO_ORDER)) {
-      String reason = "the local gateway cannot cancel in order; upgrade it to 0.10.0";
-      throw new RmbException(GATEWAY_TOO_OLD, "nothing was cancelled: " + reason, false);
+    if (OldGateway.lacksFeature(result.detail())) {
+      throw OldGateway.error();
     }
     return switch (result.outcome()) {
       case "invalid" -> throw new RmbException(400, result.detail(), false);

@@ -30,15 +30,6 @@ public final class RmbClient implements AutoCloseable {
   /** Only the gateway's own timeout errors name the cause, and the silent members of a group. */
   private static final int REPORT_MS_MAX = 10_000;
 
-  /** How gateways of 0.7.0 to 0.10.0 reject an option of {@code send} that they lack. */
-  private static final List<String> UNKNOWN_OPTION = List.of(
-      "malformed request: `one_way` must be true or false",
-      "malformed request: as an object, `one_way` must have \"not_before\" and no other key",
-      "malformed request: as an object, `one_way` must have \"not_before\", \"replace\" or both,"
-          + " and no other key",
-      "malformed request: as an object, `one_way` must have \"not_before\", \"replace\" or"
-          + " \"supersede\", and no other key");
-
   /** The speed at which a slow gateway hashes and syncs a file. A timeout grows accordingly. */
   private static final long CHECKED_BYTES_PER_SECOND = 10_000_000;
 
@@ -152,9 +143,8 @@ public final class RmbClient implements AutoCloseable {
         : sendWithFile(site, command, Payload.of(payload), options);
     for (var response : responses) {
       RmbException error = Outcome.from(response).error();
-      if (error != null && UNKNOWN_OPTION.contains(error.getMessage())) {
-        String reason = "the local gateway cannot " + lackOfOldGateway(options);
-        throw new RmbException(501, "the message was not sent: " + reason, false);
+      if (error != null && OldGateway.lacksFeature(error.getMessage())) {
+        throw OldGateway.error();
       }
       if (error != null) {
         boolean mayHaveRun = error.mayHaveRun() || responses.size() > 1;
@@ -298,18 +288,6 @@ public final class RmbClient implements AutoCloseable {
 
   private static Payload result(List<JSONObject> responses) {
     return Outcome.from(responses.get(0)).orElseThrow();
-  }
-
-  private static String lackOfOldGateway(SendOptions options) {
-    if (options.file != null) {
-      return "send files; upgrade it to 0.11.0";
-    }
-    if (options.supersede) {
-      return "supersede messages; upgrade it to 0.10.0";
-    }
-    return options.replace
-        ? "replace messages; upgrade it to 0.9.0"
-        : "schedule messages; upgrade it to 0.8.0";
   }
 
   private static boolean isGroup(String site) {

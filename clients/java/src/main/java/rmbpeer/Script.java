@@ -16,13 +16,11 @@ import redis.clients.jedis.exceptions.JedisNoScriptException;
 
 /** The script that the gateway provides. Each of its steps is safe to repeat. */
 final class Script {
-  private record Loaded(Object sha, boolean canWatch) {}
-
   private static final Set<String> LEASE_STEPS =
       Set.of("work", "watch", "renew", "finish", "retry");
 
   private final long leaseSeconds;
-  private volatile Loaded loaded;
+  private volatile Object loadedSha;
 
   /** For a caller, which has no lease. */
   Script() {
@@ -40,27 +38,18 @@ final class Script {
    * @throws RmbException if the login is rejected or the gateway is too old
    */
   Object step(Link link, List<String> keys, Object... arguments) {
-    return run(link, false, keys, arguments);
-  }
-
-  /** Runs a step that a gateway of 0.7.0 lacks. With such a gateway, returns null. */
-  Object stepIfCanWatch(Link link, List<String> keys, Object... arguments) {
-    return run(link, true, keys, arguments);
-  }
-
-  private Object run(Link link, boolean isNew, List<String> keys, Object[] arguments) {
     try {
       try {
-        Loaded script = Objects.requireNonNullElseGet(loaded, () -> load(link));
-        return evaluate(link, script, isNew, keys, arguments);
+        Object sha = Objects.requireNonNullElseGet(loadedSha, () -> load(link));
+        return evaluate(link, sha, keys, arguments);
       } catch (JedisNoScriptException error) {
-        return evaluate(link, load(link), isNew, keys, arguments);
+        return evaluate(link, load(link), keys, arguments);
       }
     } catch (JedisAccessControlException error) {
       String advice = "Redis rejects the login; use the URL from `rmb-peer app add`: ";
       throw new RmbException(RmbException.UNAVAILABLE, advice + error.getMessage(), false);
     } catch (JedisException error) {
-      loaded = null;
+      loadedSha = null;
       throw error;
     }
   }
@@ -74,12 +63,8 @@ final class Script {
     }
   }
 
-  private Object evaluate(
-      Link link, Loaded script, boolean isNew, List<String> keys, Object[] arguments) {
-    if (isNew && !script.canWatch) {
-      return null;
-    }
-    var words = new ArrayList<Object>(List.of(script.sha, keys.size()));
+  private Object evaluate(Link link, Object sha, List<String> keys, Object[] arguments) {
+    var words = new ArrayList<Object>(List.of(sha, keys.size()));
     words.addAll(keys);
     words.addAll(List.of(arguments));
     Object result = link.run(Command.EVALSHA, words.toArray());
@@ -87,26 +72,24 @@ final class Script {
     if (link.replicas > 0 && LEASE_STEPS.contains(step)) {
       // WAIT covers only what precedes this connection's last write, and a repeat of these is none.
       if (step.equals("finish") || step.equals("retry")) {
-        link.once(Command.EVALSHA, script.sha, 1, keys.get(0), "renew", leaseSeconds);
+        link.once(Command.EVALSHA, sha, 1, keys.get(0), "renew", leaseSeconds);
       }
       link.awaitReplicas();
     }
     return result;
   }
 
-  private Loaded load(Link link) {
+  private Object load(Link link) {
     byte[] source = (byte[]) link.run(Command.GET, "rmb:worker-script");
     if (source == null) {
       throw new JedisException("no gateway has started on this Redis database");
     }
     String firstLine = new String(source, UTF_8).split("\n", 2)[0];
-    if (!firstLine.contains("libraries")) {
-      String message = "the gateway is too old for this library: upgrade it to 0.7.0 or later";
-      throw new RmbException(RmbException.GATEWAY_TOO_OLD, message, false);
+    if (!firstLine.contains("can watch")) {
+      throw OldGateway.error();
     }
     Object sha = link.run(Command.SCRIPT, "LOAD", source);
-    var script = new Loaded(sha, firstLine.contains("can watch"));
-    loaded = script;
-    return script;
+    loadedSha = sha;
+    return sha;
   }
 }

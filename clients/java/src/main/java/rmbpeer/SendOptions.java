@@ -98,7 +98,7 @@ public final class SendOptions {
   }
 
   JSONObject fields() {
-    // An older gateway rejects `file` in `one_way`, but would ignore the field of that name.
+    // A gateway without files rejects `file` in `one_way`, but would ignore such a field.
     var oneWay = new JSONObject()
         .putOpt("not_before", notBefore == null ? null : notBefore.toString())
         .putOpt("replace", replace ? true : null)

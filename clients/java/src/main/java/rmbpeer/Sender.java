@@ -230,7 +230,7 @@ final class Sender implements Transport {
     Object answer = null;
     try {
       if (obstacle == null && !call.responses.isDone()) {
-        answer = script.stepIfCanWatch(link, List.of(receiver.list), "uid", call.ref);
+        answer = script.step(link, List.of(receiver.list), "uid", call.ref);
       }
     } catch (JedisException | RmbException error) {
       Log.CLIENT.debug("cannot ask for the uid of a call: " + error.getMessage());

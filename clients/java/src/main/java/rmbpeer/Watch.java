@@ -65,11 +65,7 @@ final class Watch {
   private void watch(List<String> leases, List<Job> jobs) {
     var words = new ArrayList<Object>(List.of("watch", seconds));
     jobs.forEach(job -> words.addAll(job == null ? NO_HANDLER : job.watched()));
-    var cancelled = (List<?>) script.stepIfCanWatch(link, leases, words.toArray());
-    if (cancelled == null) {
-      script.step(link, leases.subList(0, 1), "renew", seconds);
-      return;
-    }
+    var cancelled = (List<?>) script.step(link, leases, words.toArray());
     for (int index = 0; index < jobs.size(); index++) {
       if (jobs.get(index) != null && cancelled.get(index).equals(1L)) {
         jobs.get(index).fire();
