@@ -167,7 +167,7 @@ func (o *SendOptions) oneWay() any {
 		fields["supersede"] = true
 	}
 	if o.File != "" {
-		fields["file"] = true // an older gateway rejects this, but would ignore the field of that name
+		fields["file"] = true // a gateway without files rejects this, but would ignore the field of that name
 	}
 	if len(fields) == 0 {
 		return true

@@ -49,7 +49,7 @@ type worker struct {
 // Serve runs a handler for each request of a command, until ctx ends. It then waits for the running handlers, without
 // cancelling them, and returns nil if it has delivered their responses.
 //
-// It waits while Redis is unreachable. At the start, a rejected login or a gateway before 0.7.0 is an error.
+// It waits while Redis is unreachable. At the start, a rejected login or a gateway that is too old is an error.
 func Serve(ctx context.Context, command string, handler Handler, options *ServeOptions) error {
 	w := &worker{command: command, handler: handler}
 	if err := w.configure(options); err != nil {

@@ -178,7 +178,7 @@ def _try_address(login: Login, data: Path) -> None:
 
 def _try_login(login: Login, url: str, problems: dict[str, str] | None) -> None:
     if problems is None:
-        raise ValueError("the gateway is starting, or older than 0.5.0: try again, or restart it")
+        raise ValueError("the gateway is starting: try again, or restart it")
     hint = "" if login.group is None else ". Under systemd, use a directory in /srv or /var/lib that it can write to"
     if login.address in problems:
         raise ValueError(f"the gateway cannot listen on {login.address}: {problems[login.address]}{hint}")

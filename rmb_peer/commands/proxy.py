@@ -62,8 +62,8 @@ follow a redirect. The proxy has no TLS.
 
 A response with the header X-Rmb-Error is not the service's own: 403 denied, 404 unknown site or command, 408 slow
 client, 413 too large, 429 busy, 502 unreachable, 503 no service running, 504 timeout. Its body says what to do.
-With X-Should-Retry: false, the request may have run. WebSocket (501) and bodies above 8 MiB (413) fail if serve or a
-gateway is of 0.3.0 or earlier. They get 503 if that is this site's gateway, or while it starts.
+With X-Should-Retry: false, the request may have run. WebSockets and bodies above 8 MiB get 503 while this site's
+gateway starts.
 
 exit codes:
   0  stopped by a signal

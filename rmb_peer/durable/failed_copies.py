@@ -5,7 +5,7 @@ letters, but the retry is still its sender's. What becomes of both depends on ho
 
 - The sender lacks the content, or cannot be told: an ordinary dead letter replaces them.
 - It is acknowledged within `keep`: they are deleted.
-- It is acknowledged later: the late letter stays, because a sender up to 0.8.0 also acknowledges a report that it no
+- It is acknowledged later: the late letter stays, because a sender may also acknowledge a report that it no
   longer awaits, and drops it.
 """
 
@@ -68,7 +68,7 @@ async def overdue_copies(queue: DurableQueue, now_s: float, count_max: int) -> l
     changes = []
     for report, record in zip(reports, await queue.records(reports), strict=True):
         change = Change(report.uid, "call", "ZREM", keys.COPY_DEADLINES, str(report))
-        if record is not None:  # versions up to 0.9.0 remove a report without its deadline
+        if record is not None:  # a stored deadline may outlive its report
             _show_copy(change, report, record)
         changes.append(change)
     return changes

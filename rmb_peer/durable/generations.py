@@ -1,7 +1,7 @@
 """Generations of a key, which let a message run although an earlier one with that key has run or was cancelled.
 
 `supersede` and a cancellation in order end a key's *generation*. The gateway tells generations apart by extending the
-key: `visit-7` becomes `visit-7#3f9a1c22d07b54e6`. So nothing else needs to know of them, not even an older receiver.
+key: `visit-7` becomes `visit-7#3f9a1c22d07b54e6`. So nothing else needs to know of them, not even the receiver.
 The extension is computed from the key's requests alone. Repeating a request that Redis has lost yields the same one.
 """
 

@@ -14,7 +14,7 @@ for i, destination in ipairs(ARGV) do
   local all_bytes, copies, spare, generations, all_generations = unpack(redis.call(
     "HMGET", TOTALS, "bytes", "spare:" .. destination, "spare", "generations:" .. destination, "generations"))
   spare = tonumber(spare or 0)
-  copies = math.min(tonumber(copies or 0), spare) -- an older release updates only the total
+  copies = math.min(tonumber(copies or 0), spare) -- in stored data, only the total may be current
   rows[i] = { count, bytes, all_count, tonumber(all_bytes or 0), lanes, copies, spare,
     tonumber(generations or 0), tonumber(all_generations or 0) }
 end

@@ -97,5 +97,5 @@ class DirectoryWatch:
                 return text, "check the relays with `rmb-relay status`"
             if self._view.groups and None in link.digests.values() and now_s - link.asked_at_s >= RESPONSE_S:
                 text = f"{url} does not announce group changes, so this metered site polls, which costs more traffic"
-                return text, "upgrade the relay to 0.5.0, and let any proxy pass WebSocket pongs"
+                return text, "upgrade the relay, and let any proxy pass WebSocket pongs"
         return None

@@ -44,7 +44,7 @@ This prevents a second confirmation after a crash. Older publications get none w
 """
 
 _TICKET_MARK = b" "
-"""Ends the JSON line of a stored publication whose topic had a ticket. Releases up to 0.5.0 accept no further field."""
+"""Ends the JSON line of a stored publication whose topic had a ticket."""
 
 _WITHHELD = "not sent again, because the topic no longer has a ticket; the ticket's holders may have received it"
 
@@ -130,7 +130,7 @@ class Publisher:
         self._reincarnate(0)
         stored_batches = await self._store.batches()
         numbers = await self._store.numbers()
-        unknown = {name: {self._incarnation << LIVES_BITS: 0} for name in numbers}  # from an earlier release
+        unknown = {name: {self._incarnation << LIVES_BITS: 0} for name in numbers}  # a number without stored batches
         self._batches.update({name: SentBatches(last) for name, last in (unknown | stored_batches).items()})
 
     async def recall(self) -> None:

@@ -48,7 +48,7 @@ class Letter:
         """How its durable message has ended; `None` for any other letter, such as that of a response."""
         if self.ending_label:
             return ending_named(self.ending_label)
-        if self.group == keys.DEAD_DURABLE:  # up to 0.8.0, letters had no label
+        if self.group == keys.DEAD_DURABLE:  # a stored letter may have no label
             return Ending.SECOND_COPY if self.kind == "received" else Ending.UNCONFIRMED
         return Ending.UNCONFIRMED if self.is_failure and self.kind == "unfinished" else None
 

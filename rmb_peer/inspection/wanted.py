@@ -77,7 +77,7 @@ class Wanted:
         return [one + b'"' for one in self._opened_text] + [one + b"#" for one in starts]
 
     def in_journal(self) -> list[bytes]:
-        """Like `in_json`. Releases up to 0.10.0 have noted only the hash of a key."""
+        """Like `in_json`. A journal entry may have only the hash of a key."""
         texts = self.in_json()
         return [*texts, *(one.encode() for one in self._hashes)] if texts else []
 

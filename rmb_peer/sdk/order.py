@@ -54,7 +54,7 @@ class OrderedMessage:
         schema: the payload's content type, if the sender set one.
         reference: the id (`ref`) that the sender gave the message.
         agreed_at_s: the commit time in Unix seconds, by the leader's clock.
-        member: the px member that submitted it, authenticated by its certificate; `None` from older gateways.
+        member: the px member that submitted it, authenticated by its certificate; `None` if unknown.
     """
 
     number: int

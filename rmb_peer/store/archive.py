@@ -23,7 +23,7 @@ VERSION = 1
 """Version of the backup file format."""
 
 VERSION_WITH_FILES = 2
-"""Version of a backup that also has files. Earlier releases reject it, so they cannot restore only a part."""
+"""Version of a backup that also has files. A reader that lacks files rejects it, and so cannot restore only a part."""
 
 _FILE_PART = 2**64 - 2
 """The special expiry time of an entry that holds a file's name and its next bytes."""

@@ -18,10 +18,10 @@ FORMAT_SINCE = "0.1.0"
 """The first release of rmb-peer that can read `FORMAT`."""
 
 NETWORK_FORMAT = 2
-"""The version of a relay's data once it is in a named network. Earlier releases would serve it as an open registry."""
+"""The version of a relay's data once it is in a named network. It must not be served as an open registry."""
 
 NEW_KEY_FORMAT = 3
-"""The version of a relay's data once its network's signing key was replaced. 0.4.0 would accept the former key."""
+"""The version of a relay's data once its network's signing key was replaced. A reader must reject the former key."""
 
 COMPACT_FORMAT = 2
 """The version of a gateway's data once it has sets of deduplication marks. `queues/lua/marks.lua` writes both."""

@@ -67,7 +67,7 @@ return {{current or '', before, renewals, now, members}}
 
 An epoch is at least Redis's time in milliseconds, so it also grows after a restore. A holder whose key has vanished
 gets it back, unless another process has held the lease since. A release may name the next holder, for which
-the key is then reserved, also against processes of earlier releases.
+the key is then reserved.
 """
 
 _NO_CLIENT_ID = 2**62

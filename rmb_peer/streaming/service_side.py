@@ -61,7 +61,7 @@ class _Stream:
     core: Sending
     share: int
     command: str = ""
-    """Empty if it is unknown: the request has not been looked up yet, or an earlier release took it."""
+    """Empty if it is unknown: the request has not been looked up yet, or its mark names no command."""
     woken: SingleWaiterEvent = field(default_factory=SingleWaiterEvent)
     unsent_bytes: int = 0
     """The size of the frames that no relay has accepted yet."""

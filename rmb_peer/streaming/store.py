@@ -113,7 +113,7 @@ class StreamStore:
         return await self.requested_command(stream) is not None
 
     async def requested_command(self, stream: str) -> str | None:
-        """Return the command of the unexpired request for this stream, if any; empty if an earlier release took it."""
+        """Return the command of the unexpired request for this stream, if any; empty if its mark names none."""
         name: bytes | None = await self._redis.call(("GET", keys.SEEN_PREFIX + request_mark(stream)))
         return None if name is None else name.decode(errors="replace").removeprefix(keys.COMMAND_PREFIX)
 

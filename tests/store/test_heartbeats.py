@@ -17,7 +17,7 @@ from rmb_peer.gateway.site_store import SiteStore
 from rmb_peer.queues import keys
 from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.leasing.janitor import Janitor
-from rmb_peer.queues.leasing.lease_upkeep import await_workers, publish_script
+from rmb_peer.queues.leasing.lease_upkeep import publish_script
 from rmb_peer.queues.leasing.leases import LeaseList
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.sdk.leasing import LeaseHeartbeat, Slot
@@ -197,14 +197,6 @@ async def test_an_sdk_worker_keeps_a_request_that_it_took_after_an_idle_heartbea
     assert await Janitor(disk.redis).sweep() == 0
     assert 0 < await disk.redis.ttl(keys.ALIVE_PREFIX + "w") <= 30
     await heart.part()
-
-
-async def test_a_starting_gateway_shortens_a_restored_heartbeat(disk):
-    """The janitor of a service of 0.4.0 would otherwise give it an hour."""
-    await disk.redis.sadd(keys.LEASES, keys.lease_list("w", "0", "job"))
-    await disk.redis.set(keys.ALIVE_PREFIX + "w", "host 1", ex=2 * RESTORED_S)
-    await await_workers(disk.redis, is_embedded=True)
-    assert 0 < await disk.redis.ttl(keys.ALIVE_PREFIX + "w") <= 30
 
 
 async def test_the_script_saves_a_heartbeat_only_while_a_slot_has_a_request(disk):

@@ -20,7 +20,7 @@ async def warn_while_open(redis_url: str, command: str) -> None:
     advice = None
     async with open_redis(redis_url) as redis:
         while True:
-            # The service reports failures of Redis. A gateway publishes no rules while it starts, or before 0.5.0.
+            # The service reports failures of Redis. A gateway publishes no rules while it starts.
             with suppress(*AWAY, ValueError, LookupError, TypeError):
                 published = orjson.loads(await redis.get(STATUS_LIVE) or b"{}")["access"]
                 before, advice = advice, published and restricting_rule(published, command)

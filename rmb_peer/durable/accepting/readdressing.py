@@ -89,7 +89,7 @@ class Readdressing:
         async with self._confirming:
             if self._confirmed != (returns := self._view.returns) and self._view.source is not None:
                 await self._view.source.catch_up()
-                self.names.expire_names()  # a primary of 0.4.0 announces no new holder
+                self.names.expire_names()  # a cached name may have a new holder
                 self._confirmed = returns
 
     def _former_holders(self, name: str) -> set[int]:

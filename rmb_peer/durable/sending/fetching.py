@@ -346,7 +346,7 @@ class Fetcher:
             return None
         try:
             batch = wire.parse_batch(result)
-        except InvalidPayloadData:  # the `Ack` of an older release
+        except InvalidPayloadData:  # the `Ack` of a gateway without files
             debtor.paused_until_s = time.monotonic() + self._pause_s
             return None
         debtor.timeout_s = self._shared.timing.timeout_s

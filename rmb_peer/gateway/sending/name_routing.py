@@ -135,7 +135,7 @@ class NameRouting:
         return replace(plan, waiting=record, indices=(0,), name=name, first_index=index, is_part=True)
 
     async def _has_one_record(self, plan: Outgoing) -> bool:
-        """Return whether 0.4.0 or earlier has recorded a request, with all its twin ids together."""
+        """Return whether a request has one record for all its twin ids together."""
         (record,) = await self._queues.recall([plan.uid]) if plan.taken.remembered else (None,)
         return isinstance(record, PendingRequest) and len(record.destinations) > 1
 

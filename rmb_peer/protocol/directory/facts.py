@@ -286,7 +286,7 @@ def _parse(value: Any) -> Fact | None:
         case {"type": "defaults", "is_safe": bool(is_safe)}:
             return Defaults(is_safe)
         case {"type": "relay", "key": key, "url": str(url), "tls_pin": pin, "aliases": list(names), "has_key": has}:
-            url = plain_relay_url(url)  # 0.4.0 signed URLs with blanks and control characters
+            url = plain_relay_url(url)  # a signed URL may have blanks and control characters
             if all(isinstance(name, str) for name in names) and (pin is None or is_pin(pin)):
                 return Relay(read_key(key), url, pin, tuple(map(normalize_relay, names)), has is True)
         case {"type": "retirement", "key": key}:

@@ -65,7 +65,7 @@ class Partner(NamedTuple):
 
 
 class PartnerKeys(NamedTuple):
-    """A partner's `NetworkKeys`. They have their own place, which a primary of 0.4.0 leaves as it is.
+    """A partner's `NetworkKeys`. They have their own place.
 
     Attributes:
         proof: the partner's own `keys` entry as JSON, with which a site verifies a replacement.
@@ -129,7 +129,7 @@ class Export(NamedTuple):
         is_suspended: whether only its suspension keeps it from being shared. Durable messages for it then wait.
         slot: see `SHARED_MAX`; `None` if the site has a place of its own.
         former: the latest earlier names under which it was shared, unless another site has had them since. `None` if
-            they are unknown, because 0.4.0 shared the site.
+            the entry does not state them.
     """
 
     partner: bytes

@@ -168,7 +168,7 @@ class Directory:
 
     @property
     def invitations_from(self) -> int:
-        """The earliest epoch whose invitations are valid. A promotion by 0.4.0 states none, and ends all before it."""
+        """The earliest epoch whose invitations are valid. A promotion that states none ends all before it."""
         if self.primary is None or (entry := self.get(self.primary.place)) is None:
             return 0
         return min(self.primary.invitations_from, entry.version.epoch) or entry.version.epoch

@@ -89,7 +89,7 @@ def integer(fields: dict[str, Any], name: str, most: int) -> int:
 def is_true(value: Any) -> bool:
     """Return whether an optional flag of a request, such as `sign`, is set: `true` or `1`, also as a string.
 
-    Other values mean false and are not errors, because older releases ignored these fields.
+    Other values mean false and are not errors, because a program may use these names for fields of its own.
     """
     return str(value).strip().lower() in ("true", "1")
 

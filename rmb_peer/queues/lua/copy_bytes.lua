@@ -5,5 +5,5 @@ local function copy_bytes(key)
     if fields[i]:find("^spare:") then copies = copies + fields[i + 1] end
     if fields[i] == "spare" then spare = tonumber(fields[i + 1]) end
   end
-  return math.min(copies, spare) -- an older release updates only the total
+  return math.min(copies, spare) -- in stored data, only the total may be current
 end

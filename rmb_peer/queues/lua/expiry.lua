@@ -38,7 +38,7 @@ local function set_aside(entry)
   return redis.call("LPUSH", OVERDUE, entry)
 end
 
--- Version 0.1.0 kept requests until a service read them, in lists without an expiry.
+-- A stored list without an expiry keeps its requests until a service reads them.
 local function is_earlier(request)
   local until_ms = tonumber(redis.call("HGET", "rmb:earlier", "until_ms") or 0)
   return (request.began + 1) * 1000 <= until_ms and redis.call("TTL", request.list) < 0

@@ -52,7 +52,7 @@ local function store_marks(by_life, times)
     for _, time in pairs(times) do all[#all + 1] = time end
     redis.call("SET", keys.MARKS, table.concat(all, " "))
     if redis.call("HGET", keys.FORMAT, "version") ~= "3" then -- `durable/unneeded_files.lua` lowers that
-      redis.call("HSET", keys.FORMAT, "version", 2, "release", "0.5.0") -- 0.4.0 would deliver the duplicates
+      redis.call("HSET", keys.FORMAT, "version", 2, "release", "0.5.0") -- a reader of format 1 would miss the marks
     end
   end
 end

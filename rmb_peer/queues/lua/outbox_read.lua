@@ -1,4 +1,4 @@
--- Reads a range of the outbox. An older release may have left an oversized entry there. Needs `shortened.lua`.
+-- Reads a range of the outbox. A stored entry may be oversized. Needs `shortened.lua`.
 -- KEYS: the outbox
 -- ARGV: size limit of an entry, start of the range, count limit
 -- Returns: as XRANGE

@@ -5,7 +5,7 @@ local CREDIT_MAX = 10
 
 local function reader_credit(given, length)
   local known_length, credit = string.match(redis.call("HGET", given, "reader") or "", "^(%d+) (%d+)$")
-  known_length = tonumber(known_length) or redis.call("EXISTS", given) -- an older release has pushed at least one
+  known_length = tonumber(known_length) or redis.call("EXISTS", given) -- without a stored length, at least one was pushed
   return length < known_length and CREDIT_MAX or tonumber(credit) or 0
 end
 

@@ -25,7 +25,7 @@ exit codes:
   0  reloaded; the output names any change that needs a restart
   {EXIT_REJECTED}  the file or a setting was rejected, so its old values still apply
   2  wrong usage
-  {EXIT_NOT_FOUND}  no such program runs here as this user, or it is of version 0.5.0 or older
+  {EXIT_NOT_FOUND}  no such program runs here as this user
   {EXIT_UNCONFIRMED}  no result within {RESPONSE_S_MAX:.0f} s; the reload may still happen
 """
 
@@ -42,10 +42,7 @@ def reload_program(prog: str, program: str, paths: Sequence[Path], flags: argpar
     from rmb_peer.runtime.configuration.reloads import RELOAD_REMEDY, ReloadResult
 
     wanted = " or ".join(str(path.absolute()) for path in paths) or f"the process id {flags.pid}"
-    error = (
-        f"no {program} runs here with {wanted}. Start it, or select it with --config or --pid. "
-        "If it is of version 0.5.0 or older, restart it or send it SIGHUP"
-    )
+    error = f"no {program} runs here with {wanted}. Start it, or select it with --config or --pid"
     results: list[tuple[int, ReloadResult]] = []
     try:
         sockets = find_sockets(program, paths, flags.pid)
