@@ -45,6 +45,7 @@ _LENGTH = struct.Struct("!I")
 _MESSAGE_BYTES_MAX = FRAME_BYTES_MAX + 4096
 _SOCKET_BYTES = 4 * FRAME_BYTES_MAX
 """The kernel's buffer. The default is smaller than a frame, which then takes two writes and a wake-up."""
+_ADVERT_VERSION = 2
 _KEY_BYTES = 32
 _BLOCK_S = 5
 _BOXES_MAX = 1024
@@ -60,27 +61,25 @@ class Advert(NamedTuple):
         socket: the address of a Unix socket.
         program_token, gateway_token: the first message on that socket, and its reply.
         key: the public key for the lists.
-        version: 1 for a gateway of 0.4.0, which knows only the first three kinds of messages.
     """
 
     socket: str
     program_token: bytes
     gateway_token: bytes
     key: bytes
-    version: int = 2
 
     def encode(self) -> bytes:
         """Return the value to store."""
-        return orjson.dumps([self.socket, *(field.hex() for field in self[1:4]), self.version])
+        return orjson.dumps([self.socket, *(field.hex() for field in self[1:]), _ADVERT_VERSION])
 
     @classmethod
     def decode(cls, value: bytes | str | None) -> "Advert | None":
         """Parse a stored value; `None` if it is missing or unusable."""
         with suppress(ValueError):
             match orjson.loads(value or b""):
-                case [str(socket), str(program), str(gateway), str(key), *rest] if len(key) == 2 * _KEY_BYTES:
+                case [str(socket), str(program), str(gateway), str(key), int(), *_] if len(key) == 2 * _KEY_BYTES:
                     raw = bytes.fromhex
-                    return cls(socket, raw(program), raw(gateway), raw(key), 2 if rest else 1)
+                    return cls(socket, raw(program), raw(gateway), raw(key))
         return None
 
 

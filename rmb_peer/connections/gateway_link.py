@@ -45,7 +45,7 @@ class GatewayLink:
     """Follows the active gateway through restarts and takeovers.
 
     Attributes:
-        takes_services: whether the link is the socket of a gateway that can be told of services.
+        takes_services: whether the link is the gateway's socket, on which it can be told of services.
         takes_openings: whether openings may use it too.
     """
 
@@ -167,7 +167,7 @@ class GatewayLink:
             timer.cancel()
             self._advert = advert
             event(_LOG, logging.DEBUG, "connections use the gateway's local socket")
-            self.takes_services = advert.version > 1
+            self.takes_services = True
             self.takes_openings = bool(token)
             if token:
                 channel.send(message_head(Kind.TRUST, NO_END), token)
