@@ -413,19 +413,14 @@ async def test_a_receiver_that_is_rolled_back_is_waited_for_also_after_a_restart
     assert await pair.delivered() == ["before", "after"]
 
 
-async def test_an_older_sender_gets_only_results_that_it_knows(pair):
-    signers = Signers(b"a" * 12, b"a" * 12)
-    ack = await receive(pair, {"key": b"k"}, {"key": b"k", "payload": b"other"}, signers=signers)
-    assert ack.results == [wire.STORED, wire.KNOWN_KEY]
-
-
 async def test_a_key_of_format_1_has_no_command_and_so_stays_a_duplicate(pair):
     signers, first = Signers(b"a" * 12, b"a" * 12), {"key": b"k"}
     await receive(pair, first, signers=signers)
     ((name, use),) = (await pair.redis.hgetall(uses := f"{keys.KEY_USES_PREFIX}{SOURCE}")).items()
     assert (await receive(pair, first | {"command": "other"}, first=2, signers=signers)).results == [409]
     await pair.redis.hset(uses, name, use[:28])
-    assert (await receive(pair, first, first | {"command": "other"}, first=3, signers=signers)).results == [1, 1]
+    ack = await receive(pair, first, first | {"command": "other"}, first=3, signers=signers)
+    assert ack.results == [wire.KNOWN_KEY, wire.KNOWN_KEY_OTHER_PAYLOAD]
 
 
 @pytest.mark.slow
