@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.configuration.setting_values import not_pasted, plain, secret_text
+from rmb_peer.runtime.configuration.setting_values import not_pasted, plain
 from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
 
 TOKEN_CHARS_MIN = 16
@@ -114,7 +114,7 @@ async def open_access(file: Path | None, call: Call, key: str, errors: tuple[typ
 
 
 def _presents(headers: Mapping[str, str], token: str | None) -> bool:
-    return token is not None and is_token(password_of(headers.get("Authorization", "")), token)
+    return token is not None and same_secret(password_of(headers.get("Authorization", "")), token)
 
 
 def is_local_request(peer: str | None, headers: Mapping[str, str]) -> bool:
@@ -211,15 +211,6 @@ def password_of(authorization: str) -> str:
         return b64decode(value.strip(), validate=True).decode().partition(":")[2]
     except ValueError:  # not ASCII, not base64, or not UTF-8
         return ""
-
-
-def is_token(given: str, token: str) -> bool:
-    """Return whether a client has sent the token: as it is written, or in the form that earlier releases required.
-
-    Those normalised it like a mnemonic. That form counts only if it is long enough to be a token.
-    """
-    former = secret_text(token)
-    return same_secret(given, token) | (len(former) >= TOKEN_CHARS_MIN and same_secret(given, former))
 
 
 def same_secret(one: str, other: str) -> bool:

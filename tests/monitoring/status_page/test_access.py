@@ -115,20 +115,13 @@ def test_the_token_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("written", "former", "is_accepted"),
-    [
-        ("aB" * 32, "0x" + "aB" * 32, True),
-        ("Zm9vYmFy+QmF6/UXV4IQ==", "zm9vymfy qmf6/uxv4iq", True),
-        ("A-+-+-+-+-+-+-+-+", "a", False),
-    ],
+    ("written", "similar"), [("aB" * 32, "0x" + "aB" * 32), ("Zm9vYmFy+QmF6/UXV4IQ==", "zm9vymfy qmf6/uxv4iq")]
 )
-async def test_a_token_works_as_written_and_in_its_former_form(
-    tmp_path: Path, written: str, former: str, is_accepted: bool
-) -> None:
+async def test_a_token_works_only_as_written(tmp_path: Path, written: str, similar: str) -> None:
     (tmp_path / "token").write_text(written + "\n")
     access = TokenFile(None, read_token(tmp_path / "token"))
-    answers = [await access.admits(CIMultiDict(Authorization=basic(one))) for one in (written, former)]
-    assert answers == [True, is_accepted]
+    answers = [await access.admits(CIMultiDict(Authorization=basic(one))) for one in (written, similar)]
+    assert answers == [True, False]
 
 
 async def test_a_new_token_in_the_file_replaces_the_old_one(tmp_path):
