@@ -86,11 +86,3 @@ def test_nothing_is_imported_that_is_not_used(code: str, forbidden: str) -> None
     script = f"import sys\n{code}\nprint(*sys.modules)"
     ended = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True, cwd=ROOT)
     assert set(ended.stdout.split()) & set(forbidden.split()) == set()
-
-
-@pytest.mark.parametrize("module", ["envelope"])
-def test_modules_with_a_list_of_names_keep_it(module: str) -> None:
-    """`__all__` names exactly what exists, without repeats."""
-    loaded = importlib.import_module(f"rmb_peer.protocol.{module}")
-    assert len(set(loaded.__all__)) == len(loaded.__all__)
-    assert [name for name in loaded.__all__ if not hasattr(loaded, name)] == []

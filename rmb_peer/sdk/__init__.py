@@ -65,34 +65,37 @@ _ERRORS = (
     "BadAnswer", "CallError", "GatewayError", "MessageExpired", "NoAnswer", "NotTaken", "OrderGap", "RelayError",
     "RelayUnavailable", "RemoteError", "RetryLater", "RmbSdkError", "ServiceError", "StoreUnavailable", "UnknownTwin",
 )  # fmt: skip
+_DISCOVERY = {"CommandList", "OfferedCommand", "Peer", "PeerPage"}
 _MODULES = {
-    "Answer": "sdk.calls",
-    "Call": "sdk.calls",
-    "CancelResult": "queues.codec.cancel_messages",
-    "Client": "sdk.client",
-    "DirectClient": "sdk.direct",
-    "Order": "sdk.order",
-    "OrderedMessage": "sdk.order",
-    "Outcome": "sdk.calls",
-    "Payload": "sdk.payloads",
-    "Receipt": "sdk.durable",
-    "Request": "sdk.handling",
-    "Service": "sdk.service",
-    "Stream": "sdk.streams",
-    "SyncClient": "sdk.sync",
-    "Topic": "sdk.topics",
-    "TopicGap": "sdk.topic_reading",
-    "TopicMessage": "sdk.topic_reading",
-    **dict.fromkeys(("CommandList", "OfferedCommand", "Peer", "PeerPage"), "protocol.discovery"),
-    **dict.fromkeys(_ERRORS, "sdk.errors"),
+    "Answer": "calls",
+    "Call": "calls",
+    "CancelResult": "cancelling",
+    "Client": "client",
+    "DirectClient": "direct",
+    "Order": "order",
+    "OrderedMessage": "order",
+    "Outcome": "calls",
+    "Payload": "payloads",
+    "Receipt": "durable",
+    "Request": "handling",
+    "Service": "service",
+    "Stream": "streams",
+    "SyncClient": "sync",
+    "Topic": "topics",
+    "TopicGap": "topic_reading",
+    "TopicMessage": "topic_reading",
+    **dict.fromkeys(_ERRORS, "errors"),
 }
-__all__ = sorted(_MODULES.keys() - ({"DirectClient"} if is_client_only() else set()))  # so that `import *` works
+_MISSING = {"DirectClient"} if is_client_only() else set()  # so that `import *` works
+__all__ = sorted((_MODULES.keys() | _DISCOVERY) - _MISSING)
 
 
 def __getattr__(name: str) -> object:
+    if name in _DISCOVERY:
+        return getattr(import_module("rmb_peer.protocol.discovery"), name)
     if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"rmb_peer.{_MODULES[name]}"), name)
+    return getattr(import_module(f"rmb_peer.sdk.{_MODULES[name]}"), name)
 
 
 def __dir__() -> list[str]:
