@@ -105,7 +105,7 @@ async def test_messages_without_signatures_are_found_again_and_go_no_further(pai
         await until(lambda: "S" in follower.streams and follower.streams["S"].sequence == 21)
         assert follower.counts["stored"] == 1  # duplicates that the server drops would count, too
         b.publish(PUBLICATION, followers=[follower])
-        assert (await response(b.server, a.author)).count == 0
+        assert (await response(b.server, a.author, bookmark=b"")).count == 0
         assert b.server.counts[UNSIGNED] == 21
 
     copied = {name.decode(): headers[name].decode() for name in names[:-1]}

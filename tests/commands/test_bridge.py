@@ -13,7 +13,7 @@ from tests.support.ports import CLOSED
 
 ENTRY = {
     "source": "twin 12", "subject": "plant.>", "stream": "PLANT", "positions": {"PLANT": 7}, "behind_messages": 0,
-    "behind_s": 0, "last_message_s_ago": 1, "last_error": "",
+    "behind_s": 0, "last_message_s_ago": 1, "last_error": "", "skipped": {"total": 0, "latest": []},
 }  # fmt: skip
 LINK = {"is_open": True, "round_trip_ms": 12, "last_error": ""}
 NO_LINK = {"is_open": False, "round_trip_ms": None, "last_error": "twin 12 does not answer at 10.0.0.5:4711"}
@@ -60,7 +60,7 @@ def test_the_status_says_which_way_is_taken(config, tmp_path, capsys, link, way)
     status = {
         "time_s": time.time(), "twin": 7, "author": "ab" * 32, "relay": True, "nats": "", "published": [],
         "buckets": {"published": [], "subscribed": []},
-        "subscribed": [ENTRY | {"direct_link": link}],
+        "subscribed": [ENTRY | {"direct_link": link}], "problems": [],
     }  # fmt: skip
 
     async def keep():

@@ -340,7 +340,8 @@ async def test_an_incomplete_list_of_exclusions_is_not_copied(stores, monkeypatc
         return web.json_response({"excluded": [], "next": after + 1 if after < 50 else None})
 
     async with scripted_host() as (host, url), follower_of(url, stores[1]) as (copy, catch_up):
-        host.answers |= {"GET /changes": (200, {"feed": "f", "next": 0}), "GET /twins": (200, {"twins": []})}
+        host.answers["GET /changes"] = 200, {"feed": "f", "next": 0, "names": []}
+        host.answers["GET /twins"] = 200, {"twins": []}
         host.answers["GET /excluded"] = excluded
         await copy.exclusions.publish([9], [])
         assert (await catch_up()).condition == Condition.UNREACHABLE
