@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Literal, NamedTuple, Protocol
 
-from relay.mailboxes.retention import RETAIN_AGE_S, RETAIN_COUNT
+from relay.mailboxes.retention import RETAIN_COUNT
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.errors import LocalError
 
@@ -61,8 +61,6 @@ The scan runs even if the mailbox's counters show that nothing has expired. Anot
 mailbox, or the process that was scanning it may have been killed.
 """
 
-LIFETIME_S_MAX = RETAIN_AGE_S
-"""Default maximum time that an envelope stays in a mailbox."""
 
 LIMITS: dict[Limit, tuple[str, int]] = {
     "count": ("mailbox is full: {} messages wait", 5),

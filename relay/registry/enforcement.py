@@ -25,7 +25,6 @@ class Enforcement:
 
     def __init__(self, rule: AdmissionRule, store: Store, hosted: ExclusionStore | None) -> None:
         """Follow the suspensions in `store`; `hosted` is given if this relay hosts the registry."""
-        self._store = store
         self._suspensions = Suspensions(store)
         self._hosted = hosted if hosted is not None and hosted.published else None
         self._unpublished: set[int] = set()

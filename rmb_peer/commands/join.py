@@ -9,7 +9,6 @@ import os
 import sys
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from rmb_peer.commands.joining import MNEMONIC, TICKET
 from rmb_peer.commands.shared.command_line import (
@@ -28,10 +27,6 @@ from rmb_peer.runtime.configuration.quantities import read_duration
 from rmb_peer.runtime.configuration.settings import flag_type, path_type
 from rmb_peer.runtime.configuration.site_files import CONFIG_NAME as CONFIG
 from rmb_peer.runtime.configuration.site_files import DIRECTORY_DEFAULT, named_config
-
-if TYPE_CHECKING:
-    from rmb_peer.protocol.invitation import Invitation
-
 
 PROG = "rmb-peer join"
 
@@ -201,21 +196,6 @@ def offer_service(config: Path) -> int:
     from rmb_peer.commands import service
 
     return service.main(["install", "--config", str(config)])
-
-
-def prepare(folder: Path, invitation: "Invitation", redis: str | None) -> Path:
-    """Create or extend a site directory without contacting the relay, and return the path of its configuration file.
-
-    Raises:
-        BadRequest: the invitation or the existing configuration is unusable.
-        OSError: a file cannot be written.
-    """
-    from rmb_peer.commands.joining.directory import SiteDirectory
-
-    site = SiteDirectory(folder, invitation, redis)
-    site.save_identity()
-    site.save()
-    return site.file
 
 
 def _read_input() -> str:

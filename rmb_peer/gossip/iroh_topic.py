@@ -33,8 +33,6 @@ CONGESTION_TIMEOUT_S = 5.0
 After that, the peer's send queue overflows and the peer is reported as lost.
 """
 
-PATIENCE_S = CONGESTION_TIMEOUT_S
-"""Former name of `CONGESTION_TIMEOUT_S`, the longest time that publishing waits for a slow peer."""
 
 GOODBYE_S = 0.2
 """Seconds for which the QUIC socket stays open after leaving a topic, so that the last messages are sent.

@@ -60,8 +60,6 @@ Retries continue while a peer is unreachable, or has not finished its own downlo
 the time.
 """
 
-PATIENCE_S = FETCH_TIMEOUT_S
-"""Former name of `FETCH_TIMEOUT_S`, the seconds for which the download of a large topic payload is retried."""
 
 WAITING_MAX = 16
 """Maximum number of one peer's requests for large topic payloads that may wait while we are still downloading those

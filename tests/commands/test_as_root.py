@@ -25,7 +25,6 @@ from relay.settings.parser import WrongSetting
 from rmb_peer.bridges.objects import publisher_db, subscriber_db
 from rmb_peer.bridges.state.positions import STATUS, open_positions
 from rmb_peer.commands import COMMANDS
-from rmb_peer.commands.join import prepare
 from rmb_peer.durable.files.folder import UnusableFolder
 from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.gateway.features.durable_setup import files_folder
@@ -41,6 +40,7 @@ from tests.commands.test_every_command import _commands, _leaves
 from tests.support.nats import nats_server
 from tests.support.ports import CLOSED
 from tests.support.processes import background
+from tests.support.site_directory import prepare
 from tests.support.waiting import until
 
 USER = 65534

@@ -15,6 +15,7 @@ from rmb_peer.protocol.names import relay_of_url
 from rmb_peer.runtime.configuration.site_files import read_config_file
 from rmb_peer.transport.tickets import Tickets
 from tests.support import hostile
+from tests.support.site_directory import prepare
 
 GOOD = Invitation("wss://relay.test", bytes(32), ticket="good")
 SETTINGS = {"mnemonic-file", "relay", "redis", "relay-ticket-file", "registry", "substrate", "http"}
@@ -60,7 +61,7 @@ def test_hostile_invitations(tmp_path, monkeypatch):
     """Each is rejected in one printable line without writing a file, or gives files that say the same."""
     monkeypatch.delenv("RMB_RELAY_TICKET", raising=False)
     redis = "redis://:secret@store.test:6379"
-    join.prepare(tmp_path / "first", GOOD, redis)  # loads the modules before memory is measured
+    prepare(tmp_path / "first", GOOD, redis)  # loads the modules before memory is measured
     accepted = 0
     for rng in hostile.rounds(60):
         folder = tmp_path / ("a" + hostile.text(rng, 20).replace("/", "").replace("\0", "") + "z")
@@ -68,11 +69,11 @@ def test_hostile_invitations(tmp_path, monkeypatch):
         tracemalloc.start()
         try:
             invitation = read_invitation(text)
-            join.prepare(folder, invitation, redis)
+            prepare(folder, invitation, redis)
         except BadRequest as error:
             assert str(error).isprintable() and len(str(error)) < 1000 and not folder.exists()
             invitation = GOOD
-            join.prepare(folder, invitation, redis)
+            prepare(folder, invitation, redis)
         else:
             accepted += 1
         finally:
@@ -80,7 +81,7 @@ def test_hostile_invitations(tmp_path, monkeypatch):
             tracemalloc.stop()
         assert peak < MEMORY_BYTES_MAX
         check_files(folder, invitation, redis)
-        join.prepare(folder, replace(invitation, ticket="next"), redis)
+        prepare(folder, replace(invitation, ticket="next"), redis)
         assert (folder / join.TICKET).read_text() == "next\n"
         shutil.rmtree(folder)
     assert accepted

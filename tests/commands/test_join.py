@@ -17,6 +17,7 @@ from rmb_peer.protocol.invitation import Invitation, read_invitation
 from tests.support.ports import CLOSED
 from tests.support.processes import background, run_here, run_peer, start_peer, with_constants
 from tests.support.relay_process import RelayProcess
+from tests.support.site_directory import prepare
 
 
 @pytest.mark.smoke
@@ -158,7 +159,7 @@ def test_a_registry_elsewhere(registry: tuple[str, ...], line: str) -> None:
 )
 def test_a_registry_must_be_a_server(registry, tmp_path):
     with pytest.raises(BadRequest, match="cannot be used"):
-        join.prepare(tmp_path / "x", Invitation("ws://a.test", bytes(32), registry), "embedded")
+        prepare(tmp_path / "x", Invitation("ws://a.test", bytes(32), registry), "embedded")
     assert not (tmp_path / "x").exists()
 
 

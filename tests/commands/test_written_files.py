@@ -6,13 +6,13 @@ import os
 import pytest
 
 from rmb_peer.commands import keys
-from rmb_peer.commands.join import prepare
 from rmb_peer.commands.joining import TICKET
 from rmb_peer.commands.joining.directory import PRIVATE_REDIS
 from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.monitoring.status_page.access import read_token
 from rmb_peer.protocol.invitation import Invitation
 from tests.support.ports import CLOSED
+from tests.support.site_directory import prepare
 
 INVITATION = Invitation(f"ws://localhost:{CLOSED}", bytes(32), ticket="new")
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from rmb_peer.gateway.access_control import known_commands
-from rmb_peer.gateway.access_control.access import Access, topic_members
+from rmb_peer.gateway.access_control.access import Access, Groups, topic_twins
 from rmb_peer.gateway.configuration.config import config_of
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
@@ -185,5 +185,5 @@ def test_a_group_is_expanded_in_groups_and_topic_settings() -> None:
     config, taken = config_of([("file", settings)]), {"ops": 66}.get
     assert config.site_names() == set()
     assert [twin for twin in (2, 66, 900) if config.access.resolved_by(taken).permits(twin, "vm.stop")] == [2, 900]
-    assert topic_members(config.topic_members, config.group, taken) == {"news": {2, 900}}
+    assert topic_twins(config.topic_members, Groups(config.group), taken) == {"news": {2, 900}}
     assert config.topic_peer_sites == (2, 5)

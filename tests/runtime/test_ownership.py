@@ -18,6 +18,7 @@ from rmb_peer.runtime.configuration.site_files import nearby_config
 from rmb_peer.sdk.site_redis import site_redis
 from tests.support.ports import CLOSED
 from tests.support.processes import run_here
+from tests.support.site_directory import prepare
 
 OTHER = 61002
 INVITATION = Invitation(f"ws://127.0.0.1:{CLOSED}", bytes(32), ticket="secret")
@@ -53,7 +54,7 @@ def open_to_a_group(path):
     "change", [open_to_all, pytest.param(give_away, marks=needs_root), pytest.param(open_to_a_group, marks=needs_root)]
 )
 async def test_a_site_that_another_user_can_change_must_be_named(part, change, caplog):
-    file = join.prepare(Path("rmb-gateway").absolute(), INVITATION, "embedded:socket")
+    file = prepare(Path("rmb-gateway").absolute(), INVITATION, "embedded:socket")
     file.with_name("store").mkdir()
     assert nearby_config() == file
     change(Path(part))
@@ -69,7 +70,7 @@ async def test_a_site_that_another_user_can_change_must_be_named(part, change, c
 
 @needs_root
 def test_the_user_of_sudo_and_a_private_group_are_trusted(monkeypatch):
-    file = join.prepare(Path("rmb-gateway").absolute(), INVITATION, "embedded:socket")
+    file = prepare(Path("rmb-gateway").absolute(), INVITATION, "embedded:socket")
     for path in (file, file.parent):
         give_away(path)
         path.chmod(0o775)
@@ -107,7 +108,7 @@ async def test_a_prepared_data_directory_is_not_used(tmp_path):
 @needs_root
 def test_a_socket_among_the_temporary_files_must_be_the_sites(tmp_path, monkeypatch):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-    file = join.prepare(tmp_path / ("long" * 30), INVITATION, "embedded:socket")
+    file = prepare(tmp_path / ("long" * 30), INVITATION, "embedded:socket")
     (data := file.with_name("store")).mkdir()
     (socket := Path(url_in(data).removeprefix("unix://"))).touch()
     give_away(socket)
@@ -123,7 +124,7 @@ async def test_no_command_uses_another_users_socket(tmp_path, tmp_path_factory, 
     """Its server would confirm a suspension that never happens, and get the data of a restore."""
     (temporary := tmp_path_factory.mktemp("t")).chmod(0o1777)  # short enough for a socket
     monkeypatch.setattr("tempfile.tempdir", str(temporary))
-    file = join.prepare(tmp_path / ("long" * 30), INVITATION, "embedded:socket")
+    file = prepare(tmp_path / ("long" * 30), INVITATION, "embedded:socket")
     data = file.with_name("store")
     server = await EmbeddedValkey.start(data)
     try:

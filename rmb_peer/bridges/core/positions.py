@@ -5,8 +5,7 @@ the target server's acknowledgement, so a crash repeats at most the writes in fl
 late, or from a recreated stream: none of that moves it backwards, leaves a gap, or stores a record twice.
 """
 
-import heapq
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Self
 
@@ -132,33 +131,3 @@ def step(position: Position, answer: VerifiedResponse) -> Step | None:
     end = Position(start.incarnation_ns, max(last, answer.through), time_ns)
     missed = max(0, answer.first - start.sequence - 1) if answer.first else 0
     return Step(start, tuple(records), end, missed)
-
-
-def recovered(
-    position: Position, found: Iterable[tuple[int, int]], *, is_kept: bool
-) -> tuple[Position, frozenset[int]]:
-    """Recover a subscription's position after a crash, from the messages found in the target stream.
-
-    Args:
-        position: the saved position; the target may hold later messages.
-        found: the source stream's creation time and sequence, for each message in the target.
-        is_kept: whether a position was saved. Without one, the filter that selected the stored messages is unknown, so
-            replication restarts from the beginning and skips them.
-
-    Returns:
-        The position to resume from, and the later sequences that are already stored.
-    """
-    incarnation_ns = position.incarnation_ns
-    sequences: set[int] = set()
-    for made_ns, sequence in found:
-        if made_ns > incarnation_ns:
-            incarnation_ns = made_ns
-            sequences = set()
-        if made_ns == incarnation_ns:
-            sequences.add(sequence)
-    if incarnation_ns != position.incarnation_ns:
-        position = Position(incarnation_ns, 0)
-    latest = heapq.nlargest(WINDOW + 1, sequences)
-    if is_kept and len(latest) > WINDOW:
-        position = replace(position, sequence=max(position.sequence, latest[-1]))
-    return position, frozenset(sequence for sequence in sequences if sequence > position.sequence)

@@ -184,11 +184,6 @@ class Workers(Crypto):
     def idle(self) -> bool:
         return not self._stage.jobs
 
-    @property
-    def pids(self) -> list[int]:
-        """The process ids of the workers that accept jobs."""
-        return [slot.pid for slot in self._slots if slot.up and slot.pid is not None]
-
     def status(self) -> WorkersStatus:
         """Return the current worker and job counts."""
         running = sum(slot.up for slot in self._slots)

@@ -17,7 +17,10 @@ _LOG = get_logger("gateway")
 
 
 class OwnNetwork(OwnName):
-    """An `OwnName` that takes the name from the directory. It signs that name for gateways of earlier releases."""
+    """An `OwnName` that takes the name from the directory.
+
+    It signs that name for the sites whose `registry` is not `network:KEY`, because they do not read the directory.
+    """
 
     def __init__(
         self, configured: str | None, registry: Registry, names: SiteNames, signer: Signer | None, view: NetworkView
@@ -34,7 +37,7 @@ class OwnNetwork(OwnName):
         return self._listed() != self._handled or super().retry_is_due
 
     async def publish(self, twin_id: int) -> None:
-        """Adopt and sign the directory's name. A failure is logged and retried; other sites do not need this."""
+        """Adopt and sign the directory's name. A failure is logged and retried."""
         self._handled = self._listed()
         self._retry_at_s = math.inf
         if self.name and self._handled and self._handled != self.name:

@@ -137,12 +137,6 @@ class LinkSender(Generic[Entry]):
         del queue[:count]
         return first, run
 
-    @property
-    def sends_unordered(self) -> bool:
-        """Whether the envelope that is being sent in fragments lets later ones of its conversation overtake it."""
-        split = None if self._scheduler is None else self._scheduler.split
-        return split is not None and self._is_unordered(split.data)
-
     def entry_of(self, number: int) -> Entry:
         """Return the caller's handle, as passed to `put`, for the unacknowledged envelope with this sequence number."""
         return self._unended[number]

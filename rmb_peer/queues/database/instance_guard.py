@@ -21,10 +21,6 @@ TIMEOUT_S = 5.0
 They usually close within milliseconds.
 """
 
-PATIENCE_S = TIMEOUT_S
-"""Older name of `TIMEOUT_S`: the seconds that a starting gateway waits for a killed gateway's Redis connections to
-close.
-"""
 
 DEAD_IDLE_S = 60
 """Seconds without Redis commands after which another gateway counts as dead.

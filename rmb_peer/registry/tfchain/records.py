@@ -28,11 +28,6 @@ FREE_UNITS_AT = 16
 Four u32 fields precede the balance.
 """
 
-LINK_BYTES_MAX = 2048
-HASH_BYTES_MAX = 50
-"""Maximum sizes of the URL and the hash of the terms-and-conditions document that an account accepts on tfchain (spec
-tfchain 2).
-"""
 
 _PK_BYTES = 33
 

@@ -21,7 +21,7 @@ SYSTEM_STATE = Path("/var/lib")
 GATEWAY = "RMB message gateway"
 BRIDGE = "RMB bridge"
 RELAY = "RMB relay"
-"""The descriptions of the units. They tell the programs apart, also in the units of earlier releases."""
+"""The descriptions of the units. They tell the programs of installed units apart, so they must not change."""
 
 _UNIT = re.compile(r"^Description=(RMB .*?)$.*^ExecStart=(.*?)$.*^WorkingDirectory=(.*?)$", re.M | re.S)
 _USER = re.compile(r"^User=(.+)$", re.M)

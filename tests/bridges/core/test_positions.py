@@ -3,11 +3,11 @@
 from dataclasses import dataclass, field
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from rmb_peer.bridges.core.positions import WINDOW, Position, VerifiedResponse, recovered, step
+from rmb_peer.bridges.core.positions import Position, VerifiedResponse, step
 from rmb_peer.bridges.core.records import Record
 
 
@@ -111,28 +111,3 @@ class Positions(RuleBasedStateMachine):
 
 TestPositions = pytest.mark.slow(Positions.TestCase)
 TestPositions.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
-
-
-@given(st.sets(st.integers(1, 400), max_size=400), st.integers(0, 400), st.data())
-def test_after_a_crash_nothing_is_skipped_and_nothing_stored_twice(failed, kept, data):
-    """Of the records on their way any may have failed; all before them are stored."""
-    last = data.draw(st.integers(kept, 700))
-    stored = [sequence for sequence in range(kept + 1, last + 1) if sequence <= last - WINDOW or sequence not in failed]
-    position, known = recovered(Position(5, kept), [(5, sequence) for sequence in stored] + [(4, 1000)], is_kept=True)
-    assert position.incarnation_ns == 5
-    assert set(range(kept + 1, position.sequence + 1)) <= set(stored)
-    assert {sequence for sequence in stored if sequence > position.sequence} == known
-    assert len(known) <= WINDOW
-
-
-def test_a_stream_that_was_made_again_is_recovered():
-    assert recovered(Position(5, 10), [(5, 11), (6, 1), (5, 12), (6, 2)], is_kept=True) == (
-        Position(6, 0),
-        frozenset({1, 2}),
-    )
-
-
-def test_without_a_position_all_that_is_stored_is_left_out():
-    """Other subjects may be wanted now: nothing says that everything before a stored record was."""
-    stored = set(range(1, 2000, 2))
-    assert recovered(Position(), [(5, sequence) for sequence in stored], is_kept=False) == (Position(5, 0), stored)

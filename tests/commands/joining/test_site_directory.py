@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from rmb_peer.commands.join import prepare
 from rmb_peer.commands.joining.directory import SiteDirectory
 from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import Invitation, read_invitation
 from rmb_peer.transport.tickets import Tickets
+from tests.support.site_directory import prepare
 
 pytestmark = pytest.mark.slow
 

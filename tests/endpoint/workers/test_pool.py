@@ -44,7 +44,7 @@ def from_them(text: str) -> Envelope:
 
 
 def pids(workers: Workers) -> set[int]:
-    return set(workers.pids)
+    return {slot.pid for slot in workers._slots if slot.up and slot.pid is not None}
 
 
 async def opened(workers: Workers, count: int) -> list[Result]:

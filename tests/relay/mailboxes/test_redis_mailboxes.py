@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from relay.mailboxes.base import LIFETIME_S, LIFETIME_S_MAX, SLACK_S, START, MailboxFailed
+from relay.mailboxes.base import LIFETIME_S, SLACK_S, START, MailboxFailed
 from relay.mailboxes.redis_mailboxes import RedisMailboxes
+from relay.mailboxes.retention import RETAIN_AGE_S
 from relay.mailboxes.scripts import KEEP_LONGER_S
 from relay.store.keys import mailbox_key
 from rmb_peer.protocol.address import Address
@@ -77,7 +78,7 @@ async def test_a_longer_lived_envelope_keeps_its_mailbox(tmp_path: Path) -> None
         await boxes.append(A, b"short", 60)
         assert 7195 <= await client.ttl("stream:7") - SLACK_S - KEEP_LONGER_S <= 7200
         await boxes.append(B, b"endless", 2**62)
-        assert LIFETIME_S_MAX - 5 <= await client.ttl("stream:9:js") - SLACK_S - KEEP_LONGER_S <= LIFETIME_S_MAX
+        assert RETAIN_AGE_S - 5 <= await client.ttl("stream:9:js") - SLACK_S - KEEP_LONGER_S <= RETAIN_AGE_S
 
 
 async def test_appends_of_one_turn_are_one_call(tmp_path: Path) -> None:
