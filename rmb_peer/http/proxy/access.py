@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from rmb_peer.http.messages import Headers
 from rmb_peer.http.proxy.errors import ProxyError
 from rmb_peer.http.proxy.routes import Route, is_service_host
-from rmb_peer.monitoring.status_page.access import forwarding_header, is_loopback_host, is_token, password_of
+from rmb_peer.monitoring.status_page.access import forwarding_header, is_loopback_host, password_of, same_secret
 
 TOKEN_HEADER = "X-Rmb-Token"  # noqa: S105 - the name of a header
 """Carries the proxy's token when `Authorization` is needed for the service."""
@@ -25,7 +25,7 @@ def check_client(headers: Mapping[str, str], token: str | None) -> None:
         ProxyError: the client is rejected.
     """
     if token is not None:
-        if not is_token(headers.get(TOKEN_HEADER) or password_of(headers.get("Authorization", "")), token):
+        if not same_secret(headers.get(TOKEN_HEADER) or password_of(headers.get("Authorization", "")), token):
             raise ProxyError(
                 401, f"Send the proxy's token as a bearer token, as the password of any user, or in {TOKEN_HEADER}."
             )
@@ -46,7 +46,7 @@ def without_token(headers: Headers, token: str | None) -> Headers:
     return tuple(
         (name, value)
         for name, value in headers
-        if name.lower() != "authorization" or not is_token(password_of(value), token)
+        if name.lower() != "authorization" or not same_secret(password_of(value), token)
     )
 
 
