@@ -128,11 +128,6 @@ class Record(NamedTuple):
     headers: Headers
     payload: bytes
 
-    @property
-    def message_id(self) -> str:
-        """The `Nats-Msg-Id` by which the target server deduplicates this message."""
-        return Origin(*self[:4]).message_id(str(self.sequence))
-
 
 def encode(record: Record) -> bytes:
     """Return the canonical encoding of a stream message, which is signed and sent."""

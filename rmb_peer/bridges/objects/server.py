@@ -95,10 +95,6 @@ class Holder(Protocol):
         """The subscription's database, which holds the author's signed records of changed and deleted objects."""
         ...
 
-    def place(self, root: bytes) -> tuple[str, str, str, int] | None:
-        """Return bucket, key, ETag and size of a local S3 object whose BLAKE3 content hash is `root`, or `None`."""
-        ...
-
     def places(self, root: bytes, count: int) -> list[tuple[str, str, str, int]]:
         """Return the same for up to `count` such objects."""
         ...
