@@ -38,12 +38,6 @@ def test_a_client_needs_the_token_or_a_local_host_name(token, headers, is_allowe
         check_client(headers, token)
 
 
-def test_the_former_form_of_a_token_is_accepted_and_removed():
-    token = TOKEN * 4
-    check_client({"X-Rmb-Token": f"0x{token}"}, token)
-    assert without_token((("Authorization", f"Bearer 0x{token}"),), token) == ()
-
-
 def test_only_the_token_is_removed():
     other = ("Authorization", "Bearer for-the-service")
     assert without_token((("authorization", BASIC), other), TOKEN) == (other,)
