@@ -103,6 +103,11 @@ class SignIn:
     on_pong: "Callable[[WebSocketConnection, bytes], None] | None" = None
     network: "NetworkRelay | None" = None
 
+    @property
+    def cache(self) -> CachedRegistry | None:
+        """`lookup`, if it reports changed records."""
+        return self.lookup if isinstance(self.lookup, CachedRegistry) else None
+
 
 @dataclass(frozen=True, slots=True)
 class SignInSetup:

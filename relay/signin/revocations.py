@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Generic, TypeVar
 
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.runtime.concurrency.ticks import next_tick
 
 LOOK_EVERY_S = 1.0
@@ -16,12 +17,16 @@ Session = TypeVar("Session")
 class Revocations(Generic[Session]):
     """Tracker of the key with which each session authenticated, for finding sessions whose key is no longer valid."""
 
-    def __init__(self) -> None:
+    def __init__(self, cache: CachedRegistry | None) -> None:
+        """`cache` reports changed twin records."""
         self._sessions: dict[Session, tuple[Twin, bytes]] = {}
         self._changed: dict[int, Twin] = {}
         self._counts: Counter[int | bytes] = Counter()
         """The number of sessions by twin id and by account, so that a transfer is seen without a scan."""
         self._next_end_s = math.inf
+        if cache is not None:
+            cache.listeners.append(self.changed)
+            cache.record_listeners.append(self.check_account)
 
     def add(self, session: Session, twin: Twin, key: bytes) -> None:
         """Start tracking a session and the key with which it authenticated."""

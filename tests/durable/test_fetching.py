@@ -3,6 +3,7 @@
 import asyncio
 import time
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 
@@ -69,6 +70,7 @@ async def test_fetches_continue_after_a_loss_and_stop_when_they_are_useless(pair
     pair.request = lambda twin, *rest: fetched.append(twin) or request(twin, *rest)
     fetcher = Fetcher(
         Shared(pair.queue, pair, pair, timing),
+        Mock(),
         partial(asyncio.sleep, 0),
         pair.receiver.take_reports,
         give_up=None,
@@ -140,6 +142,7 @@ async def test_a_request_that_is_acknowledged_after_an_audit_is_audited_too(pair
     await pair.redis.zadd(keys.AWAITED_DEADLINES, {f"{TWIN} earlier": time.time() + 60})
     fetcher = Fetcher(
         pair.shared,
+        Mock(),
         partial(asyncio.sleep, 0),
         pair.receiver.take_reports,
         give_up=give_up,

@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from redis import Redis
@@ -48,7 +49,7 @@ class Keeper(Lab):
     def __init__(self, site: Site, root: Path, blocking: Redis) -> None:
         super().__init__(site, root)
         self.redis, self.blocking, self.dead = site.redis, blocking, DeadStream(blocking)
-        self.sweeper = sweeping.FileSweeper(self.folder, RetryingStore(site.client), self)
+        self.sweeper = sweeping.FileSweeper(self.folder, RetryingStore(site.client), Mock(), self)
         self.during_sync = lambda: asyncio.sleep(0)
 
     async def sync(self) -> None:
@@ -195,7 +196,7 @@ async def test_the_sweeper_sleeps_until_there_is_a_file(lab: Keeper, monkeypatch
 
     results, real = [], lab.sweeper.sweep
     monkeypatch.setattr(sweeping, "SWEEP_S", 0)
-    lab.sweeper.sweep, lab.folder.on_recorded = sweep, lab.sweeper.wake
+    lab.sweeper.sweep = sweep
     task = asyncio.create_task(lab.sweeper.run())
     try:
         await until(lambda: results)

@@ -1,6 +1,6 @@
 """The durable messages of two gateways on real Redis databases, moved one step at a time.
 
-The test is their network, clock and worker. Only parts that 0.8.0 has too are used, so that it can run the same steps.
+The test is their network, clock and worker.
 """
 
 import asyncio
@@ -110,6 +110,7 @@ class Site:
         self.durable = DurableMessages(
             config, endpoint, queues, None, names, registry, journal, lambda *_: True, None,
             local=self.local, redis_url=self.url, is_cancelled=self.cancelled.has, is_cancelling=NO, is_held=NO,
+            groups=None, tasks=MagicMock(),
         )  # fmt: skip
 
     async def _taken(self, name, kind):

@@ -24,6 +24,7 @@ from relay.federation.outbound.transport_selection import RelayTransportFactory
 from relay.federation.resolver import CheckedResolver
 from relay.federation.settings import FederationSettings
 from rmb_peer.protocol.address import Address
+from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.lookup import RefreshingLookup
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 
@@ -36,6 +37,7 @@ async def open_federation(
     places: AddressPolicy,
     domains: frozenset[str],
     lookup: RefreshingLookup,
+    cache: CachedRegistry | None,
     tell: TellSender,
     deliver_here: DeliverHere,
     here: LocalMailboxes,
@@ -54,6 +56,7 @@ async def open_federation(
         places: maps relay names to URLs, and rejects denied names and non-public addresses.
         domains: the normalised names of this relay.
         lookup: looks up twin records.
+        cache: reports changed twin records.
         tell: sends an error to a requester.
         deliver_here: stores an envelope in a local mailbox.
         here: the local mailboxes, whose envelopes are forwarded when a twin moves to another relay.
@@ -104,13 +107,12 @@ async def open_federation(
         settings,
         random=random.random,
         now_s=now_s,
-        is_partner=lambda name: places.border is not None and places.border.is_outbox(name),
+        border=places.border,
     )
-    if places.border is not None:
-        places.border.listeners.append(senders.recheck)
-    moved_mail = MailboxMigrator(here, outboxes, candidates, lookup, domains=domains, wake=senders.wake, now_s=now_s)
+    moved_mail = MailboxMigrator(
+        here, outboxes, candidates, lookup, cache, domains=domains, wake=senders.wake, now_s=now_s
+    )
     search = SessionSearch(here, moved_mail, candidates, lookup, speakers.post, now_s)
-    here.delivery.absence_listeners.append(search.start)
     federation = Federation(
         outboxes,
         candidates,

@@ -30,7 +30,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.envelope import parse_envelope
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.twin import Twin
-from rmb_peer.registry.cached import NotCached
+from rmb_peer.registry.cached import CachedRegistry, NotCached
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.lookup import TwinLookup
 from rmb_peer.runtime.concurrency.tasks import end_tasks
@@ -101,6 +101,7 @@ class MailboxMigrator:
         outboxes: Outboxes,
         candidates: Candidates,
         lookup: TwinLookup,
+        cache: CachedRegistry | None,
         *,
         domains: frozenset[str],
         wake: Callable[[str], None],
@@ -113,6 +114,7 @@ class MailboxMigrator:
             outboxes: the target outboxes.
             candidates: selects the target relay.
             lookup: looks up twin records.
+            cache: reports changed twin records.
             domains: the normalised names of this relay.
             wake: called with a relay's name after envelopes are queued for it.
             now_s: returns Unix seconds.
@@ -137,6 +139,8 @@ class MailboxMigrator:
         """Scheduled checks of whether a twin has changed relays, as event loop time by twin id."""
         self._wakeup = asyncio.Event()
         self._is_all_due = False
+        if cache is not None:
+            cache.listeners.append(self.changed)
 
     def settled(self, twin: Twin) -> bool:
         """Return whether this relay's mailboxes are known to hold no messages for `twin`, which uses another relay.

@@ -7,6 +7,7 @@ that sends from that outbox.
 import asyncio
 import logging
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from relay.federation.outbound.fallbacks import Fallbacks
 from relay.federation.outbound.known_relays import KnownRelays
@@ -17,6 +18,9 @@ from relay.federation.outbound.transport import RelayTransport
 from relay.federation.settings import FederationSettings
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
+
+if TYPE_CHECKING:
+    from relay.directory.border import Border
 
 IDLE_S = 60.0
 """Seconds for which an outbox may stay empty before its forwarding task stops.
@@ -53,7 +57,7 @@ class SenderPool:
         *,
         random: Callable[[], float],
         now_s: Callable[[], float],
-        is_partner: Callable[[str], bool] = lambda name: False,
+        border: "Border | None",
     ) -> None:
         """Create the pool of tasks that forward queued envelopes, one task per remote relay.
 
@@ -65,9 +69,9 @@ class SenderPool:
             settings: the outbound federation settings.
             random: returns numbers in [0, 1).
             now_s: returns Unix seconds.
-            is_partner: returns whether an outbox is for a partner's relay.
+            border: knows the partners' relays, in a named network.
         """
-        self._is_partner = is_partner
+        self._border = border
         self._outboxes = outboxes
         self._relays = relays
         self._fallbacks = fallbacks
@@ -80,6 +84,8 @@ class SenderPool:
         self._idle_since: dict[str, float] = {}
         self._poll_now = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
+        if border is not None:
+            border.listeners.append(self.recheck)
 
     async def run(self) -> None:
         """Keep a forwarding task running for each outbox that this process is responsible for. Runs until cancelled.
@@ -190,7 +196,7 @@ class SenderPool:
             leased=lambda: clock() < self._leased_until.get(name, 0.0),
             random=self._random,
             now_s=self._now_s,
-            is_partner=self._is_partner(name),
+            is_partner=self._border is not None and self._border.is_outbox(name),
         )
         return sender, asyncio.create_task(sender.run(), name=f"relay {name}")
 

@@ -68,6 +68,7 @@ class SessionSearch:
         self._probes = asyncio.Semaphore(PROBES_MAX)
         self._silent_at_s: Lru[str, float] = Lru(RELAYS_MAX)
         """When each relay that does not respond was last tried."""
+        here.delivery.absence_listeners.append(self.start)
 
     def start(self, owner: Address) -> None:
         """Look for a session that may have mail here, if its twin has several relays."""

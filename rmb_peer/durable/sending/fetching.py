@@ -21,6 +21,7 @@ from rmb_peer.durable.sending.audit import unknown_requests
 from rmb_peer.durable.sending.departures import Departures
 from rmb_peer.durable.sending.sender import RETRIES_PER_S
 from rmb_peer.durable.sending.transfer import PROBE, Shared, batch_of, read_intact
+from rmb_peer.endpoint.gate import Gate
 from rmb_peer.protocol.errors import InvalidPayloadData, MessageTooLarge, RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
 from rmb_peer.registry.errors import AnotherAccount
@@ -143,6 +144,7 @@ class Fetcher:
     def __init__(
         self,
         shared: Shared,
+        gate: Gate,
         pace: Callable[[], Awaitable[None]],
         take: Callable[[int, Sequence[Message]], Awaitable[None]],
         *,
@@ -155,6 +157,7 @@ class Fetcher:
 
         Args:
             shared: the state of the sender.
+            gate: reports changes of access, and asks which twins may send reports.
             pace: precedes each request.
             take: passes on a twin's reports.
             give_up: fails the requests that a twin has lost, and returns their number. Without it there are no audits.
@@ -175,6 +178,8 @@ class Fetcher:
         self._delay_max_s = SLOWER * shared.timing.retry_max_s
         self._pause_s = PAUSE_DELAYS * self._delay_max_s
         shared.on_delivered = self._expect
+        gate.watch(self.review)
+        gate.owes_report = self.may_owe
 
     async def run(self) -> None:
         """Fetch reports, also for the requests of an earlier run, until cancelled."""

@@ -19,8 +19,9 @@ from rmb_peer.protocol.errors import InvalidSignature, OtherError
 from rmb_peer.protocol.pb.sealed_pb2 import Prekey
 from rmb_peer.protocol.sealed.prekeys import read_prekey, supersedes
 from rmb_peer.protocol.twin import Twin
+from rmb_peer.queues.database.rollbacks import Rollbacks
 from rmb_peer.queues.keys import FORMAT_PINS, PREKEYS
-from rmb_peer.registry.base import Registry
+from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.persistent_cache import Call
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.logs import event, get_logger
@@ -71,19 +72,30 @@ class PrekeyStore:
     It also publishes the gateway's current prekey in the registry.
     """
 
-    def __init__(self, keyring: Keyring, call: Call, twin: Twin, registry: Registry | None) -> None:
+    def __init__(
+        self,
+        keyring: Keyring,
+        call: Call,
+        rollbacks: Rollbacks,
+        twin: Twin,
+        registry: CachedRegistry,
+        *,
+        publishes: bool,
+    ) -> None:
         """Prepare to save a keyring (the gateway's own and its peers' prekeys) in Redis; `start` loads the saved keys.
 
         Args:
             keyring: a keyring that is not in use yet.
             call: sends one Redis command.
+            rollbacks: reports that Redis has lost the keys.
             twin: the gateway's registry record.
-            registry: where to publish the prekey; `None` disables publishing.
+            registry: reports changes of that record.
+            publishes: whether to publish the prekey in the registry.
         """
         self._keyring = keyring
         self._call = call
         self._twin = twin
-        self._registry = registry
+        self._registry = registry if publishes else None
         self._written = b""
         self._write_at_s = self._publish_at_s = self._warn_at_s = 0.0
         self._dated_s = 0
@@ -91,6 +103,8 @@ class PrekeyStore:
         self._unwritten: dict[bytes, bytes] = {}
         self._changed = asyncio.Event()
         keyring.pins.listeners.append(self._note)
+        registry.listeners.append(self.record_changed)
+        rollbacks.listeners.append(self.write_all)
 
     async def start(self) -> None:
         """Load this gateway's and its peers' prekeys from Redis, retrying while Redis is unavailable.

@@ -20,6 +20,7 @@ from rmb_peer.protocol.directory.fields import COMMON
 from rmb_peer.protocol.directory.partner_facts import VOID
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.database.rollbacks import Rollbacks
 from rmb_peer.queues.dead.withheld import Letter, WithheldLetters
 from rmb_peer.queues.lists.cancel_search import mark_of, twin_of
 from rmb_peer.registry.base import Registry
@@ -45,6 +46,7 @@ class ReturnedSites:
         registry: Registry,
         view: NetworkView,
         store: RetryingStore,
+        rollbacks: Rollbacks,
         cancelled: CancelMarks,
         fail_withheld: Callable[[int, Callable[[str], bool]], Awaitable[None]],
     ) -> None:
@@ -63,6 +65,7 @@ class ReturnedSites:
         self._is_due = asyncio.Event()
         self._gate.watch(lambda twin: self._is_due.set(), self._is_due.set)
         view.listeners.append(lambda facts: self._is_due.set())
+        rollbacks.listeners.append(self.reread)
 
     async def notes(self, twins: Collection[int]) -> dict[int, str]:
         """Return the note for the letters of each departed site, or raise `RegistryUnavailable`."""

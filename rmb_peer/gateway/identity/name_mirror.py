@@ -7,6 +7,7 @@ from itertools import chain
 
 from redis.exceptions import RedisError
 
+from rmb_peer.queues.database.rollbacks import Rollbacks
 from rmb_peer.queues.keys import NAMES
 from rmb_peer.registry.persistent_cache import Call
 from rmb_peer.registry.site_names import SiteNames
@@ -22,7 +23,12 @@ class NameMirror:
     """The task that keeps the Redis hash `rmb:names` equal to `SiteNames.table`, without the labels of outsiders."""
 
     def __init__(
-        self, names: SiteNames, call: Call, *, is_outsider: Callable[[int], bool] = lambda twin: False
+        self,
+        names: SiteNames,
+        call: Call,
+        rollbacks: Rollbacks,
+        *,
+        is_outsider: Callable[[int], bool] = lambda twin: False,
     ) -> None:
         """Create the mirror; `call` sends one Redis command. `is_outsider` returns whether a twin may call nothing."""
         self._is_outsider = is_outsider
@@ -30,6 +36,7 @@ class NameMirror:
         self._call = call
         self._written: dict[int, str] | None = None
         self._changed = names.table_changed
+        rollbacks.listeners.append(self.write_all)
 
     def write_all(self) -> None:
         """Write all names again, because Redis has lost data."""

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from redis.exceptions import NoPermissionError, ResponseError
@@ -37,7 +38,7 @@ async def call(store_of_worker, monkeypatch):
 
 async def started(call, twin=TWIN):
     ring = WHO.new_keyring()
-    await (keeping := prekey_store.PrekeyStore(ring, call, twin, None)).start()
+    await (keeping := prekey_store.PrekeyStore(ring, call, Mock(), twin, Mock(), publishes=False)).start()
     return ring, keeping
 
 
@@ -93,6 +94,8 @@ async def test_a_host_that_keeps_a_future_dated_prekey_is_reported_and_not_flood
     twin, puts = replace(TWIN, prekey=prekey(WHO.identity.signer, int(time.time()) + 365 * 86400)), []
 
     class ReleasedHost:
+        listeners = Mock()
+
         async def get(self, twin_id):
             return twin
 
@@ -100,7 +103,7 @@ async def test_a_host_that_keeps_a_future_dated_prekey_is_reported_and_not_flood
             puts.append(signed)
             return twin
 
-    keeping = prekey_store.PrekeyStore(ring := WHO.new_keyring(), call, twin, ReleasedHost())
+    keeping = prekey_store.PrekeyStore(ring := WHO.new_keyring(), call, Mock(), twin, ReleasedHost(), publishes=True)
     await keeping.start()
     for _ in range(5):
         await keeping._publish()

@@ -28,7 +28,7 @@ TWIN = with_new_key(BEFORE, WORKER, 1000, 2000)
     ],
 )
 def test_who_has_to_go(changed, at_once, later):
-    sessions = Revocations()
+    sessions = Revocations(None)
     sessions.add("root", TWIN, ROOT.account)
     sessions.add("worker", TWIN, WORKER.account)
     assert sessions.take_revoked(1000) == []
@@ -38,7 +38,7 @@ def test_who_has_to_go(changed, at_once, later):
 
 @pytest.mark.parametrize("way", ["changed", "check_account"])
 def test_a_transfer_ends_only_the_sessions_of_the_former_account(way):
-    sessions = Revocations()
+    sessions = Revocations(None)
     transferred = record("buyer", 7).twin
     sessions.add("former", BEFORE, BEFORE.account)
     sessions.add("new", transferred, transferred.account)

@@ -26,6 +26,7 @@ async def test_a_silent_relay_is_asked_last_and_rarely(monkeypatch):
         return asked
 
     here = AsyncMock()
+    here.delivery.absence_listeners = []
     here.delivery.connected_anywhere.return_value = False
     lookup = Mock(get=AsyncMock(return_value=Twin(9, bytes(32), frozenset(results), None)))
     candidates = Mock(permitted=lambda _: sorted(results))
