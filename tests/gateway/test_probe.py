@@ -5,6 +5,7 @@ import asyncio
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.endpoint.drafts import Draft
 from rmb_peer.endpoint.endpoint import Endpoint
+from rmb_peer.endpoint.policy import NOBODY
 from rmb_peer.endpoint.relays import Relays
 from rmb_peer.endpoint.sender import LocalTwin
 from rmb_peer.gateway.monitoring.probe import Prober
@@ -28,7 +29,7 @@ async def test_an_answer_after_a_failure_is_ignored() -> None:
     """The first ending counts; the second one raises nothing into the task that delivers."""
     async with asyncio.TaskGroup() as tasks:
         who, relays = LocalTwin(1, new_identity()), Relays([f"ws://localhost:{CLOSED}"])
-        endpoint = BothAtOnce(who, relays, CachedRegistry(MemoryRegistry()), tasks)
+        endpoint = BothAtOnce(who, relays, CachedRegistry(MemoryRegistry()), tasks, policy=NOBODY)
         endpoint.pool.anyone_connected.set()
         prober = Prober(endpoint, clock=lambda: 0.0, random_bytes=bytes)
         assert (await prober.probed()).problem == "other: refused"
