@@ -39,9 +39,11 @@ from rmb_peer.endpoint.directory_watch import DirectoryWatch
 from rmb_peer.endpoint.endpoint import Endpoint
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.endpoint.guests import Guests
+from rmb_peer.endpoint.relay_follower import RelayFollower
 from rmb_peer.endpoint.sealing.prekey_store import PrekeyStore
 from rmb_peer.gateway import message_path
 from rmb_peer.gateway.cancellation.forgotten_cancellations import ForgottenCancellations
+from rmb_peer.gateway.configuration.name_refresher import NameRefresher
 from rmb_peer.gateway.failover import standby
 from rmb_peer.gateway.features.denied_schedules import DeniedSchedules
 from rmb_peer.gateway.features.departed_sites import DepartedSites
@@ -53,6 +55,7 @@ from rmb_peer.gateway.sending.deadlines import Deadlines
 from rmb_peer.gossip.topics import Topics
 from rmb_peer.protocol.address import Address
 from rmb_peer.registry.cached import CachedRegistry
+from rmb_peer.registry.configured_ids import ConfiguredIds
 from rmb_peer.registry.live_groups import LiveGroups
 from rmb_peer.registry.sender_names import SenderLookup
 from rmb_peer.registry.site_names import SiteNames
@@ -65,6 +68,7 @@ from rmb_peer.transport.rmb1 import Rmb1
 SOURCES = {
     CachedRegistry: ["inner.network().void_listeners"],
     CachedRegistry.follow: ["self.network().gap_listeners", "self.network().guests.listeners"],
+    ConfiguredIds.run: ["cache.listeners", "cache.record_listeners"],
     Deadlines: ["guests.listeners"],
     DeniedSchedules: ["gate.watch"],
     DepartedSites: ["endpoint.gate.watch", "queues.rollbacks.listeners", "registry.network().void_listeners"],
@@ -100,6 +104,7 @@ SOURCES = {
     LiveGroups.attach: ["view.listeners"],
     MailboxMigrator: ["cache.listeners"],
     NameMirror: ["rollbacks.listeners"],
+    NameRefresher.run: ["names.guest_listeners.add", "names.changes.listeners"],
     NetworkRelay.on_new_key: ["self.live.on_later", "self.live.on_reset"],
     NetworkRelay.on_retirement: ["self.live.listeners"],
     NetworkRelay.use_registry: ["self.links.use_registry", "self.live.on_stored"],
@@ -115,6 +120,7 @@ SOURCES = {
         "self._cache.exclusions.listeners",
         "self._admission.on_regrouped",
     ],
+    RelayFollower.run: ["self._view.listeners", "self._view.gap_listeners", "self._registry.listeners"],
     ReturnedSites: ["endpoint.gate.watch", "view.listeners", "rollbacks.listeners"],
     Returns: ["live.listeners"],
     Revocations: ["cache.listeners", "cache.record_listeners"],
@@ -159,7 +165,9 @@ async def calls_of(function):
     parameters = inspect.signature(function).parameters.values()
     arguments = {one.name: getattr(root, one.name) for one in parameters if one.default in (one.empty, None)}
     if inspect.iscoroutine(result := function(**arguments)):
-        await result
+        task = asyncio.create_task(result)
+        asyncio.get_running_loop().call_soon(task.cancel)  # it subscribes before it first waits
+        await asyncio.gather(task, return_exceptions=True)
     for call in root.mock_calls:
         for coroutine in filter(inspect.iscoroutine, call.args):
             coroutine.close()
