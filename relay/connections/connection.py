@@ -11,6 +11,7 @@ from math import ceil
 
 from aiohttp import WSCloseCode
 from aiohttp.web import RequestHandler
+from websockets.frames import Opcode
 
 from relay.connections.ends import (
     CLIENT_CLOSED,
@@ -23,7 +24,6 @@ from relay.connections.ends import (
     how_it_ended,
 )
 from relay.connections.ends import TEXT as TEXT_END
-from relay.connections.fallback_parser import TEXT
 from relay.connections.interfaces import LinkProtocol, Peer
 from relay.connections.websocket import TAKEN, ClientSocket, Heard
 from relay.mailboxes.base import EntryId
@@ -32,7 +32,6 @@ from relay.routing_rules import Refusal
 from rmb_peer.protocol.heartbeat import Heartbeat, KeepaliveSettings, LinkDead
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.concurrency.tasks import TaskGroup, TaskSet, end_tasks
-from rmb_peer.transport.splitter import BINARY, PING, PONG
 from rmb_peer.transport.tcp import arriving_at
 
 TURN_FRAMES = 64
@@ -231,7 +230,7 @@ class WebSocketConnection:
 
     async def _close_socket(self, end: End) -> None:
         async def on_frame(heard: Heard) -> None:
-            if end.listen and heard[0] == BINARY:
+            if end.listen and heard[0] == Opcode.BINARY:
                 await self._protocol.late_frame(heard[1])
 
         if end is CLIENT_CLOSED:
@@ -257,15 +256,15 @@ class WebSocketConnection:
                 await protocol.room()
             first, data = await self.socket.receive(self._take)
             self.heartbeat.heard(self._loop.time())
-            if first == BINARY:
+            if first == Opcode.BINARY:
                 self._frame(data)
-            elif first == PING:
+            elif first == Opcode.PING:
                 await protocol.on_ping(data)
-            elif first == PONG:
+            elif first == Opcode.PONG:
                 protocol.on_pong(data)
                 if self.on_pong is not None:
                     self.on_pong(self, data)
-            elif first == TEXT:
+            elif first == Opcode.TEXT:
                 self.end(TEXT_END)
                 return
             elif first != TAKEN:

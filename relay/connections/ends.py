@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 
 from aiohttp import WSCloseCode
+from websockets.frames import Opcode
 
-from relay.connections.fallback_parser import CLOSE
 from relay.connections.websocket import BROKEN
 from relay.connections.websocket import SUPERSEDED as SUPERSEDED_CODE
 from relay.monitoring.metrics import Eviction
@@ -58,10 +58,10 @@ def how_it_ended(first: int, text: bytes) -> End:
     """Return the reason why a connection ended, from the last result of `ClientSocket.receive`.
 
     Args:
-        first: `CLOSE` for a Close frame, `BROKEN` for a protocol violation; any other value means a lost connection.
+        first: `Opcode.CLOSE`, or `BROKEN` for a protocol violation; any other value means a lost connection.
         text: the description of the violation, for `BROKEN`.
     """
-    if first == CLOSE:
+    if first == Opcode.CLOSE:
         return CLIENT_CLOSED
     if first == BROKEN:
         return End(f"WebSocket rules broken: {text.decode()}", "closed")  # the Close frame was already sent

@@ -1,4 +1,4 @@
-"""Server side of a WebSocket: aiohttp performs the handshake, and this module reads and writes the frames.
+"""Server side of a WebSocket: aiohttp performs the handshake, and the Sans-I/O API of `websockets` has the frames.
 
 aiohttp's own WebSocket keeps its request alive, which uses more memory than the session (`upgrade.py`). This one also
 
@@ -8,7 +8,7 @@ aiohttp's own WebSocket keeps its request alive, which uses more memory than the
 - reads the client's last frames during the closing handshake, also after an oversized message: closing a socket with
   unread bytes would reset it, and the client would never see the reason.
 
-`Splitter` and `FrameWriter` read and write plain frames; `websockets` reads all others (`fallback_parser.py`).
+The library's automatic replies are discarded, because in rmb.1 a pong must wait until earlier messages are stored.
 """
 
 import asyncio
@@ -19,14 +19,16 @@ from contextlib import suppress
 
 from aiohttp import WSCloseCode, hdrs, web
 from multidict import CIMultiDictProxy
+from websockets.frames import Close, CloseCode, Frame, Opcode
+from websockets.protocol import State
+from websockets.server import ServerProtocol
 from websockets.utils import accept_key
 
-from relay.connections.fallback_parser import CLOSE, FallbackParser, ProtocolViolation, close_payload
 from relay.connections.upgrade import drained, read_on, takes_no_more
 from rmb_peer.runtime.network.aborting import abort
+from rmb_peer.transport.fragments import Fragments
 from rmb_peer.transport.frame_writer import FrameWriter
 from rmb_peer.transport.socket_capacity import socket_capacity
-from rmb_peer.transport.splitter import BINARY, PING, PONG, RAW, Splitter
 from rmb_peer.transport.tcp import backlog_position, limit_buffers, shortest_round_trip_s, silent_s
 
 CLOSE_S_MAX = 2.0
@@ -53,7 +55,7 @@ FRAME_OVERHEAD_BYTES = 100
 
 LOST = -1
 BROKEN = -2
-"""Values that `ClientSocket.receive` returns in place of a frame's first header byte when the connection has ended.
+"""Values that `ClientSocket.receive` returns in place of a frame's opcode when the connection has ended.
 
 `LOST` means that the connection was lost, `BROKEN` that it was closed for a protocol violation.
 """
@@ -65,7 +67,7 @@ _VERSION = "13"
 _KEY_BYTES = 16
 
 Heard = tuple[int, bytes]
-"""What `ClientSocket.receive` returns: a WebSocket frame's first header byte (flags and opcode) and its payload.
+"""What `ClientSocket.receive` returns: a WebSocket frame's opcode and its payload.
 
 If the connection has ended, the first item is `LOST` (disconnected) or `BROKEN` (protocol violation, with the reason as
 the second item).
@@ -117,15 +119,14 @@ class ClientSocket:
     __slots__ = (
         "_broken",
         "_closing",
-        "_fallback",
+        "_fragments",
         "_lost",
-        "_message_bytes_max",
         "_outgoing",
+        "_parser",
         "_reading_paused",
         "_received",
         "_reported_bytes_max",
         "_sent_bytes",
-        "_splitter",
         "_take",
         "_transport",
         "_unread_bytes",
@@ -138,17 +139,17 @@ class ClientSocket:
     ) -> None:
         self.protocol = protocol
         self._transport = transport
-        self._message_bytes_max = message_bytes_max
         self._reported_bytes_max = told_bytes_max
         self._outgoing = FrameWriter(transport)
-        self._splitter = Splitter(message_bytes_max)
-        self._fallback: FallbackParser | None = None
+        self._parser = ServerProtocol(state=State.OPEN, max_size=message_bytes_max)
+        self._fragments = Fragments()
         self._received: list[Heard] = []
         """Queue of received frames. A list, because an empty deque is larger than the rest of this object."""
         self._unread_bytes = 0
         self._reading_paused = False
         self._lost = False
-        self._broken: ProtocolViolation | None = None
+        self._broken: Close | None = None
+        """The code and reason with which to answer the client's protocol violation."""
         self._closing = False
         self._waiter: asyncio.Future[None] | None = None
         self._take: Callable[[bytes], bool] | None = None
@@ -215,7 +216,7 @@ class ClientSocket:
         return len(self._received)
 
     async def receive(self, take: Callable[[bytes], bool] | None = None) -> Heard:
-        """Return the next frame, including pings and pongs, as (first header byte, payload).
+        """Return the next frame, including pings and pongs, as (opcode, payload).
 
         The first item is `LOST` if the connection is lost, or `BROKEN` after a protocol violation. Only one task may
         wait at a time.
@@ -255,7 +256,7 @@ class ClientSocket:
         if (sending := self.write(data, more=more)) is not None:
             await sending
 
-    def write(self, data: bytes, first: int = BINARY, *, more: bool = False) -> Awaitable[None] | None:
+    def write(self, data: bytes, opcode: Opcode = Opcode.BINARY, *, more: bool = False) -> Awaitable[None] | None:
         """Write a frame; see `FrameWriter.add`. If the transport's buffer is full, return what the caller must await.
 
         Raises:
@@ -263,9 +264,9 @@ class ClientSocket:
         """
         if self._closing or self._transport.is_closing():
             raise ConnectionResetError("the connection is closing")
-        if first == BINARY:
+        if opcode is Opcode.BINARY:
             self._sent_bytes += len(data)
-        self._outgoing.add(data, first, more=more)
+        self._outgoing.add(data, opcode, more=more)
         if not takes_no_more(self.protocol):
             return None
         self._outgoing.flush()
@@ -281,12 +282,12 @@ class ClientSocket:
         Raises:
             ConnectionError: the connection is gone.
         """
-        await self._send_frame(payload, PING)
+        await self._send_frame(payload, Opcode.PING)
 
     def ping_now(self, payload: bytes) -> None:
         """Write a ping without waiting for the transport's buffer. Do nothing if the connection is closing."""
         if not self._closing:
-            self._outgoing.add(payload, PING)
+            self._outgoing.add(payload, Opcode.PING)
 
     async def pong(self, payload: bytes) -> None:
         """Write a pong.
@@ -294,7 +295,7 @@ class ClientSocket:
         Raises:
             ConnectionError: the connection is gone.
         """
-        await self._send_frame(payload, PONG)
+        await self._send_frame(payload, Opcode.PONG)
 
     async def close(self, code: int, text: str, on_frame: Callable[[Heard], Awaitable[None]] = _drop) -> bool:
         """Send a Close frame, wait briefly for the client's Close, close the socket, and return whether that came.
@@ -308,9 +309,9 @@ class ClientSocket:
         try:
             async with asyncio.timeout(CLOSE_S_MAX):
                 await self._send_close(code, text)
-                while (heard := await self.receive())[0] not in (CLOSE, LOST, BROKEN):
+                while (heard := await self.receive())[0] not in (Opcode.CLOSE, LOST, BROKEN):
                     await on_frame(heard)
-                is_answered = heard[0] == CLOSE
+                is_answered = heard[0] == Opcode.CLOSE
         except (TimeoutError, ConnectionError):
             abort(self._transport)
         self._finish()
@@ -333,9 +334,10 @@ class ClientSocket:
 
     def feed_data(self, data: bytes) -> tuple[bool, bytes]:
         """Parse received bytes. Always return `(False, b"")`, which tells aiohttp to keep reading."""
-        frames = self._splitter.feed(data)
+        frames = self._parse(data) if self._broken is None else []
         waiter = self._waiter
-        if self._take is None or waiter is None or waiter.done() or len(frames) != 1 or frames[0][0] != BINARY:
+        is_alone = len(frames) == 1 and frames[0][0] is Opcode.BINARY and self._broken is None
+        if self._take is None or waiter is None or waiter.done() or not is_alone:
             self._queue(frames)
         else:
             try:
@@ -352,49 +354,45 @@ class ClientSocket:
 
     # --- internals ----------------------------------------------------------------------------------------------------
 
+    def _parse(self, data: bytes) -> list[Heard]:
+        """Return the messages and control frames that `data` completes, up to a protocol violation."""
+        parser = self._parser
+        parser.receive_data(data)
+        parser.data_to_send()
+        frames: list[Heard] = []
+        for event in parser.events_received():
+            if isinstance(event, Frame) and (heard := self._fragments.add(event)) is not None:
+                if heard[0] is Opcode.TEXT and (violation := _text_violation(heard[1])) is not None:
+                    self._broken = violation
+                    return frames
+                frames.append(heard)
+        if parser.parser_exc is not None:
+            self._broken = parser.close_sent
+        return frames
+
     def _queue(self, frames: list[Heard]) -> None:
-        heard = self._received
-        before = len(self._received)
-        for frame in frames:
-            if frame[0] != RAW:
-                heard.append(frame)
-            elif self._parse_raw(frame[1]):
-                break
-        for _, payload in heard[before:] if before else heard:
+        self._received += frames
+        for _, payload in frames:
             self._unread_bytes += len(payload) + FRAME_OVERHEAD_BYTES
         if self._unread_bytes > UNREAD_BYTES_MAX and not self._transport.is_closing():
             self._reading_paused = True
             self._transport.pause_reading()
-        if heard or self._broken is not None:
+        if self._received or self._broken is not None:
             self._wake_reader()
-
-    def _parse_raw(self, data: bytes) -> bool:
-        """Parse, with the `websockets` library, frames that the relay's own fast parser does not handle.
-
-        Queue the resulting frames. Return true after a Close frame or a protocol violation.
-        """
-        if self._fallback is None:
-            self._fallback = FallbackParser(self._message_bytes_max)
-        self._received += self._fallback.feed(data)
-        if self._fallback.closed or self._fallback.broken is not None:
-            self._broken = self._fallback.broken
-            self._splitter.pass_all_on()
-            return True
-        return False
 
     def _wake_reader(self) -> None:
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
-    async def _send_frame(self, data: bytes, first: int) -> None:
-        if (sending := self.write(data, first)) is not None:
+    async def _send_frame(self, data: bytes, opcode: Opcode) -> None:
+        if (sending := self.write(data, opcode)) is not None:
             await sending
 
     async def _send_close(self, code: int, text: str) -> None:
-        await self._send_frame(close_payload(code, text), CLOSE)
+        await self._send_frame(Close(code, text).serialize(), Opcode.CLOSE)
         self._closing = True
 
-    async def _close_on_violation(self, broken: ProtocolViolation) -> Heard:
+    async def _close_on_violation(self, broken: Close) -> Heard:
         """Send a Close frame for the client's protocol violation, and wait briefly for the client to disconnect.
 
         Return `(BROKEN, reason)`. `BROKEN` marks a protocol violation, and `reason` describes it in UTF-8.
@@ -453,6 +451,15 @@ class _Sink(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._predecessor.resume_writing()
+
+
+def _text_violation(message: bytes) -> Close | None:
+    """Return the code and reason for a text message that is not UTF-8 (RFC 6455, 8.1)."""
+    try:
+        message.decode()
+    except UnicodeDecodeError as error:
+        return Close(CloseCode.INVALID_DATA, f"{error.reason} at position {error.start}")
+    return None
 
 
 def _has_token(headers: CIMultiDictProxy[str], name: str, token: str) -> bool:

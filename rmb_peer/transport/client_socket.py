@@ -1,8 +1,7 @@
 """An asyncio WebSocket client for relay connections, built on the Sans-I/O API of `websockets`.
 
 The library's asyncio client replies to every ping immediately. In rmb.1 a pong acknowledges all earlier messages, so
-the protocol driver must decide when to send it (`protocol/held_pongs.py`). As in the relay, `splitter.py` and
-`frame_writer.py` read and write binary messages, for which the library is slow.
+the protocol driver must decide when to send it (`protocol/held_pongs.py`).
 """
 
 import asyncio
@@ -22,8 +21,8 @@ from rmb_peer.protocol.link.outcomes import LinkBroken
 from rmb_peer.protocol.user_agent import user_agent
 from rmb_peer.runtime.network.aborting import abort
 from rmb_peer.runtime.network.http_response import HttpResponse
-from rmb_peer.transport.frame_writer import FrameWriter, frame_of
-from rmb_peer.transport.splitter import BINARY, PING, PONG, RAW, Splitter
+from rmb_peer.transport.fragments import Fragments
+from rmb_peer.transport.frame_writer import FrameWriter
 
 CLOSE_S_MAX = 1.0
 """How long to wait for the relay's Close frame before aborting the connection.
@@ -46,8 +45,8 @@ MESSAGE_OVERHEAD_BYTES = 100
 It is added to the message's size when counting towards `UNREAD_BYTES_MAX`.
 """
 
-_PONG = bytes([PONG])
-_HEADERS_END = b"\r\n\r\n"
+_PONG = b"\x8a"
+"""The first byte of a pong (RFC 6455, 5.2)."""
 
 
 def read_response(response: Response) -> HttpResponse:
@@ -69,8 +68,7 @@ class ClientSocket(asyncio.Protocol):
     transport: asyncio.Transport
     answer: HttpResponse
 
-    def __init__(self, protocol: ClientProtocol, message_bytes_max: int = 0) -> None:
-        """`message_bytes_max` must not exceed the limit of `protocol`, which decides about larger messages."""
+    def __init__(self, protocol: ClientProtocol) -> None:
         self.ping_listeners: list[Callable[[int, bytes], None]] = []
         self.pong_listeners: list[Callable[[bytes], None]] = []
         self._protocol = protocol
@@ -79,14 +77,10 @@ class ClientSocket(asyncio.Protocol):
         self._lost: asyncio.Future[None] = self._loop.create_future()
         self._writable = asyncio.Event()
         self._writable.set()
-        self._splitter = Splitter(message_bytes_max, masked=False)
-        self._headers_tail: bytes | None = b""
-        """The last bytes of the handshake response so far; `None` once its headers are complete."""
         self._is_open = False
         self._take: Callable[[bytes | str], bool] | None = None
         self._messages = 0
-        self._fragments = bytearray()
-        self._is_text = False
+        self._fragments = Fragments()
         self._unread: deque[bytes | str] = deque()
         self._unread_bytes = 0
         self._reading_paused = False
@@ -169,14 +163,14 @@ class ClientSocket(asyncio.Protocol):
         finally:
             self._take = None
 
-    def write(self, payload: bytes, first: int = BINARY, *, more: bool = False) -> Awaitable[None] | None:
+    def write(self, payload: bytes, opcode: Opcode = Opcode.BINARY, *, more: bool = False) -> Awaitable[None] | None:
         """Write a frame; see `FrameWriter.add`. The caller must await the result, if there is one.
 
         That waits while the write buffer is full, and raises `ConnectionClosed` if the connection is closed or closing.
         """
         if not self._is_open:
             return self._raise_when_closed()
-        self._outgoing.add(payload, first, more=more)
+        self._outgoing.add(payload, opcode, more=more)
         return None if self._writable.is_set() else self._drain()
 
     async def send(self, message: bytes, *, more: bool = False) -> None:
@@ -189,7 +183,7 @@ class ClientSocket(asyncio.Protocol):
         Raises:
             ConnectionClosed: the connection is closed or closing.
         """
-        await self._send(message, BINARY, more=more)
+        await self._send(message, Opcode.BINARY, more=more)
 
     def flush(self) -> None:
         """Write the messages that were buffered by `send(more=True)`."""
@@ -203,7 +197,7 @@ class ClientSocket(asyncio.Protocol):
         """
         if not self._is_open:
             await self._raise_when_closed()
-        self._outgoing.add(payload, PING)
+        self._outgoing.add(payload, Opcode.PING)
 
     async def pong(self, payload: bytes) -> None:
         """Send a pong.
@@ -211,7 +205,7 @@ class ClientSocket(asyncio.Protocol):
         Raises:
             ConnectionClosed: the connection is closed or closing.
         """
-        await self._send(payload, PONG)
+        await self._send(payload, Opcode.PONG)
 
     def send_pongs(self, payloads: Iterable[bytes]) -> None:
         """Send a few unsolicited pongs without waiting. Do nothing if the connection is closed or closing."""
@@ -269,14 +263,8 @@ class ClientSocket(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Parse received bytes and dispatch the complete frames."""
-        if self._headers_tail is not None:
-            data = self._read_headers(self._headers_tail, data)
-        for first, payload in self._splitter.feed(data):
-            if first != BINARY:
-                self._protocol.receive_data(payload if first == RAW else frame_of(first, payload))
-                self._received()
-            elif self._is_open:
-                self._message(payload)
+        self._protocol.receive_data(data)
+        self._received()
 
     def eof_received(self) -> None:
         """Pass EOF to the WebSocket parser; asyncio then closes the connection."""
@@ -284,16 +272,6 @@ class ClientSocket(asyncio.Protocol):
         self._received()
 
     # ------------------------------------------------------------------------------------------------------------------
-
-    def _read_headers(self, tail: bytes, data: bytes) -> bytes:
-        """Pass the bytes of the handshake response's headers to the library, and return those that follow."""
-        headers, end, rest = (tail + data).partition(_HEADERS_END)
-        self._headers_tail = None if end else headers[-len(_HEADERS_END) :]
-        self._protocol.receive_data(data[: len(data) - len(rest)])
-        self._received()
-        if end and not self._is_open:  # the body of a rejection follows
-            self._splitter.pass_all_on()
-        return rest
 
     def _received(self) -> None:
         events = self._protocol.events_received()
@@ -306,26 +284,19 @@ class ClientSocket(asyncio.Protocol):
                 self._wake(self._handshake_done)
 
     def _frame(self, frame: Frame) -> None:
-        match frame.opcode:
-            case Opcode.PING:
-                self.on_ping(self._messages, bytes(frame.data))
-            case Opcode.PONG:
-                self.on_pong(bytes(frame.data))
-            case Opcode.CLOSE:
-                pass
-            case _:
-                self._data(frame)
+        match self._fragments.add(frame):
+            case Opcode.BINARY, payload if not self._closing:
+                self._message(payload)
+            case Opcode.TEXT, payload if not self._closing:
+                self._text(payload)
+            case Opcode.PING, payload:
+                self.on_ping(self._messages, payload)
+            case Opcode.PONG, payload:
+                self.on_pong(payload)
 
-    def _data(self, frame: Frame) -> None:
-        if frame.opcode is not Opcode.CONT:
-            self._is_text = frame.opcode is Opcode.TEXT
-        self._fragments += frame.data
-        if not frame.fin or self._closing:
-            return
-        data = bytes(self._fragments)
-        self._fragments = bytearray()
+    def _text(self, payload: bytes) -> None:
         try:
-            message = data.decode() if self._is_text else data
+            message = payload.decode()
         except UnicodeDecodeError as error:  # RFC 6455, 8.1
             self._protocol.fail(CloseCode.INVALID_DATA, f"{error.reason} at position {error.start}")
             self._write()
@@ -365,8 +336,8 @@ class ClientSocket(asyncio.Protocol):
         finally:
             self._reader = None
 
-    async def _send(self, payload: bytes, first: int, *, more: bool = False) -> None:
-        if (sending := self.write(payload, first, more=more)) is not None:
+    async def _send(self, payload: bytes, opcode: Opcode, *, more: bool = False) -> None:
+        if (sending := self.write(payload, opcode, more=more)) is not None:
             await sending
 
     async def _drain(self) -> None:

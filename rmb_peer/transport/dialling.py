@@ -53,7 +53,7 @@ async def dial(
     subprotocols = [Subprotocol(name) for name in offered] or None
 
     def new() -> ClientSocket:
-        return ClientSocket(ClientProtocol(uri, subprotocols=subprotocols, max_size=frame_bytes_max), frame_bytes_max)
+        return ClientSocket(ClientProtocol(uri, subprotocols=subprotocols, max_size=frame_bytes_max))
 
     tls = current_trust().tls_for(uri.host, uri.port, secure=uri.secure)
     if tls is None and uri.secure:

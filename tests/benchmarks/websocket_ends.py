@@ -32,7 +32,6 @@ from websockets.uri import parse_uri
 from relay.connections.websocket import ClientSocket
 from rmb_peer.transport.client_socket import ClientSocket as GatewaySocket
 from rmb_peer.transport.dialling import dial
-from rmb_peer.transport.splitter import BINARY
 
 
 class Messages(Protocol):
@@ -240,7 +239,7 @@ async def our_client(port: int, path: str) -> Messages:
 async def _our_echo(request: web.Request) -> web.StreamResponse:
     socket = await ClientSocket.accept(request, 2**24)
     with suppress(ConnectionError):
-        while (heard := await socket.receive())[0] == BINARY:
+        while (heard := await socket.receive())[0] == Opcode.BINARY:
             await socket.send(heard[1], more=socket.unread > 0)
     return web.Response()
 

@@ -15,11 +15,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from websockets.asyncio.client import connect
+from websockets.frames import Opcode
 
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.token import make_token
-from rmb_peer.transport.splitter import PING, PONG
 from tests.support.hosted_registry import signer
 from tests.support.relay import request
 
@@ -59,8 +59,8 @@ class _Stranger(asyncio.Protocol):
             )
             if start + size > len(data):
                 break
-            if data[at] == PING:
-                self.transport.write(bytes([PONG, 0x80 | size]) + _NO_MASK + data[start : start + size])
+            if data[at] == 0x80 | Opcode.PING:
+                self.transport.write(bytes([0x80 | Opcode.PONG, 0x80 | size]) + _NO_MASK + data[start : start + size])
             at = start + size
         self._unread = data[at:]
 

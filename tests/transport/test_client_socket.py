@@ -1,4 +1,4 @@
-"""The gateway's WebSocket on real connections: everything but plain frames is the library's, and looks like it."""
+"""The gateway's WebSocket on real connections: its frames and errors are the library's."""
 
 import asyncio
 import os

@@ -1,16 +1,14 @@
 """Many frames leave in one write; none waits for ever, or behind a later one."""
 
-import os
 from typing import Any
 
 import pytest
 from websockets.client import ClientProtocol
-from websockets.frames import Frame
+from websockets.frames import Frame, Opcode
 from websockets.protocol import State
 from websockets.uri import parse_uri
 
-from rmb_peer.transport.frame_writer import GATHERED_BYTES_MAX, FrameWriter, frame_of
-from rmb_peer.transport.splitter import BINARY, PING
+from rmb_peer.transport.frame_writer import GATHERED_BYTES_MAX, FrameWriter
 
 
 class Transport:
@@ -37,21 +35,14 @@ def read(data: bytes) -> list[tuple[int, bytes]]:
     protocol = ClientProtocol(parse_uri("ws://relay.test"), state=State.OPEN, max_size=2**20)
     protocol.receive_data(data)
     frames = [event for event in protocol.events_received() if isinstance(event, Frame)]
-    return [(0x80 * frame.fin | frame.opcode, bytes(frame.data)) for frame in frames]
-
-
-@pytest.mark.parametrize("size_bytes", [0, 1, 125, 126, 65_535, 65_536, 70_000])
-def test_a_frame_is_read_as_it_was_made(size_bytes: int) -> None:
-    """At every width of the length."""
-    payload = os.urandom(size_bytes)
-    assert read(frame_of(BINARY, payload)) == [(BINARY, payload)]
+    return [(frame.opcode, bytes(frame.data)) for frame in frames]
 
 
 def test_a_lone_frame_leaves_at_once() -> None:
     """Nobody waits for more that nobody announced."""
     transport, out = outgoing()
     out.add(b"a")
-    assert transport.writes == [frame_of(BINARY, b"a")]
+    assert transport.writes == [b"\x82\x01a"]
 
 
 def test_frames_with_more_behind_them_leave_together() -> None:
@@ -60,8 +51,8 @@ def test_frames_with_more_behind_them_leave_together() -> None:
     out.add(b"a", more=True)
     out.add(b"b", more=True)
     assert transport.writes == [] and out.size_bytes == 6
-    out.add(b"p", PING)
-    assert read(transport.writes[0]) == [(BINARY, b"a"), (BINARY, b"b"), (PING, b"p")]
+    out.add(b"p", Opcode.PING)
+    assert read(transport.writes[0]) == [(Opcode.BINARY, b"a"), (Opcode.BINARY, b"b"), (Opcode.PING, b"p")]
     assert len(transport.writes) == 1 and out.size_bytes == 0
 
 
@@ -71,7 +62,7 @@ def test_flush_ends_the_waiting() -> None:
     out.add(b"a", more=True)
     out.flush()
     out.flush()
-    assert transport.writes == [frame_of(BINARY, b"a")]
+    assert transport.writes == [b"\x82\x01a"]
 
 
 def test_no_more_is_gathered_than_a_transport_holds() -> None:

@@ -13,11 +13,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed
+from websockets.frames import Frame, Opcode
 
 from relay.connections import websocket
-from relay.connections.fallback_parser import CLOSE, TEXT
 from relay.connections.websocket import BROKEN, LOST, UNREAD_BYTES_MAX, ClientSocket, Heard
-from rmb_peer.transport.splitter import BINARY, PING, PONG
 from tests.support.certificates import authority_pem, issue
 from tests.support.relay import upgrade_request
 from tests.support.waiting import PATIENCE_S
@@ -29,7 +28,7 @@ Handler = Callable[[ClientSocket], Awaitable[None]]
 
 async def echo(socket: ClientSocket) -> None:
     with suppress(ConnectionError):
-        while (heard := await socket.receive())[0] == BINARY:
+        while (heard := await socket.receive())[0] == Opcode.BINARY:
             await socket.send(heard[1], more=socket.unread > 0)
 
 
@@ -112,7 +111,7 @@ async def test_every_kind_of_frame_is_heard_in_order() -> None:
     over = asyncio.Event()
 
     async def listen(socket: ClientSocket) -> None:
-        while not heard or heard[-1][0] not in (CLOSE, LOST):
+        while not heard or heard[-1][0] not in (Opcode.CLOSE, LOST):
             heard.append(await socket.receive())
         await socket.answer_close()
         over.set()
@@ -125,8 +124,14 @@ async def test_every_kind_of_frame_is_heard_in_order() -> None:
         await connection.close(1000, "bye")
         await over.wait()
         assert connection.close_code == 1000
-    close = (CLOSE, (1000).to_bytes(2) + b"bye")
-    assert heard == [(PING, b"ping"), (TEXT, b"text"), (PONG, b"pong"), (BINARY, b"binary"), close]
+    close = (Opcode.CLOSE, (1000).to_bytes(2) + b"bye")
+    assert heard == [
+        (Opcode.PING, b"ping"),
+        (Opcode.TEXT, b"text"),
+        (Opcode.PONG, b"pong"),
+        (Opcode.BINARY, b"binary"),
+        close,
+    ]
 
 
 async def test_control_frames_between_fragments() -> None:
@@ -134,7 +139,7 @@ async def test_control_frames_between_fragments() -> None:
     heard: asyncio.Queue[Heard] = asyncio.Queue()
 
     async def listen(socket: ClientSocket) -> None:
-        while (frame := await socket.receive())[0] not in (CLOSE, LOST):
+        while (frame := await socket.receive())[0] not in (Opcode.CLOSE, LOST):
             heard.put_nowait(frame)
         await socket.answer_close()
 
@@ -143,14 +148,14 @@ async def test_control_frames_between_fragments() -> None:
         async def fragments() -> AsyncIterator[bytes]:
             yield b"one "
             await connection.ping(b"ping")
-            assert await heard.get() == (PING, b"ping")
+            assert await heard.get() == (Opcode.PING, b"ping")
             yield b"mess"
             await connection.pong(b"pong")
-            assert await heard.get() == (PONG, b"pong")
+            assert await heard.get() == (Opcode.PONG, b"pong")
             yield b"age"
 
         await connection.send(fragments())
-        assert await heard.get() == (BINARY, b"one message")
+        assert await heard.get() == (Opcode.BINARY, b"one message")
 
 
 @pytest.mark.parametrize("message", [bytes(MAX + 1), [bytes(MAX), b"x"]], ids=["whole", "in fragments"])
@@ -187,6 +192,34 @@ async def test_an_announced_gibibyte_is_refused_at_its_header() -> None:
         answer = await reader.read()
         assert answer[0] == 0x88 and int.from_bytes(answer[2:4]) == 1009
         writer.close()
+
+
+@pytest.mark.parametrize(
+    ("wrong", "code"),
+    [
+        (Frame(Opcode.TEXT, b"\xff").serialize(mask=True), 1007),
+        (Frame(Opcode.CONT, b"x").serialize(mask=True), 1002),
+        (Frame(Opcode.BINARY, b"x").serialize(mask=False), 1002),
+        (Frame(Opcode.CLOSE, b"x").serialize(mask=True), 1002),
+    ],
+    ids=["no UTF-8", "nothing to continue", "no mask", "half a code"],
+)
+async def test_what_precedes_a_violation_is_heard_and_no_ping_is_answered_unasked(wrong: bytes, code: int) -> None:
+    """In rmb.1, the library's automatic pong would acknowledge a message that is not stored yet."""
+    heard: list[Heard] = []
+
+    async def listen(socket: ClientSocket) -> None:
+        while (frame := await socket.receive())[0] != BROKEN:
+            heard.append(frame)
+
+    async with relay_side(listen) as url:
+        reader, writer = await raw(url)
+        right = Frame(Opcode.BINARY, b"m").serialize(mask=True) + Frame(Opcode.PING, b"p").serialize(mask=True)
+        writer.write(right + wrong + right)
+        answer = await reader.read()
+        assert answer[0] == 0x88 and int.from_bytes(answer[2:4]) == code
+        writer.close()
+    assert heard == [(Opcode.BINARY, b"m"), (Opcode.PING, b"p")]
 
 
 async def test_a_client_that_does_not_read_makes_send_wait() -> None:
@@ -229,7 +262,7 @@ async def test_frames_that_nobody_reads_hold_the_client_up() -> None:
         held.set()
         await go_on.wait()
         for _ in range(count):
-            assert await socket.receive() == (BINARY, bytes(1000))
+            assert await socket.receive() == (Opcode.BINARY, bytes(1000))
         await socket.send(b"all")
         await socket.receive()
 
@@ -264,7 +297,7 @@ async def test_a_cut_connection_is_heard_of() -> None:
             await asyncio.sleep(0)
         connection.transport.abort()
         await told.wait()
-    assert heard == [(BINARY, b"last"), (LOST, b"")]
+    assert heard == [(Opcode.BINARY, b"last"), (LOST, b"")]
 
 
 async def test_what_came_before_our_close_is_still_heard() -> None:
@@ -282,7 +315,7 @@ async def test_what_came_before_our_close_is_still_heard() -> None:
     async with relay_side(talk) as url, client(url) as connection:
         await connection.send(b"late")
         assert await closed(connection) == (4001, "another one")
-    assert late == [(BINARY, b"late")]
+    assert late == [(Opcode.BINARY, b"late")]
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=25, deadline=None)
@@ -293,7 +326,7 @@ async def test_noise_ends_the_connection_in_order(noise: bytes) -> None:
     over = asyncio.Event()
 
     async def listen(socket: ClientSocket) -> None:
-        while not heard or heard[-1][0] not in (CLOSE, LOST, BROKEN):
+        while not heard or heard[-1][0] not in (Opcode.CLOSE, LOST, BROKEN):
             heard.append(await socket.receive())
         over.set()
 
