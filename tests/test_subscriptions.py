@@ -31,6 +31,7 @@ from relay.network.partners.service import PartnerLinks
 from relay.network.peers.service import Peers
 from relay.network.returns import Returns
 from relay.network.setup import NetworkRelay
+from relay.registry.api import add_registry_routes
 from relay.registry.mirror.serving import MirroredRegistry
 from relay.registry.opening import open_network_lookup
 from relay.signin.revocations import Revocations
@@ -41,6 +42,7 @@ from rmb_peer.bridges.nats.connection import NatsConnection, NatsDenied
 from rmb_peer.bridges.nats.durable import Durable as DurableConsumer
 from rmb_peer.bridges.nats.pulls import Pulls
 from rmb_peer.bridges.nats.target import Target
+from rmb_peer.bridges.objects.buckets import BucketManager
 from rmb_peer.bridges.s3.store import S3Store
 from rmb_peer.bridges.transports.relay_transport import RelayBridgeTransport
 from rmb_peer.commands import topic as topic_command
@@ -79,10 +81,14 @@ from rmb_peer.gossip.large_data import LargeData
 from rmb_peer.gossip.topics import Topics
 from rmb_peer.monitoring.status_page.routes import StatusPage
 from rmb_peer.protocol.address import Address
+from rmb_peer.queues.leasing import lease_events
+from rmb_peer.registry import discovered
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.configured_ids import ConfiguredIds
+from rmb_peer.registry.hosts import RegistryHosts
 from rmb_peer.registry.live_groups import LiveGroups
 from rmb_peer.registry.network.registry import NetworkRegistry
+from rmb_peer.registry.opening import open_registry
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.registry.sender_names import SenderLookup
 from rmb_peer.registry.site_names import SiteNames
@@ -102,6 +108,7 @@ SOURCES = {
     announce_past_namings: ["live.listeners"],
     Border: ["live.listeners"],
     BridgeProcess: ["settings.rules.live.on_change"],
+    BucketManager.apply: ["self._store.use_login"],
     CachedRegistry: ["inner.network().void_listeners", "inner.on_contradiction", "Exclusions().listeners"],
     CachedRegistry.follow: ["self.network().gap_listeners", "self.network().guests.listeners"],
     CachedRegistry.on_return: ["self._inner.on_return"],
@@ -176,10 +183,11 @@ SOURCES = {
     QueuedKeys: ["rollbacks.listeners"],
     relay_check._ping: ["socket.pong_listeners"],
     relay_run._watch: ["relay.reloads.on_change", "relay.reloads.on_change"],
+    RelayApp._start_monitoring: ["self.reloads.on_change", "self.reloads.on_change"],
     RelayApp._start_server: ["self.reloads.on_change"],
     RelayBridgeTransport._attach: [
         "self._admission.use_guests",
-        "self._cache.exclusions.listeners",
+        "TwinLinks().links.on_request",
         "self._admission.on_regrouped",
         "endpoint.on_request",
     ],
@@ -229,6 +237,7 @@ REPLACED = {
     LiveRules: ["LiveGroups"],
     NetworkRegistry: ["NetworkView", "NetworkHosts", "relay_of_url", "KeyChanges", "DirectoryCopy", "current_trust"],
     PublicServer: ["orjson"],
+    RelayApp._start_monitoring: ["Probe", "ReadinessCheck", "relay_source", "serve_admin"],
     RelayApp._start_server: [
         "RateLimiter",
         "TwinRates",
@@ -237,6 +246,7 @@ REPLACED = {
         "PublicServer",
         "well_known_document",
     ],
+    RelayBridgeTransport._attach: ["TwinLinks"],
     Rmb2: ["replace", "KeepaliveDriver", "frame_bytes_max", "Link"],
 }
 """The names in a listener's module that become recorders: sources that it builds, and code that needs real values."""
@@ -385,3 +395,30 @@ async def test_a_mirrored_registry_notes_the_listed_exclusions():
 async def test_a_cluster_closes_its_subscribers_at_an_unavailable_server():
     cluster = Cluster([MagicMock(host="127.0.0.1", port=1, tls=None)], MagicMock(on_unavailable=[]), 1.0, 0)
     assert cluster._close_subscribers in cluster.routed.topology.on_unavailable
+
+
+async def test_the_long_polls_of_a_registry_end_at_shutdown():
+    root = Recorder()
+    root.network.handlers.return_value = (root.reader, {})
+    await calls_of(add_registry_routes, root)
+    root.app.on_shutdown.append.assert_called_once_with(root.reader.stop_waiting)
+
+
+def test_a_listener_gets_the_events_of_leases(monkeypatch):
+    monkeypatch.setattr(lease_events, "_listeners", listeners := [])
+    lease_events.listen(print)
+    assert listeners == [print]
+
+
+def test_a_configured_registry_uses_the_copies_at_the_relays(monkeypatch):
+    monkeypatch.setattr(RegistryHosts, "use_copies", use_copies := MagicMock())
+    open_registry("http://127.0.0.1:1", relays=["ws://127.0.0.1:2"])  # it connects on first use
+    use_copies.assert_called_once_with(["ws://127.0.0.1:2"])
+
+
+async def test_a_discovered_registry_uses_the_copies_at_the_relays(monkeypatch):
+    monkeypatch.setattr(discovered, "_offer_of", AsyncMock(return_value=("url", False)))
+    registry = MagicMock(_relays=["relay"])
+    inner = registry._opener.return_value = MagicMock(spec=RelayHostedRegistry, hosts=MagicMock())
+    await discovered.DiscoveredRegistry._discover(registry)
+    inner.hosts.use_copies.assert_called_once_with(["relay"])
