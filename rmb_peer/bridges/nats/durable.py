@@ -57,6 +57,7 @@ PASSED_MAX = 100_000
 _REDELIVERIES_MAX = 5000  # per `ACK_WAIT_S`
 _SLOWDOWN_WHILE_ABSENT = 360
 _NOT_UNIQUE = 10100
+_NO_SUCH_CONSUMER = 10149
 _PULL_MESSAGES = 1000
 _PULL_BYTES = 256 * 1024
 _PULL_S = 15.0
@@ -205,6 +206,7 @@ class Durable:
         facts = await stream_facts(self._connection, self._stream)
         if facts.retention == "limits":
             raise StreamGone(holds_nothing_text(self._stream))
+        is_restart = not self._created and await self._names.is_saved(self._stream, self._subject)
         self.name = await self._names.find(self._connection, self._stream, self._subject)
         config = {
             "durable_name": self.name,
@@ -216,6 +218,8 @@ class Durable:
             "headers_only": True,
         }
         request = {"stream_name": self._stream, "config": config}
+        if is_restart and facts.retention == "interest" and not await self._exists(request):
+            self._created = "before this start"  # so the new consumer counts as a replacement
         info = await self._connection.api(f"CONSUMER.CREATE.{self._stream}.{self.name}", request)
         was_used = info["delivered"]["consumer_seq"] > 0
         self._lost_through = min(facts.last, max([self._lost_through, *(() if was_used else self._held)]))
@@ -236,6 +240,16 @@ class Durable:
         await pulls.subscribe()
         pulls.use(info)
         self._check_others_s = 0.0 if facts.retention == "interest" else math.inf
+
+    async def _exists(self, request: dict[str, Any]) -> bool:
+        """Return whether NATS has this consumer. An update tells that, and needs no further permission."""
+        try:
+            await self._connection.api(f"CONSUMER.CREATE.{self._stream}.{self.name}", request | {"action": "update"})
+        except JetStreamRefused as error:
+            if error.code != _NO_SUCH_CONSUMER:
+                raise
+            return False
+        return True
 
     async def _serve(self, pulls: Pulls) -> None:
         client = await self._connection.client()

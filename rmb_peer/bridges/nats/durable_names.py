@@ -38,7 +38,7 @@ class DurableNames:
         """Return the name of a publication's consumer, and save it at the first call."""
         if self._positions is None:
             return self.new(subject)
-        entry = f"durable {self._owner} {stream} {subject}"
+        entry = self._entry(stream, subject)
         if (name := await self._positions.load(entry)) is None:
             name = self.new(subject)
             async for consumer in _consumers(connection, stream, subject, at_least=1):
@@ -46,6 +46,13 @@ class DurableNames:
                     name = str(consumer["name"])
             await self._positions.save(entry, name)
         return name
+
+    async def is_saved(self, stream: str, subject: str) -> bool:
+        """Return whether `find` has named this publication's consumer before, also in an earlier run."""
+        return self._positions is not None and await self._positions.load(self._entry(stream, subject)) is not None
+
+    def _entry(self, stream: str, subject: str) -> str:
+        return f"durable {self._owner} {stream} {subject}"
 
     async def others(self, connection: NatsConnection, stream: str, subject: str, own: str) -> dict[str, bool]:
         """Return the consumers that may be from a former key, and whether each holds messages that nobody asks for.

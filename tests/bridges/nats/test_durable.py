@@ -137,6 +137,24 @@ async def test_what_an_interest_stream_discarded_without_the_consumer_counts_as_
         await end_tasks([task])
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_recreated", [True, False])
+async def test_a_consumer_that_vanished_while_the_bridge_was_stopped_leaves_a_gap(connection, is_recreated):
+    """Messages that were discarded beside an idle consumer had other subjects."""
+    await make_stream(connection, "S", "s.>", "other", retention="interest")
+    names = DurableNames(Saved(), bytes(32), 1, ())
+    await connection.request("s.a", b"")
+    async with running(connection, names=names) as durable:
+        assert durable.has_kept(ALL, 0, 2), "a message from before the publication is no loss"
+    if is_recreated:
+        await connection.api("STREAM.DELETE.S")
+        await make_stream(connection, "S", "s.>", "other", retention="interest")
+    await connection.request("s.a" if is_recreated else "other", b"")
+    async with running(connection, names=names) as durable:
+        assert not durable.last_error
+        assert durable.has_kept(ALL, 0, 3) != is_recreated
+
+
 async def test_a_subject_that_a_reader_does_not_subscribe_to_stays_and_is_reported(connection):
     await make_stream(connection, "S", "s.>", retention="workqueue")
     async with running(connection) as durable:
