@@ -115,7 +115,7 @@ class Outbox:
         self._is_from_outage = False
         """Whether an outage has delayed the backlog, and not just a restart."""
         self._owed_upto = 0
-        """The number of the last publication that an outage has kept from the topic's audience."""
+        """The number of the last publication that an outage may have kept from a subscriber."""
         self._unfetched: list[Publication] = []
         self._moved_s = self._inquired_s = -math.inf
         """The monotonic times at which the oldest batch began to wait for its downloads, and of the last inquiry."""
@@ -338,7 +338,9 @@ class Outbox:
             self._is_from_outage |= not self.topic.search.is_looking  # a starting gateway has no relay either
         elif not self._clock.backlog_upto:
             self._is_from_outage = False
-        if self.topic.has_audience and (self._is_from_outage or self._clock.cut_off_s > CATCH_UP_S):
+        is_long_outage = self._clock.cut_off_s > CATCH_UP_S
+        is_awaited = self.topic.has_audience and (self._is_from_outage or is_long_outage)
+        if is_awaited or (is_long_outage and not self.topic.subscribers):
             self._owed_upto = max(self._owed_upto, self._clock.backlog_upto)
         if self._was_cut_off and not is_cut_off:
             self.topic.search.wake()

@@ -223,8 +223,21 @@ async def test_a_payload_that_was_passed_over_does_not_outlast_the_later_ones(sh
     assert (shop.dead, shop.outbox.unconfirmed) == ([1], [])
 
 
-async def test_a_backlog_whose_subscribers_never_return_becomes_dead_letters_once(shop):
+@pytest.mark.parametrize("had_neighbors", [True, False])
+async def test_a_backlog_that_no_subscriber_gets_becomes_dead_letters(shop, had_neighbors):
+    shop.topic.has_audience = had_neighbors
+    for _ in range(2):
+        shop.is_cut_off = True
+        shop.say(10, 20_000)
+        shop.wait(30)
+        shop.is_cut_off = False
+        shop.wait(15)
+    assert (shop.dead, shop.topic.counts["unconfirmed"]) == ([1, 2, 3, 4], 0)
+
+
+async def test_a_backlog_that_only_local_subscribers_get_becomes_dead_letters_once(shop):
     shop.topic.has_audience = True
+    shop.topic.subscribers["display"] = None
     for _ in range(2):
         shop.is_cut_off = True
         shop.say(10, 20_000)
