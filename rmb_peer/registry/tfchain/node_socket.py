@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 from websockets.asyncio.client import ClientConnection, connect
-from websockets.exceptions import WebSocketException
+from websockets.exceptions import InvalidStatus, WebSocketException
 
 from rmb_peer.registry.tfchain.errors import NodeFailed
 from rmb_peer.runtime.concurrency.loop_threads import loop_in_thread
@@ -50,7 +50,10 @@ CLOSE_S_MAX = 1.0
 """Timeout in seconds of the handshake that closes the WebSocket to a chain node."""
 
 _URL = re.compile(r"\b(\w+://)(?:[^/\s]*@)?([^/?#\s]*)\S*")
-"""A URL in an error, for example after a redirect. Only its scheme and host are shown: the rest can hold a key."""
+"""A URL in an error. Only its scheme and host are shown: the rest can hold a key."""
+
+_BAD_REDIRECT = "it redirects to a URL that is malformed, is not for a WebSocket, or drops TLS: use its final URL"
+"""Replaces the library's error, which quotes the URL. In a malformed one, any part can be a key."""
 
 
 class NodeSocket:
@@ -190,7 +193,15 @@ def _log_failed_cleanup(_loop: asyncio.AbstractEventLoop, context: dict[str, Any
 
 
 def _reason(error: Exception) -> str:
+    if _is_about_redirect(error):
+        return _BAD_REDIRECT
     return _without_paths(why_unreachable(error, CA_ADVICE).splitlines()[0])
+
+
+def _is_about_redirect(error: BaseException) -> bool:
+    """Return whether `websockets` has raised an error while it examined a redirect."""
+    earlier = error.__context__
+    return earlier is not None and (isinstance(earlier, InvalidStatus) or _is_about_redirect(earlier))
 
 
 def _without_paths(text: str) -> str:

@@ -202,16 +202,28 @@ async def test_an_unexpected_error_fails_only_its_node(tls, monkeypatch):
         await aside(NodeSocket, f"wss://{HOST}:{CLOSED}", open_s_max=NEVER_S)
 
 
-@pytest.mark.parametrize("scheme", ["https", "ws"])
-async def test_a_rejected_redirect_shows_no_key(tls, scheme):
-    """Providers of nodes put a customer's key into the path or the query."""
+@pytest.mark.parametrize(
+    "target",
+    [
+        f"https://{HOST}:{CLOSED}/secret?key=secret",
+        f"ws://{HOST}:{CLOSED}/secret?key=secret",
+        f"ws://{HOST}:{CLOSED}/my secret",
+        f"https://{HOST}:{CLOSED}/my secret",
+        f"wss://{HOST}:secret/rest@{HOST}:{CLOSED}",
+        "#secret",
+    ],
+    ids=["https", "without TLS", "space without TLS", "space", "slash in the password", "fragment"],
+)
+async def test_a_rejected_redirect_shows_no_key(tls, target):
+    """Providers of nodes put a customer's key into the path, the query or the password."""
 
-    def redirect(connection, request):
+    def redirect(connection, _request):
         response = connection.respond(301, "")
-        response.headers["Location"] = f"{scheme}://{HOST}:{CLOSED}{request.path}"
+        response.headers["Location"] = target
         return response
 
     async with serve(None, HOST, 0, ssl=tls, process_request=redirect) as server:
-        with pytest.raises(NodeFailed, match=f"{scheme}://{HOST}:{CLOSED}") as failure:
+        with pytest.raises(NodeFailed) as failure:
             await aside(NodeSocket, f"{url_of(server)}/secret?key=secret", open_s_max=NEVER_S)
     assert "secret" not in str(failure.value)
+    assert "redirects" in str(failure.value)
