@@ -91,25 +91,23 @@ async def test_a_gateway_without_leasing_workers_looks_every_second(redis, monke
     await asyncio.gather(watching, return_exceptions=True)
 
 
-async def test_a_hold_stops_only_scheduled_messages_and_a_crash_does_not_renew_it(redis, monkeypatch):
+async def test_a_hold_stops_only_scheduled_messages_and_ends_by_itself(redis, monkeypatch):
     monkeypatch.setattr(janitor, "DUE_ENTRIES", 2)
     retries = {b"01:1:y" + request("given back"): 6, b"1:1:y" + request("abandoned"): 6}
     await redis.zadd(keys.LATER, {member(number): 5 for number in range(5)} | retries)
     await lease_upkeep.await_workers(redis, is_embedded=True)
     assert await Janitor(redis).sweep() == await redis.llen("msgbus.y") == 2
     await redis.expire(keys.SCHEDULE_HOLD, keys.SCHEDULE_HOLD_KEPT_S - keys.SCHEDULE_HOLD_S)
-    await lease_upkeep.await_workers(redis, is_embedded=True)
     await Janitor(redis, is_worker=True).sweep()
     assert await queued(redis) == list(range(5))
 
 
-async def test_a_renewable_hold_begins_again_once(redis):
+async def test_a_start_after_an_interrupted_one_holds_again(redis):
     await redis.zadd(keys.LATER, {member(1): 5})
-    await redis.set(keys.SCHEDULE_HOLD, keys.HOLD_RENEWABLE)
-    for released in (0, 1):
-        await redis.expire(keys.SCHEDULE_HOLD, keys.SCHEDULE_HOLD_KEPT_S - keys.SCHEDULE_HOLD_S)
+    for _ in range(3):
         await lease_upkeep.await_workers(redis, is_embedded=True)
-        assert await Janitor(redis).sweep() == released
+        assert await Janitor(redis).sweep() == 0
+        await redis.expire(keys.SCHEDULE_HOLD, keys.SCHEDULE_HOLD_KEPT_S - keys.SCHEDULE_HOLD_S)
 
 
 async def test_a_start_with_nothing_due_holds_nothing(redis):
