@@ -12,6 +12,7 @@ import pytest
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.endings import Ending
 from rmb_peer.durable.local_messages import request_entry, request_record
+from rmb_peer.durable.resending.retry import Retry
 from rmb_peer.protocol.cancellation import ReplacedRequest
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Message
 from rmb_peer.queues.codec.cancel_messages import parse_cancellation
@@ -325,6 +326,27 @@ async def test_no_retry_revives_what_was_cancelled_or_replaced_after_its_failure
     await shop.dead("retry", "--all")
     await settle(shop, hub)
     assert await jobs(hub) == ["newer", "untouched"]
+
+
+@pytest.mark.parametrize(
+    ("name", "entry"), [(CANCELLATIONS, {"key": "cancelled"}), (LOCAL_REQUESTS, {"cancel": "cancelled"})]
+)
+async def test_a_retry_leaves_what_is_cancelled_after_it_has_chosen_its_letters(sites, monkeypatch, name, entry):
+    shop, hub = sites
+    for key in ("first", "cancelled", "last"):
+        await shop.send(key, key)
+    await shop.fail_queue(102)
+    run = Retry.run
+
+    def cancel_and_run(retry):
+        retry._store.call("LPUSH", name, json.dumps(entry | {"dst": HUB}))
+        return run(retry)
+
+    monkeypatch.setattr(Retry, "run", cancel_and_run)
+    assert len(await shop.dead("retry", "--all", exit_code=0)) == 2
+    await settle(shop, hub)
+    assert await jobs(hub) == ["first", "last"]
+    assert await shop.redis.xlen(DEAD) == 0
 
 
 async def test_a_name_that_cannot_be_resolved_is_not_taken_for_a_missing_message(sites):

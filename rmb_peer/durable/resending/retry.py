@@ -32,6 +32,9 @@ DISK_STEPS = 160
 DISK_STEP_S = 0.25
 """A step retries this part of the disk's space. The pause after it lets the gateway measure its disk, and compact."""
 
+REREAD_FACTOR = 4
+"""The waiting cancellations are read again after this many times the duration of their last reading."""
+
 WRITES = 4
 """The bytes that the retry of one byte adds to the append-only file, at most."""
 
@@ -70,6 +73,7 @@ class Retry:
         self._twins = {name: str(twin) for twin, name in store.site_names().items()}
         self._restored_s = store.dead_totals().number(RESTORED_FIELD)
         self._cancellations = WaitingCancellations(store)
+        self._reread_s = -math.inf
         self._steps: list[bytes] = []
         self._routes: dict[_Route, int] = {}
         self._obstacles: dict[str, str] = {}
@@ -163,7 +167,13 @@ class Retry:
     def _push(self, target: str, batch: list[str]) -> Iterator[str]:
         """Move the letters of a batch to their list, and empty the batch."""
         moved_s = time.monotonic()
+        checked = None
         while batch and target not in self._obstacles:
+            if target == keys.LOCAL_REQUESTS and self._latest_cancellations() is not checked:
+                checked = self._cancellations
+                self._leave_cancelled(batch)
+                if not batch:
+                    break
             moved = self._store.dead.retry(target, batch)
             del batch[: moved.handled]
             yield from moved.ids
@@ -178,6 +188,20 @@ class Retry:
         for name in batch:
             self._on_stay(name, self._obstacles[target])
         batch.clear()
+
+    def _latest_cancellations(self) -> WaitingCancellations:
+        """Return the waiting cancellations. Reading a long input list for every batch would cost the square."""
+        if (began_s := time.monotonic()) >= self._reread_s:
+            self._cancellations = WaitingCancellations(self._store)
+            self._reread_s = began_s + REREAD_FACTOR * (time.monotonic() - began_s)
+        return self._cancellations
+
+    def _leave_cancelled(self, batch: list[str]) -> None:
+        """Take the letters out of a batch that have been cancelled since they were chosen."""
+        for name in batch.copy() if self._cancellations else ():
+            if (letter := self._store.letter(name)) and self._cancellations.names(letter):
+                batch.remove(name)
+                self._on_stay(name, CANCELLED)
 
     def _wait_for_disk(self, target: str, size_bytes: int) -> None:
         """Begin a step with a letter of this size, or note the obstacle if the disk gets no room in time."""

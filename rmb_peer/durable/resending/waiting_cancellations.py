@@ -42,13 +42,16 @@ class WaitingCancellations:
             if entry.key and not entry.is_exact:
                 self._by_start.setdefault(kept_start(entry.key.encode()), []).append(_Waiting(rank, entry))
 
+    def __bool__(self) -> bool:
+        return bool(self._by_key)
+
     def names(self, letter: Letter) -> bool:
         """Return whether one of them is for a letter's message. A key spares the messages that were accepted later.
 
         A cancellation by uid does not count, because it leaves the letter, and does not reach its retry.
         """
         accepted_rank = self._accepted_rank.get(letter.uid, math.inf)
-        return bool(self._by_key) and any(
+        return bool(self) and any(
             rank < accepted_rank and self._matches(entry, subject, letter)
             for subject in subjects_of(letter, self._twins)
             for rank, entry in self._with_key(subject.key)
