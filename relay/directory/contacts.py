@@ -203,11 +203,11 @@ async def read_contacts(
     return contacts
 
 
-async def read_outdated(store: Store, now_s: float, limit: int) -> list[int]:
-    """Return up to `limit` of the sites of which a program was lately rejected for its release."""
+async def read_outdated(store: Store, now_s: float, limit: int) -> dict[int, float]:
+    """Return up to `limit` of the sites of which a program was lately rejected for its release, each with that time."""
     redis: Any = store
-    found = await answer_of(redis.zrangebyscore(keys.OUTDATED, now_s - OUTDATED_S, "+inf", start=0, num=limit))
-    return sorted(map(int, found))
+    reading = redis.zrevrangebyscore(keys.OUTDATED, "+inf", now_s - OUTDATED_S, start=0, num=limit, withscores=True)
+    return {int(twin): at_s for twin, at_s in await answer_of(reading)}
 
 
 def _parse(value: bytes) -> Contact:

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from relay.directory.alarm import read_alarm
-from relay.directory.contacts import read_outdated
+from relay.directory.contacts import OUTDATED_S, read_outdated
 from relay.directory.store import DirectoryStore
 from relay.directory.takeovers import ADVICE, read_clones
 from relay.directory.vanished import AFTER_S, read_vanished
@@ -22,6 +22,7 @@ from relay.store.keys import OUTDATED, REUSABLE, VANISHED
 from rmb_peer.protocol.directory.facts import Site, fact_of
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE, Keys
 from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.problems import Severity
 
 _PARTNER_RANKS = {"partner_one_way": 0, "partner_outbox_stuck": 0, "partner_down": 1}
@@ -94,6 +95,7 @@ class NetworkStatus:
 
     Attributes:
         site_count: the number of sites that have not been removed, of which `sites` has the first few by name.
+        outdated: the sites whose programs were lately rejected for their release, each with the last such time.
         keys: `None` without a recovery key.
         is_shared: whether the relays share a px log, and so cannot have one.
         has_safe_defaults: false if this relay runs with `--no-safe-defaults`.
@@ -113,7 +115,7 @@ class NetworkStatus:
     partners: list[PartnerStatus] = field(default_factory=list, kw_only=True)
     cloned: list[ListedSite] = field(default_factory=list, kw_only=True)
     vanished: list[ListedSite] = field(default_factory=list, kw_only=True)
-    outdated: list[ListedSite] = field(default_factory=list, kw_only=True)
+    outdated: list[tuple[ListedSite, float]] = field(default_factory=list, kw_only=True)
     keys: Keys | None = field(default=None, kw_only=True)
     is_shared: bool = field(default=False, kw_only=True)
     has_safe_defaults: bool = field(default=False, kw_only=True)
@@ -157,12 +159,7 @@ class NetworkStatus:
             cause = f"Two gateways take turns as the site {site.name or site.twin}, from {', '.join(site.clones)}"
             yield notice("network_site_cloned", cause, ADVICE, joint=": ")
         if self.outdated:
-            names = ", ".join(site.name or str(site.twin) for site in self.outdated)
-            yield notice(
-                "network_site_outdated",
-                f"This relay rejects an outdated gateway, bridge or direct client of these sites: {names}",
-                f"Ask their operators to {UPGRADE}. `rmb-relay sites` lists the versions of all sites",
-            )
+            yield _outdated_notice(self.outdated, self.now_s)
         if self.vanished:
             yield _vanished_notice(self.vanished)
         for unnamed in self.displaced:
@@ -228,8 +225,10 @@ async def read_status(
     cloned = await listing.described(sorted(flagged)[:CLONED_SHOWN]) if flagged else []
     lost = await read_vanished(store, now_s, VANISHED_READ) if is_available(store, VANISHED) else []
     vanished = [site for site in await listing.described(lost) if site.is_expected] if lost else []
-    rejected = await read_outdated(store, now_s, OUTDATED_SHOWN) if is_available(store, OUTDATED) else []
-    outdated = await listing.described(rejected) if rejected else []
+    limit = OUTDATED_SHOWN + len(common.removed)
+    rejected = await read_outdated(store, now_s, limit) if is_available(store, OUTDATED) else {}
+    members = sorted(rejected.keys() - common.removed)[:OUTDATED_SHOWN]
+    outdated = [(site, rejected[site.twin]) for site in await listing.described(members)] if members else []
     pages = listing.current(limit=sites_max)
     while len(sites) < min(count, sites_max) and (page := await anext(pages, None)) is not None:
         sites += page
@@ -254,6 +253,19 @@ async def read_status(
         has_safe_defaults=not await answer_of(store.exists(REUSABLE)),
         alarm_ms=alarm.raised_ms,
         alarm_count=alarm.raised_count,
+    )
+
+
+def _outdated_notice(sites: list[tuple[ListedSite, float]], now_s: float) -> Notice:
+    """A new sign-in does not end it, because another program of that site may still be outdated."""
+    names = ", ".join(
+        f"{site.name or site.twin} (last {span_text(max(1.0, now_s - at_s))} ago)" for site, at_s in sites
+    )
+    return notice(
+        "network_site_outdated",
+        f"This relay has rejected an outdated gateway, bridge or direct client of these sites: {names}",
+        f"Ask their operators to {UPGRADE}. `rmb-relay sites` lists the versions of all sites. "
+        f"This ends {OUTDATED_S // 60} minutes after the last rejection",
     )
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import time
 
 import pytest
 from websockets.exceptions import InvalidStatus
@@ -145,15 +146,24 @@ async def test_only_a_gateway_that_stays_away_without_closing_has_vanished(netwo
 @story
 async def test_an_outdated_site_is_rejected_and_named(network):
     relay = await machine(network, "acme", "--network=acme")
-    client = relay.now.client(await relay.now.join("shop"))
-    client.user_agent_header = "rmb-peer/0.9.0 (directory, partners)"
-    with pytest.raises(InvalidStatus) as rejected:
-        await client
-    assert b"upgrade to 0.10.0 or later" in rejected.value.response.body
-    await relay.shows("network_site_outdated")
-    assert "sites: shop" in relay.now.app.network.monitor.notices[0].text
+
+    async def reject(name):
+        client = relay.now.client(await relay.now.join(name))
+        client.user_agent_header = "rmb-peer/0.9.0 (directory, partners)"
+        with pytest.raises(InvalidStatus) as rejected:
+            await client
+        assert b"upgrade to 0.10.0 or later" in rejected.value.response.body
+        await relay.shows("network_site_outdated")
+        assert re.search(rf"sites: {name} \(last \d+ s ago\)\.", relay.now.app.network.monitor.notices[0].text)
+
+    await reject("shop")
     clock().leap(OUTDATED_S)
     await relay.is_healthy()
+    await reject("depot")
+    rejected_s = time.time()
+    await relay.run("remove depot")
+    await relay.is_healthy()
+    assert time.time() - rejected_s < OUTDATED_S / 2
 
 
 @story
