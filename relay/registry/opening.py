@@ -36,7 +36,8 @@ from rmb_peer.registry.pin_tables import RedisPinTable
 from rmb_peer.registry.urls import REGISTRY_PATH, parse_registry_url
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.network.relay_trust import RelayTrust
+from rmb_peer.runtime.network.failures import RELAY_ADVICE, why_unreachable
+from rmb_peer.runtime.network.relay_trust import RelayTrust, mismatch_behind
 from rmb_peer.runtime.processes.open_files import OPEN_FILES
 
 _LOG = get_logger("relay")
@@ -150,6 +151,15 @@ def copies_registry(config: RelayConfig) -> bool:
     return offered_registry(config) not in (None, REGISTRY_PATH)
 
 
+class _RegistryTrust(RelayTrust):
+    """A relay's trust in the relay whose registry it uses."""
+
+    def failure_text(self, url: str, error: BaseException) -> str:
+        if mismatch_behind(error):
+            return f"the TLS key of {url} is not that of --registry-pin: ask its operator whether the key was replaced"
+        return f"{url} did not answer: {why_unreachable(error, f'set --registry-pin, or {RELAY_ADVICE}')}"
+
+
 def _open_copy(
     stack: AsyncExitStack,
     tasks: asyncio.TaskGroup,
@@ -168,7 +178,7 @@ def _open_copy(
     url = parse_registry_url(config.registry)
     copy = RegistryCopy(redis)
     limits = config.limits
-    with RelayTrust([f"{url.audience}={config.registry_pin}"] if config.registry_pin else []).applied():
+    with _RegistryTrust([f"{url.audience}={config.registry_pin}"] if config.registry_pin else []).applied():
         registry = MirroredRegistry(url.base, copy)
         source = JsonClient(url.base)
     stack.push_async_callback(source.close)

@@ -11,7 +11,7 @@ from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.read_limits import PageBudget, parse_body, read_body
 from rmb_peer.registry.session import Session, failed_at_proxy, open_session
 from rmb_peer.runtime.logs import event, get_logger
-from rmb_peer.runtime.network.failures import hidden_cause, proxy_unreachable, why_unreachable
+from rmb_peer.runtime.network.failures import hidden_cause, proxy_unreachable
 from rmb_peer.runtime.network.http_response import HttpResponse
 from rmb_peer.runtime.network.proxies import ProxyFailed
 from rmb_peer.runtime.network.relay_trust import PinMismatch, current_trust, mismatch_behind
@@ -125,17 +125,13 @@ class JsonClient:
         except session.failures as error:
             cause = mismatch_behind(error) or hidden_cause(error) or error
             shown = proxy_unreachable(cause) if failed_at_proxy(cause, self.base) else cause
-            raise RegistryUnavailable(self._failure_text(shown)) from cause
+            raise RegistryUnavailable(self._trust.failure_text(self.base, shown)) from cause
         event(_LOG, logging.DEBUG, "registry answered", method=method, path=path, status=response.status)
         heard = HttpResponse.read(response.status, response.headers.items(), answer)
         reply = Reply(response.status, parse_body(answer, self.base), heard)
         if reply.body is None and answer and not heard.by_relay:
             raise RegistryUnavailable(f"a web server answered in place of {self.base}: {heard.text}")
         return reply
-
-    def _failure_text(self, error: BaseException) -> str:
-        """Describe a connection error, with advice for a site."""
-        return str(error) if isinstance(error, PinMismatch) else f"{self.base} did not answer: {why_unreachable(error)}"
 
     async def close(self) -> None:
         """Close the connection pool. Idempotent."""

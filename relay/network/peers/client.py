@@ -8,7 +8,7 @@ from http import HTTPStatus
 from typing import Any
 
 from relay.federation.identity import RelayIdentity
-from relay.network.connection_errors import why_relay_is_unreachable
+from relay.network.connection_errors import PeerTrust
 from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.directory.keys import NetworkKeys
 from rmb_peer.protocol.signatures import KeyType
@@ -56,9 +56,6 @@ class PeerClient(JsonClient):
             return replace(reply, body={"error": f"its clock and this relay's differ, so {reply.error}"})
         return reply
 
-    def _failure_text(self, error: BaseException) -> str:
-        return f"{self.base} did not answer: {why_relay_is_unreachable(error)}"
-
     async def aclose(self) -> None:
         """Close the client, for `contextlib.aclosing`."""
         await self.close()
@@ -91,5 +88,5 @@ async def _get(relay: Relay, trust: RelayTrust, timeout_s: float, path: str) -> 
 
 
 def _trust_in(relay: Relay) -> RelayTrust:
-    (trust := RelayTrust()).learn([relay])
+    (trust := PeerTrust()).learn([relay])
     return trust

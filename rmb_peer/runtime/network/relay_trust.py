@@ -19,6 +19,7 @@ from rmb_peer.protocol.tls_pins import is_pin, issuer_of_certificate, pin_of_cer
 from rmb_peer.runtime.configuration.relay_values import relay_name
 from rmb_peer.runtime.files.directory_owner import reading_settings
 from rmb_peer.runtime.network.authorities import client_context, without_strict_checks
+from rmb_peer.runtime.network.failures import why_unreachable
 from rmb_peer.runtime.network.proxies import Proxy
 
 if TYPE_CHECKING:
@@ -140,6 +141,10 @@ class RelayTrust:
         if self.pins_of(name) == before:
             raise rejection
         return await connect()
+
+    def failure_text(self, url: str, error: BaseException) -> str:
+        """Describe a failed connection to `url`, with advice on the settings from which this trust comes."""
+        return str(error) if isinstance(error, PinMismatch) else f"{url} did not answer: {why_unreachable(error)}"
 
     def without_pins(self) -> "RelayTrust":
         """Return a trust that has only the CAs of this one."""
