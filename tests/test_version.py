@@ -37,9 +37,8 @@ def test_image_tags_in_the_manual():
     assert set(re.findall(r"rmb-peer:(\d+\.\d+\.\d+)", "".join(MANUAL.values()))) == {__version__}
 
 
-def test_each_upgrade_note_belongs_to_a_release():
-    notes = "".join(MANUAL[ROOT / f"docs/reference/upgrade-notes{part}.md"] for part in ("", "-to-0.6"))
-    assert re.findall(r"^## (.*)", notes, re.MULTILINE) == RELEASES[RELEASES.index("0.10.0") : -1]
+def test_upgrade_steps_stand_only_in_the_changelog():
+    assert [path.name for path, text in MANUAL.items() if re.search(r"(?im)^#+ upgrade (steps|notes)", text)] == []
 
 
 def test_the_manual_says_which_release_it_means():
