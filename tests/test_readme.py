@@ -197,13 +197,15 @@ def test_the_metrics_page_lists_exactly_the_metrics_in_the_source() -> None:
     literal = re.compile(
         r"""(?:family|gauge|counter)\(\s*"(\w+)"|"(\w+_\w+)",\s*"(?:counter|gauge|histogram)"|"(rmb_gateway_\w+)",""",
     )
+    types = set(re.findall(r"(?m)^# TYPE (?!process_)(\w+) (\w+)", rendered))
     for path in (*ROOT.glob("rmb_peer/**/*.py"), *ROOT.glob("relay/**/*.py")):
         if re.search("prometheus|problems_gauge", source := path.read_text(encoding="utf-8")):
             names.update("".join(groups) for groups in literal.findall(source))
-    rows = re.findall(
-        r"(?m)^\| `(?!process_)(\w+)` \| (?:counter|gauge|histogram) ", PAGES["docs/reference/metrics.md"]
-    )
-    assert sorted(rows) == sorted(names)
+            types.update(re.findall(r'"(\w+_\w+)",\s*"(counter|gauge|histogram)"', source))
+            types.update((name, kind) for kind, name in re.findall(r'\b(gauge|counter)\(\s*"(\w+)"', source))
+    rows = re.findall(r"(?m)^\| `(?!process_)(\w+)` \| (counter|gauge|histogram) ", PAGES["docs/reference/metrics.md"])
+    assert sorted(name for name, _ in rows) == sorted(names)
+    assert types <= set(rows)
 
 
 def test_every_contract_has_a_row() -> None:
