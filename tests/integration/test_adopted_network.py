@@ -1,4 +1,4 @@
-"""A relay and gateways of the release before named networks, when the relay gets `--network`."""
+"""A relay and sites from before named networks: the sites are upgraded, and then the relay gets `--network`."""
 
 from contextlib import AsyncExitStack
 from functools import partial
@@ -9,7 +9,7 @@ import pytest
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.embedded.valkey_socket import checked_url_in
 from rmb_peer.protocol.directory.facts import NEW_ID_MIN
-from tests.support.first_release import ROOT, first_release
+from tests.support.first_release import OLDEST_PEER, ROOT, first_release
 from tests.support.named_network import NamedRelay
 from tests.support.ports import server_port
 from tests.support.programs import GatewayProgram, Program, RelayProgram, Site, new_secret, payload, running
@@ -20,25 +20,33 @@ pytestmark = pytest.mark.slow
 BEFORE_NETWORKS = "963c9577"
 
 
-async def test_untouched_gateways_keep_working_until_they_are_removed(tmp_path):
+async def test_sites_keep_working_with_their_settings_until_they_are_removed(tmp_path):
     earlier = first_release(tmp_path / "release", BEFORE_NETWORKS)
+    oldest_peer = first_release(tmp_path / "oldest-peer", OLDEST_PEER)
     relay = RelayProgram(tmp_path / "relay", "--admission", "ticket", "--drain-s", "0")
     relay._env.update(earlier)
     commands = NamedRelay(None, None, checked_url_in(relay.folder))
     sites = {}
     async with AsyncExitStack() as stack:
 
-        async def add(name):
+        async def add(name, release):
             store = await EmbeddedValkey.start(tmp_path / name, port=server_port())
             stack.push_async_callback(store.stop)
             gateway = GatewayProgram([relay.url], store.url, new_secret(), "--name", name)
             ticket = (await commands.invite("--for", name, "--once")).ticket
-            gateway._env.update(earlier, RMB_RELAY_TICKET=ticket)
+            gateway._env.update(release, RMB_RELAY_TICKET=ticket)
             await stack.enter_async_context(running(gateway))
             await gateway.connected()
             sites[name] = Site(gateway, store)
             stack.push_async_callback(sites[name].close)
             sites[name].serve("test.echo")
+
+        async def upgrade(name, release):
+            gateway = sites[name].gateway
+            await gateway.stop()
+            gateway._env.update(release)
+            await gateway.start()
+            await gateway.connected()
 
         async def call(caller, target):
             await sites[caller].push(target)
@@ -48,8 +56,12 @@ async def test_untouched_gateways_keep_working_until_they_are_removed(tmp_path):
             return (await call(caller, target))["err"] is None
 
         await stack.enter_async_context(running(relay))
-        await add("lisbon")
-        await add("porto")
+        await add("lisbon", earlier)
+        await add("porto", earlier)
+        await until(partial(succeeds, "lisbon", "porto"))
+
+        await upgrade("lisbon", {"PYTHONPATH": str(ROOT)})
+        await upgrade("porto", oldest_peer)
         await until(partial(succeeds, "lisbon", "porto"))
 
         await relay.stop()
@@ -65,10 +77,10 @@ async def test_untouched_gateways_keep_working_until_they_are_removed(tmp_path):
             "--folder",
             str(tmp_path / "braga"),
         ]
-        joining = Program("rmb_peer", *words, "--redis", sites["porto"].store.url + "?db=1", env=earlier)
+        joining = Program("rmb_peer", *words, "--redis", sites["porto"].store.url + "?db=1", env=oldest_peer)
         await joining.start()
         assert await joining.ended() == 0, joining.events
-        await add("faro")
+        await add("faro", oldest_peer)
         assert sites["faro"].twin >= NEW_ID_MIN
         for caller, name in permutations(sites, 2):
             await until(partial(succeeds, caller, name))

@@ -1,8 +1,12 @@
-"""A failed message survives an outage between today's receiver and a sender of any version."""
+"""A failed message survives an outage between today's receiver and a sender of any version.
+
+The relay runs 0.10.0, because a sender of 0.8.0 can still arrive through such a relay.
+"""
 
 import asyncio
 import json
 import os
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
 import pytest
@@ -11,18 +15,28 @@ from rmb_peer.commands import dead
 from rmb_peer.durable import keys
 from rmb_peer.queues.keys import DEAD, LOCAL_REQUESTS, OUTBOX, TAKING_REQUESTS
 from rmb_peer.sdk import Request, Service, ServiceError
-from tests.support.first_release import first_release
+from tests.support.first_release import OLDEST_PEER, first_release
 from tests.support.processes import run_here
-from tests.support.programs import network, payload
+from tests.support.programs import Network, RelayProgram, payload, running
+from tests.support.programs import site as new_site
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
-RELEASES = {"0.8.0": "fec78a2e", "0.9.0": "814cf58e"}
-SENDERS = [("0.8.0", "0.8.0"), ("0.9.0", "0.9.0"), ("today", "today"), ("today", "0.8.0"), ("0.8.0", "today")]
+RELEASES = {"0.8.0": "fec78a2e", "0.10.0": OLDEST_PEER}
+SENDERS = [("0.8.0", "0.8.0"), ("0.10.0", "0.10.0"), ("today", "today"), ("today", "0.8.0"), ("0.8.0", "today")]
 """The version that sends, and the version that returns after the outage."""
 
 KEEP_S = {"short outage": 3600, "long outage": 6}
+
+
+@asynccontextmanager
+async def network(folder, size, relay_release):
+    relay = RelayProgram(folder / "relay")
+    relay._env.update(relay_release)
+    async with running(relay), AsyncExitStack() as stack:
+        planned = [new_site(folder / f"site{number}", [relay.url]) for number in range(size)]
+        yield Network(relay, await asyncio.gather(*map(stack.enter_async_context, planned)))
 
 
 async def jobs(site):
@@ -75,7 +89,7 @@ async def test_a_failed_order_has_a_letter_whose_retry_books_it_once(tmp_path):
     def choose_version(site, version):
         site.gateway._env = os.environ | {"RMB_MNEMONIC": site.gateway._env["RMB_MNEMONIC"]} | versions[version]
 
-    async with network(tmp_path, *[()] * (1 + len(SENDERS))) as net:
+    async with network(tmp_path, 1 + len(SENDERS), versions["0.10.0"]) as net:
         shop, *offices = net.sites
         service = Service(shop.store.url)
         service.add("order", order, concurrency=2 * len(SENDERS))

@@ -1,4 +1,4 @@
-"""A gateway and a bridge from before named networks cannot tell a partner from a member: none reaches them."""
+"""A gateway and a bridge without a `network:` registry cannot tell a partner from a member: none reaches them."""
 
 from contextlib import AsyncExitStack
 
@@ -9,8 +9,6 @@ from relay.directory.border import OLD_PROGRAM
 from relay.settings.flags import parse_arguments
 from rmb_peer.embedded.valkey import EmbeddedValkey
 from rmb_peer.protocol.address import Address
-from tests.integration.test_adopted_network import BEFORE_NETWORKS
-from tests.support.first_release import first_release
 from tests.support.named_network import named_relay
 from tests.support.nats import nats_server
 from tests.support.ports import server_port
@@ -23,7 +21,6 @@ pytestmark = pytest.mark.slow
 
 
 async def test_a_partner_reaches_neither_by_any_process_of_the_relay(tmp_path):
-    earlier = first_release(tmp_path / "release", BEFORE_NETWORKS)
     async with AsyncExitStack() as stack:
         relay = await stack.enter_async_context(named_relay(tmp_path / "relay"))
         flags = ["--listen", f"127.0.0.1:{server_port()}", "--domain", relay.name, "--redis", relay.redis_url]
@@ -31,7 +28,7 @@ async def test_a_partner_reaches_neither_by_any_process_of_the_relay(tmp_path):
         other = await stack.enter_async_context(RelayApp(parse_arguments(flags, raises=True)))
 
         async def environment(name):
-            return earlier | {"RMB_RELAY_TICKET": (await relay.invite("--for", name, "--once")).ticket}
+            return {"RMB_RELAY_TICKET": (await relay.invite("--for", name, "--once")).ticket}
 
         store = await EmbeddedValkey.start(tmp_path / "store", port=server_port())
         stack.push_async_callback(store.stop)

@@ -1,11 +1,11 @@
-"""Sealed format 2 with real processes: beside the first release, after the loss of a store, and with changing keys."""
+"""Sealed format 2 with real processes: beside format 1, after the loss of a store, and with changing keys."""
 
 import asyncio
 import base64
 import json
 import os
 import sys
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import permutations
 from subprocess import run
 
@@ -15,7 +15,7 @@ from rmb_peer.protocol.identity import Identity
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.program_side import read_request
 from rmb_peer.sdk import Call, Client, DirectClient
-from tests.support.first_release import ROOT, first_release
+from tests.support.first_release import OLDEST_PEER, ROOT, first_release
 from tests.support.programs import RelayProgram, network, new_secret, payload, running, site
 from tests.support.waiting import PATIENCE_S, until
 
@@ -44,25 +44,44 @@ async def leave_at_relay(a, b, **changes):
             await asyncio.sleep(0.02)
 
 
-@pytest.mark.parametrize("relay_is", ["old", pytest.param("new", marks=pytest.mark.long_simulation)])
-async def test_old_and_new_gateways_in_all_combinations(tmp_path, relay_is):
-    earlier = first_release(tmp_path / "release")
-    relay = RelayProgram(tmp_path / "relay")
-    if relay_is == "old":
-        relay._env.update(earlier)
+@asynccontextmanager
+async def three_sites_in_format_2(folder, relay):
     async with running(relay), AsyncExitStack() as stack:
-        a, b, c = await asyncio.gather(*(stack.enter_async_context(site(tmp_path / n, [relay.url])) for n in "abc"))
+        a, b, c = await asyncio.gather(*(stack.enter_async_context(site(folder / n, [relay.url])) for n in "abc"))
         data = os.urandom(400_000)
         await a.push(b.twin, c.twin, sign=True, dat=base64.b64encode(data).decode(), ret="unread")
         for receiver in (b, c):
             request = await receiver.pop(ECHO)
             assert (payload(request), "proof" in request) == (data, True)  # which only format 2 carries
+        yield a, b, c
 
+
+async def test_old_and_new_gateways_in_all_combinations_at_an_old_relay(tmp_path):
+    earlier = first_release(tmp_path / "release")
+    relay = RelayProgram(tmp_path / "relay")
+    relay._env.update(earlier)
+    async with three_sites_in_format_2(tmp_path, relay) as (a, b, c):
         await restart(c, **earlier)  # an upgrade is taken back
         for one, other in permutations((c, b, a), 2):
             assert ("sealed" in await round_trip(one, other)) == (other is not c)
         await a.gateway.event("a twin has gone back to format 1")
 
+        await restart(c, PYTHONPATH=str(ROOT))
+        assert "proof" in await round_trip(a, c, sign=True)
+
+
+@pytest.mark.long_simulation
+async def test_both_formats_in_all_combinations_at_todays_relay(tmp_path):
+    earlier = first_release(tmp_path / "release", OLDEST_PEER)
+    async with three_sites_in_format_2(tmp_path, RelayProgram(tmp_path / "relay")) as (a, b, c):
+        arguments = c.gateway.arguments
+        c.gateway.arguments = (*arguments, "--most-format", "1")
+        await restart(c, **earlier)
+        for one, other in permutations((c, b, a), 2):
+            assert (await round_trip(one, other))["sealed"]
+        await a.gateway.event("a twin has gone back to format 1")
+
+        c.gateway.arguments = arguments
         await restart(c, PYTHONPATH=str(ROOT))
         assert "proof" in await round_trip(a, c, sign=True)
 

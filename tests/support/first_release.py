@@ -1,4 +1,4 @@
-"""The programs of the first release, out of the repository's history."""
+"""The programs of the first release or of a later one, out of the repository's history."""
 
 import subprocess
 from pathlib import Path
@@ -6,6 +6,9 @@ from pathlib import Path
 import pytest
 
 COMMIT = "74f9a51"
+OLDEST_PEER = "bbbf71d45"
+"""Version 0.10.0: the oldest that today's relay admits, and the last whose relay admits all older ones."""
+
 ROOT = Path(__file__).parents[2]
 
 
