@@ -19,11 +19,8 @@ from pathlib import Path
 from examples.shops.run import PATH, Company, missing_software
 from tests.benchmarks.wan import link
 from tests.faults.shops.plan import MISHAPS, mishaps_of
-from tests.support.first_release import first_release
+from tests.support.first_release import OLDEST_PEER, first_release
 from tests.support.processes import ROOT
-
-RELEASE = "dd79a1e3"
-"""Version 0.6.0."""
 
 _ISOLATED = (
     *("setsid", "setpriv", "--pdeathsig", "KILL"),
@@ -38,8 +35,8 @@ def obstacle():
     programs = ("prometheus", "nats-server", "git", "setpriv", "unshare")
     if missing := missing_software() + [name for name in programs if not shutil.which(name, path=PATH)]:
         return f"cannot find {', '.join(missing)}: run .ci/toolchains, and install the extras test and test-frameworks"
-    if subprocess.run(["git", "cat-file", "-e", RELEASE], cwd=ROOT, capture_output=True).returncode:
-        return f"the relay of 0.6.0 needs the commit {RELEASE}: use a full clone"
+    if subprocess.run(["git", "cat-file", "-e", OLDEST_PEER], cwd=ROOT, capture_output=True).returncode:
+        return f"the relay of 0.10.0 needs the commit {OLDEST_PEER}: use a full clone"
     return link.obstacle() or subprocess.run([*_ISOLATED, "true"], capture_output=True, text=True).stderr
 
 
@@ -78,7 +75,7 @@ def main(words=None):
     folder = Path(tempfile.mkdtemp(prefix="shops-"))
     print(f"The logs are in {folder}.", file=sys.stderr)
     Company(folder, port=0).install()
-    first_release(folder / "release", RELEASE)
+    first_release(folder / "release", OLDEST_PEER)
     plan = {name: getattr(flags, name) for name in ("seed", "mishaps", "speedup", "sabotage")}
     (folder / "plan.json").write_text(json.dumps(plan))
     if subprocess.run([*_ISOLATED, sys.executable, "-m", "tests.faults.shops.inside", folder], cwd=ROOT).returncode:

@@ -118,12 +118,6 @@ class World(Company):
             flags = f"--domain {address} --listen {address} --admin-listen 127.0.0.1:{port} {TOKEN_FLAG}"
             self.start(machine, "relay", f"rmb-relay {role} {flags}", "listening")
 
-    def join(self, site):
-        """The last release has no --safe-defaults, so set the one value that the pager needs."""
-        file = self.folder / site / "site.toml"
-        file.write_text("report-problems = true\n" + file.read_text())
-        super().join(site)
-
     def _programs(self, site):
         machines = (site, "database") if site == "office" else (site,)
         return [program for program in self._commands if program[0] in machines]
