@@ -30,10 +30,11 @@ def install_the_earlier_release(guest: Shell) -> None:
 
 
 def upgrade_and_install_again(guest: Shell) -> None:
+    """The site goes first, because today's relay rejects the earlier release."""
     guest.run("mv /opt/rmb /opt/earlier/rmb; mv /opt/current /opt/rmb")
     admin(guest, "mkdir -p old/rmb-relay-data old/rmb-data")  # left from a run by hand
-    admin(guest, f"cd old; sudo rmb-peer service install relay {RELAY} --user rmb", RELAY_DATA)
     admin(guest, f"cd old; sudo rmb-peer service install {PORTO} --user rmb", PORTO_DATA)
+    admin(guest, f"cd old; sudo rmb-peer service install relay {RELAY} --user rmb", RELAY_DATA)
     admin(guest, f"cd old; sudo rmb-relay twins list {RELAY}", "porto", "faro")
     admin(guest, f"cd old; sudo rmb-peer queues {PORTO}", "durable messages for")
 
