@@ -5,7 +5,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from rmb_peer.inspection.search import Found, Trace, find
-from rmb_peer.inspection.sentences import is_repeat, moment_text, sites_text, state_text
+from rmb_peer.inspection.sentences import handled_text, is_repeat, moment_text, sites_text, state_text
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.inspection.timeline import Timeline, timeline
 from rmb_peer.inspection.wanted import SIMILAR_MAX, Match
@@ -112,4 +112,14 @@ def _order(versions: Sequence[_Version], text: str, now_s: float) -> Order:
     state = state_text(match, trace, story, [hold for one in others for hold in one[1].holds], now_s)
     if story.verdict == "failed" and any(one[2].is_in_progress for one in others):
         state += "; another version is still in progress"
+    if story.is_in_progress or story.verdict == "failed" or not handled_text(match, trace, story, now_s):
+        state += _earlier_text([one for one in others if not is_repeat(one[1])], now_s)
     return Order(match.key, f"{subject} {state}", story, tuple(one[2] for one in versions))
+
+
+def _earlier_text(earlier: Sequence[_Version], now_s: float) -> str:
+    """Return a remark on the newest of these versions that was handled, or else on one that may have run."""
+    for version in earlier:
+        if handled := handled_text(*version, now_s):
+            return f"; an earlier version {handled}"
+    return "; an earlier version may have run" if any(story.may_have_run for _, _, story in earlier) else ""

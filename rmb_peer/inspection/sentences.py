@@ -49,13 +49,22 @@ def state_text(match: Match, trace: Trace, story: Timeline, earlier: Sequence[Le
         return "has ended, but this gateway does not know how"
     if story.verdict == "failed":
         return _failure(match, trace, story, site, now_s)
-    if end := _last(story, "finished", "answered", "reply-taken"):
-        if len(match.sites) > 1:
-            site = _sites_in((one.details for one in story.steps if one.code == end.code), trace) or site
-        return f"was handled {'here' if match.is_incoming else f'by {site}'} at {moment_text(end.at_s, now_s)}"
+    if handled := handled_text(match, trace, story, now_s):
+        return handled
     arrival = moment_text((_last(story, "delivered") or story.steps[-1]).at_s, now_s)
     remark = "but its key was already known there" if is_repeat(trace) else _UNREPORTED
     return f"reached {site} at {arrival}, {remark}"
+
+
+def handled_text(match: Match, trace: Trace, story: Timeline, now_s: float) -> str:
+    """Say where and when a message was handled without an error, or return "" if it was not."""
+    end = _last(story, "finished", "answered", "reply-taken")
+    if end is None or end.tone == "bad":
+        return ""
+    site = sites_text(sorted(match.sites)) or "its destination"
+    if len(match.sites) > 1:
+        site = _sites_in((one.details for one in story.steps if one.code == end.code), trace) or site
+    return f"was handled {'here' if match.is_incoming else f'by {site}'} at {moment_text(end.at_s, now_s)}"
 
 
 def is_repeat(trace: Trace) -> bool:

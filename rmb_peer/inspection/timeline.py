@@ -12,7 +12,7 @@ from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.inspection.durable_messages import position_text
 from rmb_peer.inspection.search import Trace
 from rmb_peer.inspection.store_reader import PendingState, clock_text
-from rmb_peer.protocol.cancellation import REPLACED_TEXT
+from rmb_peer.protocol.cancellation import CANCELLED, REPLACED_TEXT
 from rmb_peer.queues.records.journal import CODES
 from rmb_peer.queues.records.journal_chunks import Event
 
@@ -154,6 +154,8 @@ def _step(event: Event) -> TimelineStep:
 def _label(event: Event) -> str:
     if event.fields.get("not_before"):
         return "stored at the receiver until its scheduled time"
+    if event.code == "not-sent" and event.fields.get("code") == CANCELLED:
+        return "withdrawn"
     return (
         "rejected here" if event.code == "refused" and "source" in event.fields else CODES.get(event.code, event.code)
     )

@@ -17,6 +17,7 @@ from rmb_peer.inspection.answer import SHOWN_MAX, search
 from rmb_peer.inspection.search import in_order
 from rmb_peer.inspection.sentences import moment_text
 from rmb_peer.inspection.store_reader import StoreReader
+from rmb_peer.protocol.cancellation import REPLACED_TEXT
 from rmb_peer.protocol.causes import OFFLINE
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues import keys
@@ -163,6 +164,40 @@ def unsent(code, why):
 def test_the_sentence_says_how_it_has_ended(site, events, sentence):
     site.note("u", events)
     assert site.search("k").headline == f"k {sentence.format(THEN)}"
+
+
+REPLACED = unsent(499, failure_text(REPLACED_TEXT, False))
+WITHDRAWN = unsent(499, failure_text("cancelled", False))
+HANDLED = [TO_LAB, DONE_AT_LAB]
+
+
+@pytest.mark.parametrize(
+    ("first", "last", "remark"),
+    [
+        (HANDLED, WITHDRAWN, f"was handled by lab at {THEN}"),
+        (HANDLED, [TO_LAB, ("expired", {"twin": 7})], f"was handled by lab at {THEN}"),
+        (HANDLED, [TO_LAB], f"was handled by lab at {THEN}"),
+        (HANDLED, [TO_LAB, ("delivered", {"twin": 7})], f"was handled by lab at {THEN}"),
+        ([TO_LAB, TO_NORTH, BUG_AT_NORTH, DONE_AT_LAB], [TO_LAB, TO_NORTH], f"was handled by lab at {THEN}"),
+        ([ARRIVED, ("reply-taken", {})], [ARRIVED], f"was handled here at {THEN}"),
+        ([TO_LAB, ("cancelled", {"twin": 7})], WITHDRAWN, "may have run"),
+        ([ARRIVED, ("reply-taken", {"err": 422})], [ARRIVED], ""),
+        (REPLACED, WITHDRAWN, ""),
+        (HANDLED, HANDLED, ""),
+    ],
+)
+def test_the_latest_version_does_not_hide_one_that_has_run(site, first, last, remark):
+    site.note("first", first)
+    site.note("last", last, THEN_S + 120)
+    (order,) = site.search("k").orders
+    assert order.sentence.partition("; an earlier version ")[2] == remark
+
+
+def test_a_replaced_version_is_not_called_a_failure_to_send(site):
+    site.note("u", REPLACED)
+    (order,) = site.search("u").orders
+    assert order.present.steps[-1].text == "withdrawn"
+    assert order.present.summary.startswith("withdrawn (twin 7): replaced")
 
 
 @pytest.mark.parametrize("more", [{"not_before_s": NOW_S + 9000}, {"error": f"ordering key 'files': {OFFLINE}"}])
