@@ -8,6 +8,7 @@ import pytest
 from rmb_peer.cli import main
 from rmb_peer.commands.run import load_gateway
 from rmb_peer.gateway.configuration.config import GatewayConfig, config_of
+from rmb_peer.protocol.errors import BadRequest
 from tests.support.processes import exit_code
 
 SEED = "0x" + "11" * 32
@@ -91,6 +92,39 @@ def test_what_keeps_a_gateway_from_starting(
     assert shown.out == ""
     assert said in shown.err and "hidden" not in shown.err
     assert shown.err.startswith("rmb-peer check-config: ") and shown.err.count("\n") == 1
+
+
+@pytest.mark.parametrize(
+    "table",
+    [
+        '[[bridge.publish.buckets]]\nbucket = "b"\nown-sites = "deny"',
+        '[bridge]\nAllow = ["@shops:order"]',
+        '[bridge.nats]\ncredentials-file = "nowhere"\nhttp = 9100',
+        '[group]\nshops = [7]\nown_sites = "deny"',
+        '[topic-members]\ndeny = ["7:*"]',
+        "[names]\nsealed-only = true",
+        '[[forward]]\nlisten = 1\nallow = ["7:*"]',
+    ],
+)
+def test_a_setting_of_the_gateway_inside_a_table_is_rejected(table, folder, capsys) -> None:
+    (file := folder / "gateway.toml").write_text(f'mnemonic-file = "me"\n{table}')
+    with pytest.raises(BadRequest, match="above the first table"):
+        load_gateway({"config": file}, None)
+    assert exit_code(main, ["check-config", "--config", "gateway.toml"]) == 2
+    assert "above the first table" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "table",
+    [
+        '[bridge]\nhttp = 9100\nstandby = true\nnetwrk = 1\n[bridge.s3]\nca-file = "ca"',
+        'bridge.nats.ca-file = "ca"',
+        '[group]\nworkers = "7,8"\nown-sites = [7]\n[names]\nrelay = 7',
+    ],
+)
+def test_a_table_may_have_its_own_key_with_the_name_of_a_setting(table, folder) -> None:
+    (file := folder / "gateway.toml").write_text(f'mnemonic-file = "me"\n{table}')
+    load_gateway({"config": file}, None)
 
 
 def test_without_a_mnemonic(capsys: pytest.CaptureFixture[str]) -> None:

@@ -126,6 +126,19 @@ def foreign_site(file: Path) -> str:
     return foreign_control(directory, [path for path in paths if path.is_relative_to(directory)])
 
 
+def read_document(path: Path) -> dict[str, Any]:
+    """Read all of a TOML file, or of `gateway.toml` in a directory. Raise `BadRequest` if that fails."""
+    path = config_file(path)
+    try:
+        return {name.strip().lower(): value for name, value in read_toml(path).items()}
+    except OSError as error:
+        site = path.parent / DIRECTORY_DEFAULT
+        hint = f"; did you mean {site}?" if os.path.isfile(site / path.name) else ""  # noqa: PTH113 - never raises
+        raise BadRequest(f"cannot read the configuration {path}: {error.strerror}{hint}") from None
+    except ValueError as error:
+        raise BadRequest(f"the configuration {path} {error}") from None
+
+
 def read_config_file(path: Path) -> dict[str, Any]:
     """Read the gateway's settings from a TOML file, or from `gateway.toml` in a directory.
 
@@ -135,15 +148,7 @@ def read_config_file(path: Path) -> dict[str, Any]:
         BadRequest: the file is unreadable, is invalid, or contains a mnemonic.
     """
     path = config_file(path)
-    try:
-        settings = {name.strip().lower(): value for name, value in read_toml(path).items()}
-    except OSError as error:
-        site = path.parent / DIRECTORY_DEFAULT
-        hint = f"; did you mean {site}?" if os.path.isfile(site / path.name) else ""  # noqa: PTH113 - never raises
-        raise BadRequest(f"cannot read the configuration {path}: {error.strerror}{hint}") from None
-    except ValueError as error:
-        raise BadRequest(f"the configuration {path} {error}") from None
-    settings, _ = migrated(settings, path)
+    settings, _ = migrated(read_document(path), path)
     if "mnemonic" in settings:
         raise BadRequest(f"{path}: put the mnemonic into a file of its own and name it with mnemonic-file")
     for name in ("bridge", *KINDS):  # `rmb-peer bridge` and `rmb-peer tunnels` share the file
