@@ -69,7 +69,7 @@ def _warnings(config: GatewayConfig, relay: str, enrolment: Enrolment) -> dict[s
 
 def lines(found: dict[str, Any], round_trip_s: float) -> dict[str, str]:
     """Return a `summary` as text by label."""
-    callers = " ".join(found["allow"]) or "every twin in the registry, with any command"
+    callers = " ".join(found["allow"]) or "every own site, with any command"
     if found["deny"]:
         callers += f"; except {' '.join(found['deny'])}"
     directory = Path(found["config"]).parent
