@@ -90,6 +90,20 @@ def test_the_status_says_how_far_buckets_are(capsys):
         assert words in wanted
 
 
+@pytest.mark.parametrize(
+    ("fields", "pending"),
+    [
+        ({"wanted": 0}, "nothing"),
+        ({"wanted": 0, "last_error": "no answer"}, "nothing known"),
+        ({"wanted": 0, "to_delete": 2, "last_error": "no answer"}, "2 to delete"),
+        ({"to_delete": 2}, "1 (1.0 GiB), 2 to delete"),
+    ],
+)
+def test_the_status_says_what_is_pending(fields, pending, capsys):
+    print_buckets({"published": [], "subscribed": [BUCKET | fields]})
+    assert f"  {pending}  " in capsys.readouterr().out
+
+
 def test_sync_needs_a_bucket(config, tmp_path, capsys):
     (tmp_path / "gateway.toml").write_text(f"redis = 'embedded'\ndata = '{tmp_path}'\nmnemonic = 'x'\n")
     assert bridge.main(["sync", "--config", config, "-m", "0x" + "12" * 32]) == 2

@@ -67,6 +67,7 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
     `source` is the publisher's display name, and `follower` the object that replicates the bucket.
     """
     totals = follower.notes.totals()
+    surplus_objects, surplus_bytes, to_delete = follower.notes.surplus()
     large = follower.large
     on_its_way = 0 if large is None else large[1].done_bytes
     known = totals.wanted_bytes + totals.held_bytes
@@ -84,6 +85,9 @@ def of_follower(source: str, follower: BucketFollower) -> Status:
         "local_bucket": follower.subscription.local,
         "objects": totals.held,
         "bytes": totals.held_bytes,
+        "surplus_objects": surplus_objects,
+        "surplus_bytes": surplus_bytes,
+        "to_delete": to_delete,
         "wanted": totals.wanted,
         "wanted_bytes": totals.wanted_bytes,
         "left_out": totals.left,
@@ -175,6 +179,7 @@ def of_unknown(wanted: BucketSubscription, why: str) -> Status:
         "repair_origin": None if wanted.repair is None else "setting",
         **dict.fromkeys(("listed_objects", "hashed_bytes", "outdated", "held_deletions", "replaced"), 0),
         **dict.fromkeys(("reused_bytes", "saved_bytes", "kept", "restored"), 0),
+        **dict.fromkeys(("surplus_objects", "surplus_bytes", "to_delete"), 0),
         **dict.fromkeys(("source_hashing", "source_unreadable", "source_archived"), 0),
         **_trash(wanted, None),
         "problems": [],

@@ -50,6 +50,9 @@ IS_KEPT = f"state = {LEFT} AND reason = '{_KEPT}'"
 IS_NO_MARKER = "(held_size OR key NOT LIKE '%/')"
 """SQL condition for the copies that are more than an empty folder marker."""
 
+_IS_SURPLUS = f"root = x'{GONE.hex()}' AND held_etag NOTNULL"
+"""SQL condition for the copies of objects that the source no longer has."""
+
 _AFTER_RESTORE = 2
 """Value of `compares` while a log is read from its start."""
 
@@ -210,6 +213,9 @@ class SubscribedBucket:
             rows.execute("CREATE TABLE IF NOT EXISTS runs (subscription INTEGER PRIMARY KEY, run INTEGER)")
             rows.execute(f"CREATE INDEX IF NOT EXISTS outdated ON objects (subscription) WHERE {_IS_OUTDATED}")
             rows.execute(f"CREATE INDEX IF NOT EXISTS kept ON objects (subscription) WHERE {IS_KEPT}")
+            rows.execute(
+                f"CREATE INDEX IF NOT EXISTS surplus ON objects (subscription, state, held_size) WHERE {_IS_SURPLUS}"
+            )
             rows.execute(
                 "CREATE TABLE IF NOT EXISTS new_objects (subscription INTEGER, key TEXT, announced_s INTEGER,"
                 " PRIMARY KEY (subscription, key)) WITHOUT ROWID"
@@ -656,6 +662,16 @@ class SubscribedBucket:
         query = f"SELECT count(*) FROM objects INDEXED BY outdated WHERE subscription = ? AND {_IS_OUTDATED}"  # noqa: S608
         with self._database.look() as rows:
             return int(rows.execute(query, (self.id,)).fetchone()[0])
+
+    def surplus(self) -> tuple[int, int, int]:
+        """Return the number and bytes of the copies whose source is gone, and how many of them await deletion."""
+        query = (
+            f"SELECT count(*), total(held_size), total(state != {LEFT}) FROM objects INDEXED BY surplus"  # noqa: S608
+            f" WHERE subscription = ? AND {_IS_SURPLUS}"
+        )
+        with self._database.look() as rows:
+            count, size, to_delete = rows.execute(query, (self.id,)).fetchone()
+        return count, int(size), int(to_delete)
 
     def totals(self) -> Totals:
         """Return the counts and sizes of the subscription's pending, stored and skipped objects."""

@@ -19,6 +19,7 @@ _COUNTS = {
     "source_unreadable": "unreadable at the source",
     "source_archived": "archived at the source",
 }
+_PENDING = {"source_hashing": "being hashed at the source", "to_delete": "to delete"}
 _SAVINGS = {"reused_bytes": "reused", "saved_bytes": "saved by compression"}
 _UNFINISHED = "listing unfinished"
 
@@ -89,16 +90,17 @@ def _subscribed(one: dict[str, Any], names: Mapping[int, str]) -> tuple[str, ...
     left = "" if one["remaining_s"] is None else f", {span_text(one['remaining_s'])} left"
     speed = f"{bytes_text(one['bytes_per_s'])}/s{left}" if one["bytes_per_s"] else ""
     progress = f"{one['percent']:g} %" if one.get("is_total_known", True) else _UNFINISHED
-    here = [_amount(one["objects"], one["bytes"]), progress]
+    stored = _amount(one["objects"] + one.get("surplus_objects", 0), one["bytes"] + one.get("surplus_bytes", 0))
+    here = [stored, progress]
     here += [f"{one[name]} {text}" for name, text in _COUNTS.items() if one.get(name)]
     here += [f"{bytes_text(one[name])} {text}" for name, text in _SAVINGS.items() if one.get(name)]
     if one.get("trash_objects") or (one.get("trash_days") and one["trash_objects"] == 0):
         here.append(f"{_amount(one['trash_objects'], one['trash_bytes'])} in the trash")
     if one.get("repair") is False:
         here.append("no repair (setting)" if one["repair_origin"] == "setting" else "no repair (created by 0.2.0)")
-    to_come = _amount(one["wanted"], one["wanted_bytes"]) if one["wanted"] else "nothing"
-    if one.get("source_hashing"):
-        to_come = f"{_amount(one['wanted'], one['wanted_bytes'])}, {one['source_hashing']} being hashed at the source"
+    pending = [_amount(one["wanted"], one["wanted_bytes"])] if one["wanted"] or one.get("source_hashing") else []
+    pending += [f"{one[name]} {text}" for name, text in _PENDING.items() if one.get(name)]
+    to_come = ", ".join(pending) or ("nothing known" if one["last_error"] else "nothing")
     ages = {"source": one.get("source_listed_s_ago"), "copy": one.get("verified_s_ago")}
     verified = ", ".join(f"{side} {_ago(age_s)}" for side, age_s in ages.items() if age_s is not None)
     place = f"{one['bucket']} → {one['local_bucket']}"

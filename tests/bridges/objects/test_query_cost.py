@@ -75,6 +75,7 @@ def test_a_subscriber_scans_no_table(tmp_path, state):
             (notes.examples, LEFT, 1),
             (notes.totals,),
             (notes.kept,),
+            (notes.surplus,),
             (notes.outdated,),
         ]
         assert scanning(database, calls) == []

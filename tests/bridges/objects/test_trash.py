@@ -1,6 +1,7 @@
 """With `trash-days`, what a subscription deletes or overwrites stays in the target's trash. On a real S3 server."""
 
 import random
+import re
 from datetime import UTC, datetime, timedelta
 from functools import partial
 
@@ -14,7 +15,7 @@ from rmb_peer.bridges.s3 import trash_keys
 from rmb_peer.bridges.s3.headers import TAGS
 from rmb_peer.commands.bridge.buckets import print_buckets
 from tests.bridges.objects import test_verifying, test_what_is_deleted
-from tests.bridges.objects.test_verifying import OBJECTS
+from tests.bridges.objects.test_verifying import NEW, OBJECTS
 from tests.bridges.objects.test_what_is_deleted import empty
 from tests.support.s3 import contents, intercept, rejection, response
 from tests.support.waiting import until
@@ -163,12 +164,31 @@ async def test_held_deletions_reach_the_trash_once_confirmed(pair, capsys):
     async with a.publishing("out"), b.following(a, "out", "into", trash_days=7, max_delete=DeleteLimit(1)) as follower:
         await until(lambda: follower.deletions.held == 4 and follower.is_settled)
         assert await trashed(b.store) == []
+        print_buckets({"published": [], "subscribed": [of_follower("twin 1", follower)]})
+        assert re.search(r" 4 \(6 B\), 100 %, 4 deletions held.* 4 to delete ", capsys.readouterr().out)
         follower.deletions.confirm()
         follower.refresh()
         await until(lambda: follower.counts["removed"] == 4)
         print_buckets({"published": [], "subscribed": [of_follower("twin 1", follower)]})
     assert dict(await trashed(b.store)) == OBJECTS
     assert "4 (6 B) in the trash" in capsys.readouterr().out
+
+
+async def test_a_source_that_gets_its_objects_back_adds_entries_only_for_changes(pair):
+    a, b = pair
+    objects = OBJECTS | {"large": bytes(parts.SMALL_BYTES + 1)}
+    await a.store.put("out", "large", objects["large"])
+    await sync(a, b)
+    for key in objects:
+        await a.store.delete("out", key)
+    async with a.publishing("out"), b.following(a, "out", "into", trash_days=7, max_delete=DeleteLimit(1)) as follower:
+        await until(lambda: follower.deletions.held == len(objects))
+    await b.store.put("into", "b", b"xx")
+    for key, content in objects.items():
+        await a.store.put("out", key, content, (NEW,) if key == "a" else ())
+    assert await sync(a, b, max_delete=DeleteLimit(1)) == objects
+    assert sorted(await trashed(b.store)) == [("a", b"1"), ("b", b"xx")]
+    assert NEW in (await b.store.head("into", "a"))[1]
 
 
 async def add_entry(store, key, days):
