@@ -131,9 +131,10 @@ async def _findings(
 
     `twins` are the other twins to which test requests are sent, and `path` is the configuration file.
     """
+    from rmb_peer.commands.bridge.site_warnings import bridge_warnings
     from rmb_peer.commands.diagnostics import network
     from rmb_peer.commands.diagnostics.access import access_line, examine_rules
-    from rmb_peer.commands.diagnostics.findings import good
+    from rmb_peer.commands.diagnostics.findings import doubtful, good
     from rmb_peer.commands.diagnostics.messages import ask_twins, find_record, greet_by
     from rmb_peer.commands.diagnostics.relay import examine_relay
     from rmb_peer.commands.diagnostics.store import examine_owner, examine_store, gateway_runs, store_url
@@ -148,6 +149,8 @@ async def _findings(
         yield good("access", f"by the settings, {access_line(config)}")
     for finding in examine_rules(config):
         yield finding
+    for problem in await asyncio.to_thread(bridge_warnings, path) if path else ():
+        yield doubtful("bridge", problem.cause, problem.remedy)
     async with site_registry(config, identity, path) as registry, AsyncExitStack() as stack:
         reached: list[str] = []
         if (view := registry.network()) is not None:

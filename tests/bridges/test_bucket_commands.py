@@ -10,7 +10,8 @@ import pytest
 
 from rmb_peer.bridges.configuration import toml_settings
 from rmb_peer.commands import bridge
-from rmb_peer.commands.bridge.stopped import is_bridge_stopped
+from rmb_peer.commands.bridge.site_warnings import bridge_warnings
+from rmb_peer.inspection.health import BRIDGE_NOT_RUNNING
 from tests.bridges.test_app import relay
 from tests.bridges.test_buckets import settings, settings_text
 from tests.support.bridge_programs import running
@@ -68,7 +69,7 @@ async def test_an_operator_checks_repairs_and_confirms(tmp_path, relay, capsys):
                 assert (code, result["objects"], result["repaired"]) == (0, 5, 1)
                 await becomes(store, "into", source)
 
-            assert await asyncio.to_thread(is_bridge_stopped, config)
+            assert await asyncio.to_thread(bridge_warnings, config) == [BRIDGE_NOT_RUNNING]
             await store.delete("into", "a")
             await store.put("out", "b", b"new")  # only a requested listing finds these changes
             for key in "cd":
@@ -82,10 +83,10 @@ async def test_an_operator_checks_repairs_and_confirms(tmp_path, relay, capsys):
 
             code, (result,) = await command("sync")
             assert (code, result["held_deletions"]) == (3, 2)
-            assert not await asyncio.to_thread(is_bridge_stopped, config)
+            assert not await asyncio.to_thread(bridge_warnings, config)
             publishing = tmp_path / "publishing.toml"
             publishing.write_text(f'{config.read_text()}\n[[bridge.publish.buckets]]\nbucket = "out"\nreaders = "*"')
-            assert await asyncio.to_thread(is_bridge_stopped, publishing)
+            assert await asyncio.to_thread(bridge_warnings, publishing) == [BRIDGE_NOT_RUNNING]
             assert await contents(store, "into") == source | {"b": b"new"}
             assert (await command("confirm", "--bucket", "into"))[1]["confirmed"] == 2
 

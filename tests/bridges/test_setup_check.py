@@ -14,7 +14,7 @@ from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.state.positions import SAVED_BY
 from rmb_peer.bridges.state.store_note import FILE, StoreNote
-from rmb_peer.commands import bridge, status
+from rmb_peer.commands import bridge, doctor, status
 from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.bridges.test_settings import KEY
@@ -162,9 +162,14 @@ async def test_the_commands_follow_a_subscription_through_changes(tmp_path):
         assert (ended.code, json.loads(ended.out)) == (0, [])
         return ended.err
 
-    async def stop_reports():
+    async def reports():
         ended = await run_here(status.main, "--config", str(file), "--redis", redis_url, "--json")
-        return [one["severity"] for one in json.loads(ended.out)["problems"] if one["code"] == "bridge_not_running"]
+        return {one["code"]: one["severity"] for one in json.loads(ended.out)["problems"] if one["what"] == "bridge"}
+
+    async def findings():
+        flags = "--key-type", "ed25519", "-m", "0x" + "02" * 32
+        ended = await run_here(doctor.main, "--config", str(file), *flags, "--json")
+        return [(one["result"], one["advice"]) for one in json.loads(ended.out) if one["what"] == "bridge"]
 
     async with two_clusters(tmp_path) as (relay, there, here), valkey(tmp_path / "valkey") as (store, _):
         redis_url = store.url
@@ -176,8 +181,8 @@ async def test_the_commands_follow_a_subscription_through_changes(tmp_path):
             await there.say("plant.b")
             async with running(configured(redis_url, "plant.a"), 2):
                 await here.until_stored("PLANT", 1)
-                await until_slowly(stop_reports, equals=[])
-            assert await stop_reports() == ["warning"]
+                await until_slowly(reports, equals={})
+            assert await reports() == {"bridge_not_running": "warning"}
             assert "without a finding: 1 of 1" in await notes()
 
             async with running(configured(redis_url, "plant.>"), 2):
@@ -188,5 +193,6 @@ async def test_the_commands_follow_a_subscription_through_changes(tmp_path):
             assert "the positions were left in" in await notes()
             async with running(without_redis, 2) as reader:
                 await until(lambda: "positions_left_behind" in str(reader.status()["problems"]))
-                await until_slowly(stop_reports, equals=[])
-            assert await stop_reports() == ["warning"]
+                await until_slowly(reports, equals={"bridge_has_problems": "warning"})
+                assert await findings() == [("warning", f"see `rmb-peer bridge status --config {file}`")]
+            assert await reports() == {"bridge_not_running": "warning"}

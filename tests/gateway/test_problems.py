@@ -136,7 +136,10 @@ ELSEWHERE = {
     ),
     "own_record_incomplete": "gateway/test_record_check.py::test_a_missing_relay_is_reported_until_it_is_listed",
     "own_record_wrong": "gateway/test_record_check.py::test_a_rewritten_record_is_reported_and_not_written_back",
-    "bridge_not_running": "bridges/test_setup_check.py::test_the_commands_follow_a_subscription_through_changes",
+    **dict.fromkeys(
+        ("bridge_has_problems", "bridge_not_running"),
+        "bridges/test_setup_check.py::test_the_commands_follow_a_subscription_through_changes",
+    ),
     "store_memory_unknown": "integration/test_rented_redis.py::test_the_main_job_works_at_each_provider",
     "standby_blocked": "gateway/test_problems.py::test_a_waiting_standby_shows_that_it_has_lost_redis",
     **dict.fromkeys(
