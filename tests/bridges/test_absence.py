@@ -36,7 +36,7 @@ async def test_a_stopped_publisher_is_a_warning_until_it_is_back(tmp_path, relay
         code, document = health(office.status())
         return code, [(one["code"], one["severity"]) for one in document["problems"]]
 
-    for name in ("WAIT_S", "RESPONSE_TIMEOUT_S", "PATIENCE_S", "SILENCE_S", "RETRY_S_MAX"):
+    for name in ("WAIT_S", "RESPONSE_TIMEOUT_S", "SILENCE_S", "RETRY_S_MAX"):
         monkeypatch.setattr(subscriber, name, 1.0)
     async with nats_server(tmp_path / "n") as server, connected(NatsLogin((server.url,))) as connection:
         await make_stream(connection, "A", "a.>")

@@ -410,7 +410,7 @@ async def test_without_a_complete_list_no_key_is_deleted_and_copying_goes_on(buc
     await compact(source, "b")
     async with target.following(source, KEYS) as follower:
         await until(lambda: not follower.last_error if is_older else "cannot compare" in follower.last_error)
-        assert ("older than" in follower.key_checks["KV_b"].warning) == is_older
+        assert ("needs an upgrade" in follower.key_checks["KV_b"].warning) == is_older
         await put(source, d=1)
         await until(lambda: values(target), equals={"a": 1, "b": 1, "c": 1, "d": 1})
     monkeypatch.setattr(source.server, "answer", answer)
