@@ -147,7 +147,7 @@ async def test_the_status_shows_how_far_readers_are_behind(members, start) -> No
 async def test_tail_prints_no_part_of_a_line(members, tmp_path_factory, capsys) -> None:
     async def stop_within_line(reader, writer):
         with closing(writer):
-            for response in (b'{"member": "a", "problems": []}\n', b'{"number": 1}\n{"num'):
+            for response in (b'{"member": "a", "problems": [], "removed": []}\n', b'{"number": 1}\n{"num'):
                 await reader.readline()
                 writer.write(response)
 

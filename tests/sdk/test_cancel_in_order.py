@@ -63,7 +63,7 @@ async def test_what_is_open_at_the_timeout_is_unconfirmed(redis_url, redis):
 
 async def test_a_gateway_that_lacks_it_is_named(redis_url, redis):
     rejection = json.dumps({"src": "", "err": {"code": 400, "message": "malformed request: `json` is missing"}})
-    with pytest.raises(GatewayError, match=r"nothing was cancelled.*upgrade it to 0\.10\.0"):
+    with pytest.raises(GatewayError, match="the gateway is too old for this library"):
         await cancel(redis_url, redis, ["lisbon"], [rejection])
 
 
