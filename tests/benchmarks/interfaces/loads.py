@@ -243,6 +243,7 @@ async def _backlog(rig: Rig) -> None:
     client = await rig.once(_client)
     orders = (client.send(RECEIVER, "bench.nobody", n, key=f"order-{n}", wait="delivered") for n in range(BACKLOG))
     await asyncio.gather(*orders)
+    await asyncio.sleep(1)  # until the journal has the deliveries, `where` exits with 3
 
 
 async def command_with_backlog(rig: Rig, line: str, expected: str) -> int:
