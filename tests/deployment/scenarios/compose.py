@@ -51,7 +51,8 @@ EMPTY_WHILE_HEALTHY = {
     *("Problems of scraped programs", "Waiting durable messages", "Oldest durable message"),
 }
 NEED_A_TOKEN = {"Sites", "Problems of sites"}
-"""Panels without data here. `tests/test_grafana.py` checks them with trouble, and with a job for /metrics/sites."""
+NEED_A_TUNNEL = {"Ends of connections", "Traffic of tunnels"}
+"""Panels without data here. `tests/test_grafana.py` checks that each of them can have data."""
 
 # nats PORT SUBJECT PAYLOAD prints the payload of the response.
 NATS = r"""nats() {
@@ -184,7 +185,7 @@ def monitoring(guest: Shell) -> None:
             text = target["expr"].replace("$instance", ".*").replace("$__rate_interval", "1h")
             if not json.loads(guest.run(query(text)))["data"]["result"]:
                 empty.add(panel["title"])
-    assert empty <= EMPTY_WHILE_HEALTHY | NEED_A_TOKEN, empty
+    assert empty <= EMPTY_WHILE_HEALTHY | NEED_A_TOKEN | NEED_A_TUNNEL, empty
 
 
 def upgrade(guest: Shell) -> None:
