@@ -81,7 +81,9 @@ def run(lab: Lab) -> None:
 
 def prepare(lab: Lab) -> None:
     image.copy_source(lab.opt / "src")
-    (lab.opt / "src/earlier.yml").write_text(host("git", "show", f"{EARLIER}:docker-compose.yml", cwd=REPOSITORY))
+    earlier = host("git", "show", f"{EARLIER}:docker-compose.yml", cwd=REPOSITORY)
+    # It runs with today's image, in which a relay without data must be told whom it admits.
+    (lab.opt / "src/earlier.yml").write_text(earlier.replace("[rmb-relay, ", "[rmb-relay, --admission, open, "))
     (lab.opt / "src/override.yml").write_text(OVERRIDE)
     services = yaml.safe_load((REPOSITORY / "docker-compose.yml").read_text())["services"]
     servers = (getattr(containers, name)(services[name]["image"]) for name in ("valkey", "nats", "prometheus"))
