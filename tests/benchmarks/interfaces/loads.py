@@ -7,6 +7,7 @@ import sys
 from asyncio.subprocess import PIPE
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 
@@ -15,12 +16,14 @@ import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.sdk import Client, SyncClient
+from tests.benchmarks.helper import BenchmarkFailed
 from tests.benchmarks.interfaces.programs import COMMANDS, with_digest
 from tests.benchmarks.interfaces.rig import PEER, SCRIPTS, Rig, Skipped, check, listening
 from tests.benchmarks.readme_network import RECEIVER
 from tests.clients.languages import Project
 from tests.support.ports import server_port
 from tests.support.processes import ROOT
+from tests.support.waiting import until
 from tests.workers.toolchains import QUICK_JVM
 
 BACKLOG = 2000
@@ -243,7 +246,14 @@ async def _backlog(rig: Rig) -> None:
     client = await rig.once(_client)
     orders = (client.send(RECEIVER, "bench.nobody", n, key=f"order-{n}", wait="delivered") for n in range(BACKLOG))
     await asyncio.gather(*orders)
-    await asyncio.sleep(1)  # until the journal has the deliveries, `where` exits with 3
+
+    async def is_in_journal() -> bool:
+        """Return whether `where` knows of the last delivery. Until then it exits with 3."""
+        with suppress(BenchmarkFailed):
+            return bool(await rig.output(PEER, "where", f"order-{BACKLOG - 1}", "--config", rig.network.caller))
+        return False
+
+    await until(is_in_journal)
 
 
 async def command_with_backlog(rig: Rig, line: str, expected: str) -> int:
