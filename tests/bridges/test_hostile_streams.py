@@ -90,7 +90,7 @@ def assert_bounded(follower, positions):
     assert len(follower.pending) <= subscriber.STREAMS_MAX
     assert len(follower.last_error) <= 10 * restarts.REASON_CHARACTERS_MAX
     assert follower.last_error.isprintable()
-    assert not any("Error: " in why for why in follower._errors.values()), "an unexpected exception"
+    assert not [why for why in follower._errors.values() if "Error: " in why], "an unexpected exception"
     assert all(0 <= window.buffered_bytes <= BUFFER_BYTES_MAX for window in follower._windows.values())
     assert len(asyncio.all_tasks()) < 20 + 10 * subscriber.STREAMS_MAX
     progress = [json.loads(text) for name, text in positions.items() if not name.startswith(("stream ", "known "))]

@@ -54,7 +54,9 @@ class Author:
         """The response of the author, or of a holder that lacks the sequences in `without`."""
         if not question.stream:
             return Reply(streams=self.streams)
-        after = int(question.bookmark or question.after)
+        after = question.after
+        if question.bookmark:  # like a real holder, it begins again if the bookmark is not one of its own
+            after = int(question.bookmark) if question.bookmark.isdigit() else 0
         sequences = [one for one in self.messages if one > after and one not in without]
         records = [self.signed(self.record(question.stream, one)) for one in sequences]
         through = max([after, *self.messages])
