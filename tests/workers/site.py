@@ -14,6 +14,7 @@ from itertools import count
 from hiredis import Reader
 from redis.asyncio import Redis
 
+from rmb_peer.commands.joining.toml_edit import with_settings
 from rmb_peer.embedded.valkey_socket import url_in
 from tests.support.ports import server_port
 from tests.support.processes import environment
@@ -169,6 +170,9 @@ async def join(home):
     home.mkdir()
     invitation = await module_output(home.parent, "relay", "invite", "--for", home.name, "--once")
     await module_output(home, "rmb_peer", "join", re.search(r"rmbjoin\S+", invitation)[0])
+    # While this site is off, one of another test could choose the same port.
+    config = home / "rmb-gateway/gateway.toml"
+    config.write_text(with_settings(config.read_text(), {"http": "127.0.0.1:0"}))
 
 
 class Site:
