@@ -132,7 +132,7 @@ async def test_a_full_list_holds_back_later_messages_until_its_service_reads(pai
     await pair.add(*range(150))
     await pair.add("later", command="other")
     await pair.start_sender()
-    await waits_because(pair, "too many requests for 'work'")
+    await waits_because(pair, "takes no requests for 'work'")
     assert (len(await pair.delivered()), await pair.delivered("other")) == (80, [])
 
     async def is_known_unsent():

@@ -112,13 +112,13 @@ async def test_a_key_is_an_error_for_another_command_and_a_marked_duplicate_for_
 @pytest.mark.parametrize("policy", ["volatile-lru", "allkeys-lru"])
 async def test_an_evicted_list_is_never_taken_for_processed(net, policy):
     a, b = net.sites
+    await send(a, b.twin, b"1", keep=3600, one_way=True)
+    await until(lambda: a.redis.zcard(durable_keys.AWAITED_DEADLINES), equals=1)
     await b.redis.config_set("maxmemory-policy", policy)
     await b.gateway.kill()
     await b.gateway.start()
     before = (await b.redis.config_get("maxmemory"))["maxmemory"]
     try:
-        await send(a, b.twin, b"1", keep=3600, one_way=True)
-        await until(lambda: b.redis.llen(LIST), equals=1)
         await b.redis.set("cache", bytes(8 * MIB), ex=600)
         await b.redis.config_set("maxmemory-policy", "volatile-ttl", "maxmemory-samples", 64)  # only this key goes
         await b.redis.config_set("maxmemory", (await b.redis.info("memory"))["used_memory"] - MIB)

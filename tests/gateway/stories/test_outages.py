@@ -60,6 +60,20 @@ async def test_a_site_and_then_the_relay_are_down(network):
 
 
 @story
+async def test_durable_messages_wait_at_their_sender_while_the_receivers_redis_may_evict_them(network):
+    hq, shop = await sites(network, "hq", "shop")
+    await shop.redis.config_set("maxmemory", "1gb", "maxmemory-policy", "allkeys-lru")
+    assert "allkeys-lru" in (await comes(shop, "store_unsuitable", everywhere=False)).cause
+    await hq.send("shop", "order", keep=900, one_way=True)
+    assert "may evict" in (await comes(hq, "durable_stuck", everywhere=False)).cause
+    assert not await shop.redis.exists(keys.command_list("order"))
+    await call(hq, "shop", shop)
+    await shop.redis.config_set("maxmemory-policy", "noeviction")
+    await serve(shop, "order")
+    await healthy(hq, shop)
+
+
+@story
 async def test_redis_is_set_up_badly_crashes_and_loses_data(network):
     [hq] = await sites(network, "hq")
     await hq.redis.config_set("maxmemory", "1gb", "maxmemory-policy", "allkeys-lru")
