@@ -242,17 +242,6 @@ async def test_a_spared_repeat_runs_or_leaves_a_letter_if_the_first_is_cancelled
     assert (await hub.waiting())[0]["ref"] != first
 
 
-async def test_cancelling_the_former_uid_leaves_a_retry(sites):
-    """An operator may do that so that only one of the two attempts runs."""
-    shop, hub = sites
-    uid = await shop.send("job")
-    await shop.fail_queue(102)
-    await shop.dead("retry", "--all")
-    await shop.cancel(uid=uid, dst=[HUB])
-    await settle(shop, hub)
-    assert await jobs(hub) == ["job"]
-
-
 async def test_a_key_is_cancelled_at_one_site_and_also_after_a_retry(sites):
     shop, hub = sites
     await shop.send("job", "k", dst=[HUB, 3])

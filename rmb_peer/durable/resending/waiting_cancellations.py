@@ -48,7 +48,7 @@ class WaitingCancellations:
     def names(self, letter: Letter) -> bool:
         """Return whether one of them is for a letter's message. A key spares the messages that were accepted later.
 
-        A cancellation by uid does not count, because it leaves the letter, and does not reach its retry.
+        A cancellation by uid does not count, because it leaves the letter, and spares a later retry.
         """
         accepted_rank = self._accepted_rank.get(letter.uid, math.inf)
         return bool(self) and any(

@@ -1,0 +1,53 @@
+"""The sender's memory of the new uid that each retry of a dead letter has got. A program knows only the first uid."""
+
+from typing import NamedTuple
+
+from rmb_peer.durable import keys
+from rmb_peer.durable.backlog import Call
+from rmb_peer.durable.changes import Change
+from rmb_peer.durable.endings import Ending, ending_named
+from rmb_peer.durable.wire import KEEP_S_MAX
+from rmb_peer.queues.codec.cancel_messages import acceptance_json
+
+RETRIES_MAX = 20_000
+
+LIFE_S = 2 * KEEP_S_MAX
+"""A retry can wait for one `keep` until it is due, and then for another."""
+
+
+class Attempt(NamedTuple):
+    """A message or a retry. `unconfirmed` has the uids of its earlier attempts that its site may still run."""
+
+    uid: str
+    unconfirmed: tuple[str, ...] = ()
+
+
+def place_of(uid: str) -> str:
+    """Return the name of a retry's place among the cancellations.
+
+    It is not the uid, because a waiting cancellation by key must still reach the retry of a failed message.
+    """
+    return f"retry:{uid}"
+
+
+def note_retry(change: Change, former_uid: str, ending: str) -> None:
+    """Remember that the message of `change` retries a letter with this uid and ending."""
+    change.do("note_retry", f"{former_uid} {change.uid} {ending}", RETRIES_MAX, LIFE_S)
+    place = place_of(change.uid)
+    change.do("mark_place", place, acceptance_json(place), 0)
+
+
+async def latest_attempts(call: Call, uid: str) -> list[Attempt]:
+    """Return the message `uid`, and the last retry of each of its dead letters. It can have one for each site."""
+    found = []
+    unread = [Attempt(uid)]
+    while unread:
+        attempt = unread.pop()
+        retries = await call("ZRANGE", keys.RETRIES, f"[{attempt.uid} ", f"({attempt.uid}!", "BYLEX")
+        if attempt.uid == uid or not retries:
+            found.append(attempt)
+        for retry in retries:
+            former_uid, new_uid, ending = retry.decode().split(" ")
+            unconfirmed = (former_uid,) if ending_named(ending) is Ending.UNCONFIRMED else ()
+            unread.append(Attempt(new_uid, attempt.unconfirmed + unconfirmed))
+    return found
