@@ -143,6 +143,10 @@ class Bundles:
             state.pacer.soon()
         return True
 
+    def solicit(self, peer: PeerId) -> None:
+        """Make a peer send a bundle, by asking it to acknowledge an empty one."""
+        self._send(peer, self._state(peer), (), number=1)
+
     def compresses_for(self, peer: PeerId) -> bool:
         """Return whether a peer accepts compressed messages, and its link is slow enough to gain from them."""
         state = self._peers.get(peer)

@@ -1,5 +1,6 @@
 """Estimates how far other gateways' clocks are behind ours, so that their new messages do not pass for history."""
 
+import math
 from collections import deque
 from collections.abc import Callable
 
@@ -12,6 +13,10 @@ PEERS_MAX = 4096
 NOISE_S = 2.0
 """The largest lag that is ignored. An envelope's time has whole seconds, and the envelope takes time to travel."""
 
+WAIT_S = 5.0
+PAUSE_S = 60.0
+"""Seconds for which a peer's response is awaited, and that then pass before the peer is asked again."""
+
 
 class ClockLags:
     """The apparent ages of each peer's latest envelopes. The smallest includes the least travel time."""
@@ -19,12 +24,38 @@ class ClockLags:
     def __init__(self, wall_clock: Callable[[], float]) -> None:
         self._wall_clock = wall_clock
         self._ages_s: Lru[PeerId, deque[float]] = Lru(PEERS_MAX)
+        self._asked_s: Lru[PeerId, float] = Lru(PEERS_MAX)
 
     def note(self, peer: PeerId, sent_s: float) -> None:
         """Record that an envelope has arrived, which `peer` dated `sent_s`."""
         ages_s = self._ages_s.get(peer) or deque(maxlen=SAMPLES)
         ages_s.append(self._wall_clock() - sent_s)
         self._ages_s.put(peer, ages_s)
+        self._asked_s.drop(peer)
+
+    def may_ask(self, peer: PeerId) -> bool:
+        """Return whether the clock of `peer` is unknown, and that peer was not asked lately."""
+        return not self.knows(peer) and self._since_asked_s(peer) >= WAIT_S + PAUSE_S
+
+    def asked(self, peer: PeerId) -> None:
+        """Begin to wait for an envelope of `peer`."""
+        self._asked_s.put(peer, self._wall_clock())
+
+    def give_up(self, peer: PeerId) -> None:
+        """End the wait for a peer that is unreachable."""
+        if self.awaits(peer):
+            self._asked_s.put(peer, self._wall_clock() - WAIT_S)
+
+    def awaits(self, peer: PeerId) -> bool:
+        """Return whether the clock of `peer` may be about to be measured."""
+        return self._since_asked_s(peer) < WAIT_S
+
+    def awaits_any(self) -> bool:
+        """Return whether that is so for any peer."""
+        return any(map(self.awaits, list(self._asked_s)))
+
+    def _since_asked_s(self, peer: PeerId) -> float:
+        return abs(self._wall_clock() - (self._asked_s.get(peer) or -math.inf))
 
     def knows(self, peer: PeerId) -> bool:
         """Return whether the clock of `peer` has been measured."""

@@ -18,8 +18,8 @@ LIFETIME_S = 20
 It is short because messages about neighbor relationships quickly become stale.
 """
 
-_CLOCK_MARGIN_S = 60
-"""Added to an envelope's lifetime, because a clock may differ by this much without being reported as wrong."""
+AGE_S_MAX = LIFETIME_S + 60
+"""An envelope's lifetime. A clock may differ by 60 s without being reported as wrong."""
 
 _FAIL_FAST = "fail-fast"
 
@@ -67,7 +67,7 @@ class RelayRoute:
         if uid is None:
             uid = self._uids[peer] = safe_uid("topic-", os.urandom(8))
             self._endpoint.expect(uid, lambda arrival: self._on_response(peer, arrival))
-        envelope = Envelope(uid=uid, expiration=LIFETIME_S + _CLOCK_MARGIN_S, tags=_FAIL_FAST, plain=bundle)
+        envelope = Envelope(uid=uid, expiration=AGE_S_MAX, tags=_FAIL_FAST, plain=bundle)
         envelope.request.command = TOPIC_COMMAND
         envelope.destination.twin = peer
 

@@ -11,6 +11,7 @@ from typing import Any
 import orjson
 
 from rmb_peer.gossip.abandoned_lists import AbandonedLists
+from rmb_peer.gossip.clock_lags import ClockLags
 from rmb_peer.gossip.core.messages import PeerId, Stamp
 from rmb_peer.gossip.core.publication import Publication, decode_batch
 from rmb_peer.gossip.large_data import LargeData
@@ -60,17 +61,17 @@ class Subscriptions:
         queues: LocalQueues,
         store: TopicStore,
         wall_clock: Callable[[], float],
+        lags: ClockLags,
         denies: Callable[[PeerId], bool] = lambda author: False,
         names: SiteNames | None = None,
         share: ShareOf = share_of,
-        lag_s: Callable[[PeerId], float] = lambda author: 0.0,
     ) -> None:
         """Start with no topic subscriptions.
 
         `denies` returns whether the access rules block a publisher, whose earlier messages are then not replayed to new
-        subscribers. `names` resolves site names. `lag_s` returns how far a publisher's clock is behind ours.
+        subscribers. `names` resolves site names.
         """
-        self._lag_s = lag_s
+        self._lags = lags
         self._denies = denies
         self._names = names
         self._me = me
@@ -134,8 +135,16 @@ class Subscriptions:
         if replayed and author == self._me:  # stored together with the lists' positions, so its number alone decides
             publication = publication._replace(run=0)
         for subscriber in topic.subscribers.values():
-            old = replayed and subscriber.began_after(publication.sent_at_s + self._lag_s(author), self._wall_clock())
+            old = replayed and self._began_after(subscriber, publication.sent_at_s + self._lags.lag_s(author))
             self._lists.give(subscriber, author, publication, value, old=old)
+
+    def began_between(self, topic: JoinedTopic, first_s: float, last_s: float) -> bool:
+        """Return whether a subscription to `topic` began between two Unix times."""
+        subscribers = topic.subscribers.values()
+        return any(self._began_after(one, first_s) and not self._began_after(one, last_s) for one in subscribers)
+
+    def _began_after(self, subscriber: Subscriber, unix_s: float) -> bool:
+        return subscriber.began_after(unix_s, self._wall_clock())
 
     def is_crowded(self, topic: JoinedTopic, author: PeerId) -> bool:
         """See `Subscribers.is_crowded`."""
@@ -300,14 +309,15 @@ class Subscriptions:
     async def _deliver_history(self, topic: JoinedTopic, subscriber: Subscriber, count: int) -> None:
         """Deliver to a new subscriber up to `count` messages that were published before it subscribed.
 
-        First wait, for at most `FILL_S_MAX`, until other gateways have sent us the topic's recent messages.
+        First wait, for at most `FILL_S_MAX`, until other gateways have sent us the topic's recent messages. Also wait
+        for the publishers' clocks: new messages that wait for them would pass for history.
         """
         until_s = time.monotonic() + FILL_S_MAX
         settled = 0
         while settled < 3 and time.monotonic() < until_s:
             await asyncio.sleep(0.1)
             waits = self._swarm.node.awaits_history(topic.id) if topic.neighbors else topic.search.is_looking
-            settled = 0 if waits else settled + 1
+            settled = 0 if waits or self._lags.awaits_any() else settled + 1
         for author, light in reversed(list(islice(self._history(topic, subscriber), count))):
             publication = await self._large.fill(topic, light, (author,))
             if publication is not None:

@@ -115,7 +115,7 @@ async def test_a_list_that_stays_full_keeps_its_subscription_and_entries(redis, 
     subscriber = Subscriber(Subscription(None, "news", "unread"), 0, overflows=True)
     topic = SimpleNamespace(subscribers={"unread": subscriber})
     membership = SimpleNamespace(topics={"news": topic})
-    await Subscriptions(1, membership, None, None, AsyncMock(), store, time.time).look_after()
+    await Subscriptions(1, membership, None, None, AsyncMock(), store, time.time, None).look_after()
     assert (topic.subscribers, await redis.ttl("unread")) == ({"unread": subscriber}, -1)
 
 
