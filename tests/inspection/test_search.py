@@ -174,12 +174,12 @@ HANDLED = [TO_LAB, DONE_AT_LAB]
 @pytest.mark.parametrize(
     ("first", "last", "remark"),
     [
-        (HANDLED, WITHDRAWN, f"was handled by lab at {THEN}"),
-        (HANDLED, [TO_LAB, ("expired", {"twin": 7})], f"was handled by lab at {THEN}"),
-        (HANDLED, [TO_LAB], f"was handled by lab at {THEN}"),
-        (HANDLED, [TO_LAB, ("delivered", {"twin": 7})], f"was handled by lab at {THEN}"),
-        ([TO_LAB, TO_NORTH, BUG_AT_NORTH, DONE_AT_LAB], [TO_LAB, TO_NORTH], f"was handled by lab at {THEN}"),
-        ([ARRIVED, ("reply-taken", {})], [ARRIVED], f"was handled here at {THEN}"),
+        (HANDLED, WITHDRAWN, "was handled by lab at {}"),
+        (HANDLED, [TO_LAB, ("expired", {"twin": 7})], "was handled by lab at {}"),
+        (HANDLED, [TO_LAB], "was handled by lab at {}"),
+        (HANDLED, [TO_LAB, ("delivered", {"twin": 7})], "was handled by lab at {}"),
+        ([TO_LAB, TO_NORTH, BUG_AT_NORTH, DONE_AT_LAB], [TO_LAB, TO_NORTH], "was handled by lab at {}"),
+        ([ARRIVED, ("reply-taken", {})], [ARRIVED], "was handled here at {}"),
         ([TO_LAB, ("cancelled", {"twin": 7})], WITHDRAWN, "may have run"),
         ([ARRIVED, ("reply-taken", {"err": 422})], [ARRIVED], ""),
         (REPLACED, WITHDRAWN, ""),
@@ -190,7 +190,7 @@ def test_the_latest_version_does_not_hide_one_that_has_run(site, first, last, re
     site.note("first", first)
     site.note("last", last, THEN_S + 120)
     (order,) = site.search("k").orders
-    assert order.sentence.partition("; an earlier version ")[2] == remark
+    assert order.sentence.partition("; an earlier version ")[2] == remark.format(THEN)
 
 
 def test_a_replaced_version_is_not_called_a_failure_to_send(site):
