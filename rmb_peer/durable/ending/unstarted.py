@@ -20,6 +20,7 @@ AWAITED_MAX = 20_000
 """Number of proofs that can wait for a site's response."""
 
 _KEEP = f"""{DESPITE_FULL}
+if redis.call("EXISTS", KEYS[3]) == 1 then return end
 if redis.call("HEXISTS", KEYS[1], ARGV[1]) == 1 then redis.call("HSET", KEYS[2], ARGV[1], ARGV[2]) end
 """
 
@@ -86,9 +87,10 @@ class Unstarted:
         return proof is None or proof.suffix in await self._call("HMGET", keys.UNSTARTED, *proof.fields)
 
     async def keep(self, proof: Proof | None) -> None:
-        """Store a proof for as long as its key has a generation."""
+        """Store a proof for as long as its key has a generation, unless a restore may have hidden a version."""
         if proof is not None:
-            await self._call("EVAL", _KEEP, 2, keys.GENERATIONS, keys.UNSTARTED, proof.fields[0], proof.suffix)
+            names = keys.GENERATIONS, keys.UNSTARTED, keys.LOST
+            await self._call("EVAL", _KEEP, len(names), *names, proof.fields[0], proof.suffix)
 
     async def drop(self, proof: Proof | None) -> None:
         """Delete the proof for a key."""

@@ -11,13 +11,19 @@ from rmb_peer.durable import keys, wire
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.link import Link
 from rmb_peer.durable.sending.transfer import new_run
+from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.errors import RmbError
-from rmb_peer.protocol.pb.durable_pb2 import Batch
+from rmb_peer.protocol.pb.durable_pb2 import Batch, Message
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.store.address import Command
 
 ASK_S_MAX = 10.0
 """Timeout in seconds of `ask_about`."""
+
+HELD_COUNT = 100
+"""The usual number of requests that `held_requests` reads."""
+
+_REQUESTS = BoundedParser(Message, fields_max=32)
 
 
 async def still_awaited(link: Link, twin: int, uids: Sequence[str]) -> set[str]:
@@ -57,3 +63,12 @@ async def unknown_requests(store: RetryingStore, twin: int, uids: Sequence[str],
         for uid, is_owed, queued, is_awaited in zip(uids, found[::3], found[1::3], found[2::3], strict=True)
         if not (is_owed or (is_awaited and not is_own)) and not any(MessageId.parse(one).uid == uid for one in queued)
     ]
+
+
+async def held_requests(store: RetryingStore, twin: int, cursor: int) -> Batch:
+    """Return a page of the keyed one-way requests from `twin` that are owed a report, for `lost_versions.py`."""
+    cursor, found = await store.call(("ZSCAN", f"{keys.OWED_ONE_WAY_PREFIX}{twin}", cursor, "COUNT", HELD_COUNT))
+    commands = [("HGET", keys.OWED_PREFIX.encode() + name, "request") for name in found[::2]]
+    requests = map(_REQUESTS.parse, filter(None, await store.call_many(commands) if commands else ()))
+    held = [Message(uid=one.uid, command=one.command, key=one.key) for one in requests if one.key]
+    return Batch(version=wire.VERSION, held=held, held_from=int(cursor))

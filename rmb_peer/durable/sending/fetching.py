@@ -17,7 +17,7 @@ from rmb_peer.durable.base import Outcome
 from rmb_peer.durable.cancelled_schedules import cancelled_among
 from rmb_peer.durable.failed_copies import lacking
 from rmb_peer.durable.lanes import report_queue
-from rmb_peer.durable.sending.audit import unknown_requests
+from rmb_peer.durable.sending.audit import held_requests, unknown_requests
 from rmb_peer.durable.sending.departures import Departures
 from rmb_peer.durable.sending.sender import RETRIES_PER_S
 from rmb_peer.durable.sending.transfer import PROBE, Shared, batch_of, read_intact
@@ -59,6 +59,8 @@ async def waiting_reports(shared: Shared, twin: int, fetch: Batch) -> bytes:
         unknown = await unknown_requests(shared.queue.store, twin, fetch.check, is_own=twin == shared.source)
         cancelled = await cancelled_among(shared.queue.store, twin, unknown)
         response = Batch(version=wire.VERSION, unknown=unknown, cancelled=cancelled)
+    elif fetch.HasField("held_from"):
+        response = await held_requests(shared.queue.store, twin, fetch.held_from)
     else:
         response = await _next_reports(shared, twin, fetch)
     response.run = run
