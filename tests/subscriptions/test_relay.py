@@ -137,10 +137,12 @@ REPLACED = {
     RelayApp._start_storage: [COLLABORATORS],
 }
 
+GIVEN = {RelayApp._start_storage: {"self._config.redis_url": ""}}
+
 
 @each_listener(SOURCES)
 async def test_a_listener_subscribes_to_its_sources(listener):
-    assert not await missing_subscriptions(listener, SOURCES, REPLACED, {})
+    assert not await missing_subscriptions(listener, SOURCES, REPLACED, GIVEN)
 
 
 async def test_a_relay_drops_the_mail_of_a_removed_site(monkeypatch):
