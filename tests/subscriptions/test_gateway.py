@@ -55,6 +55,7 @@ SOURCES = {
         "readdressing.names.changes.listeners",
         "endpoint.gate.owes_report",
         "rollbacks.listeners",
+        "rollbacks.listeners",
         "endpoint.on_request",
     ],
     Fetcher: ["shared.on_delivered", "gate.watch", "gate.owes_report"],
