@@ -50,10 +50,6 @@ class ClockLags:
         """Return whether the clock of `peer` may be about to be measured."""
         return self._since_asked_s(peer) < WAIT_S
 
-    def awaits_any(self) -> bool:
-        """Return whether that is so for any peer."""
-        return any(map(self.awaits, list(self._asked_s)))
-
     def _since_asked_s(self, peer: PeerId) -> float:
         return abs(self._wall_clock() - (self._asked_s.get(peer) or -math.inf))
 

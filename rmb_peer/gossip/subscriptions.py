@@ -11,7 +11,7 @@ from typing import Any
 import orjson
 
 from rmb_peer.gossip.abandoned_lists import AbandonedLists
-from rmb_peer.gossip.clock_lags import ClockLags
+from rmb_peer.gossip.clock_lags import WAIT_S, ClockLags
 from rmb_peer.gossip.core.messages import PeerId, Stamp
 from rmb_peer.gossip.core.publication import Publication, decode_batch
 from rmb_peer.gossip.large_data import LargeData
@@ -314,10 +314,11 @@ class Subscriptions:
         """
         until_s = time.monotonic() + FILL_S_MAX
         settled = 0
-        while settled < 3 and time.monotonic() < until_s:
+        while settled < 3 and time.monotonic() < until_s + 2 * WAIT_S:
             await asyncio.sleep(0.1)
-            waits = self._swarm.node.awaits_history(topic.id) if topic.neighbors else topic.search.is_looking
-            settled = 0 if waits or self._lags.awaits_any() else settled + 1
+            fills = self._swarm.node.awaits_history(topic.id) if topic.neighbors else topic.search.is_looking
+            waits = (fills and time.monotonic() < until_s) or self._awaits_a_clock(topic)
+            settled = 0 if waits else settled + 1
         for author, light in reversed(list(islice(self._history(topic, subscriber), count))):
             publication = await self._large.fill(topic, light, (author,))
             if publication is not None:
@@ -325,6 +326,10 @@ class Subscriptions:
                     subscriber, author, publication, message_of(topic.name, author, publication), earlier=True
                 )
         self._lists.release(subscriber)
+
+    def _awaits_a_clock(self, topic: JoinedTopic) -> bool:
+        stamps = (message.id for message in self._swarm.node.latest(topic.id))
+        return any(map(self._lags.awaits, {stamp.author for stamp in stamps if isinstance(stamp, Stamp)}))
 
     def _history(self, topic: JoinedTopic, subscriber: Subscriber) -> Iterator[tuple[PeerId, Publication]]:
         """Yield the cached past messages of a topic that a new subscriber may receive, as (publisher, message), newest

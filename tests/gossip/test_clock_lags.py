@@ -40,7 +40,7 @@ def test_a_silent_peer_is_awaited_briefly_and_seldom(passed_s, awaits, may_ask):
     lags = ClockLags(lambda: now_s)
     lags.asked(7)
     now_s += passed_s
-    assert (lags.awaits(7), lags.awaits_any(), lags.may_ask(7)) == (awaits, awaits, may_ask)
+    assert (lags.awaits(7), lags.may_ask(7)) == (awaits, may_ask)
 
 
 @pytest.mark.slow
@@ -93,3 +93,32 @@ async def test_a_fetched_message_waits_for_its_authors_clock_and_delays_no_other
             assert sorted(await heard(reader, 2)) == [(offline.twin, 2, "text"), (slow.twin, 2, "text")]
             silent.send_frames([])
             assert await heard(reader, 1) == [(silent.twin, 2, "text")]
+
+
+@pytest.mark.slow
+@pytest.mark.real_start
+async def test_new_messages_that_wait_for_a_clock_do_not_pass_for_history(tmp_path, monkeypatch):
+    constants = {"rmb_peer.gossip.clock_lags.WAIT_S": NEVER_S, "rmb_peer.gossip.subscriptions.FILL_S_MAX": 0}
+    for name, value in with_constants(tmp_path, constants).items():
+        monkeypatch.setenv(name, value)
+    async with (
+        network(tmp_path, ()) as net,
+        topic_peer(net.relay.url, net.sites[0].twin) as neighbor,
+        topic_peer(net.relay.url, net.sites[0].twin) as silent,
+    ):
+        (reader,) = net.sites
+        silent.send = lambda *_: None
+        old_s, new_s = time.time() - 50, time.time() + 50
+        await subscribe(reader, "news", "earlier")
+        await neighbor.join(NEWS)
+        neighbor.send(NEWS, fetched(silent.twin, silent.endpoint.who.identity, old_s, old_s, new_s, new_s))
+        await neighbor.flush()
+        await subscribe(reader, "news", last=1)
+
+        await subscribe(reader, "weather", "other", last=1)
+        await publish(reader, "weather", "another topic does not wait")
+        await heard(reader, 1, "other")
+
+        silent.send_frames([])
+        for number in (2, 3, 4):
+            assert await heard(reader, 1) == [(silent.twin, number, "text")]
