@@ -45,7 +45,7 @@ MARK_RESTORED = *_UPDATE_MARK, LIFE_S
 
 _BY_HAND = (
     "at that site, `rmb-peer cancel --scheduled --site SENDER` removes all scheduled messages from here; then let your "
-    "application cancel each key in order, and send the present state of everything that is scheduled again"
+    "application cancel in order each key that has yet to run, and send it again"
 )
 _LOG = get_logger("durable")
 
