@@ -5,13 +5,13 @@ section 13). Those that are unknown here are *lost*. One is outdated if a new re
 key, and it is not of the current generation. A request that the backup holds is not new: it precedes the lost ones.
 
 Only a message that no worker has had is removed. That frees its key, which a repeated request may give to a new one.
+A lost message of the current generation stands for that request. If it fails, its site keeps the dead letter.
 """
 
 import asyncio
 import logging
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import nullcontext
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.cancelled_schedules import LIFE_S
@@ -29,6 +29,7 @@ from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.store.address import Command
 
 KEYS_AT_ONCE = 64
 POLL_S = 1.0
@@ -96,9 +97,7 @@ class LostVersions:
             if not await self._call("HEXISTS", keys.LOST, twin):
                 await self._store_lost(twin)
             while members := await self._call(*page):
-                async with TaskGroup() as tasks:
-                    for member in members:
-                        tasks.create_task(self._settle(site, twin, member))
+                await self._settle(site, twin, members)
         except* (RmbError, TimeoutError):
             await asyncio.sleep(self._shared.timing.retry_max_s)
 
@@ -131,24 +130,39 @@ class LostVersions:
         text = "a site cannot list the messages that this one has lost, so superseded or cancelled ones may run there"
         event(_LOG, logging.WARNING, text, twin=twin, advice=_BY_HAND)
 
-    async def _settle(self, site: int | str, twin: int, member: bytes) -> None:
-        """Remove the outdated versions of a member's key. The member stays until a later call finds none."""
-        site_key = SiteKey.of(self._names, site, twin, member.partition(b" ")[2])
-        field = f"{twin} {wire.key_digest(site_key.key).hex()}"
-        stored = await self._call("HGET", keys.LOST, field)
-        lost: Sequence[Message] = wire.parse_batch(stored).held if stored else ()
-        async with self._shared.queue.appending() if lost else nullcontext():  # so that the generation stays
-            current = (await Generations.read(self._call, [site_key])).current(site_key) if lost else b""
-            outdated = [ReplacedRequest(one.uid, one.command) for one in lost if one.key != current]
-            if not outdated:
-                await self._call("ZREM", keys.LOST_ENDED, member)
-                return
+    async def _settle(self, site: int | str, twin: int, members: Sequence[bytes]) -> None:
+        """Remove the outdated versions of the members' keys. A member stays until a later call finds none.
+
+        They share one turn of the queue's lock, which also delays the acceptance of new messages.
+        """
+        site_keys = [SiteKey.of(self._names, site, twin, member.partition(b" ")[2]) for member in members]
+        fields = [f"{twin} {wire.key_digest(one.key).hex()}" for one in site_keys]
+        values = await self._call("HMGET", keys.LOST, *fields)
+        outdated: list[ReplacedRequest] = []
+        now: list[Command] = []
+        afterwards: list[Command] = []
+        async with self._shared.queue.appending():  # so that the generations stay
+            generations = await Generations.read(self._call, site_keys)
+            for member, site_key, field, stored in zip(members, site_keys, fields, values, strict=True):
+                lost: Sequence[Message] = wire.parse_batch(stored).held if stored else ()
+                current = generations.current(site_key)
+                spared = [one for one in lost if one.key == current]
+                outdated += [ReplacedRequest(one.uid, one.command) for one in lost if one.key != current]
+                now += [("SET", f"{keys.LACKING_PREFIX}{twin} {one.uid}", 1, "EX", LIFE_S) for one in spared]
+                if len(spared) == len(lost):
+                    now.append(("ZREM", keys.LOST_ENDED, member))
+                else:
+                    left = Batch(version=wire.VERSION, held=spared)
+                    afterwards.append(("HSET", keys.LOST, field, left.SerializeToString()))
+            if now:
+                await self._shared.queue.store.call_many(now)
             for request in outdated:
                 self._shared.open_cancellations.add(twin, request)
-        for request in outdated:
-            await self._remove(twin, request)
-        spared = Batch(version=wire.VERSION, held=[one for one in lost if one.key == current])
-        await self._call("HSET", keys.LOST, field, spared.SerializeToString())
+        async with TaskGroup() as tasks:
+            for request in outdated:
+                tasks.create_task(self._remove(twin, request))
+        if afterwards:
+            await self._shared.queue.store.call_many(afterwards)
 
     async def _remove(self, twin: int, request: ReplacedRequest) -> None:
         result = await self._request(twin, CANCEL_COMMAND, request.encode())

@@ -8,7 +8,7 @@ from logging.handlers import BufferingHandler
 import pytest
 
 from rmb_peer.commands import backup, cancel, restore
-from rmb_peer.durable.keys import LOST, LOST_ENDED
+from rmb_peer.durable.keys import FAILED_PREFIX, LOST, LOST_ENDED
 from rmb_peer.durable.sending import fetching
 from rmb_peer.queues import keys
 from rmb_peer.runtime.logs import get_logger
@@ -93,6 +93,25 @@ async def test_a_new_request_for_a_key_removes_the_versions_that_the_backup_lack
     await eventually(lambda: office.redis.exists(LOST))
     await deliver(office, "a4")
     await settles(office, clinic, "a4", "c1", "d3", "e3", "h2")
+
+
+@story
+async def test_a_lost_version_that_was_repeated_leaves_its_dead_letter_at_the_receiver(network):
+    office, clinic, file = await sites(network)
+    await run(office, backup, file)
+    await deliver(office, "a1")
+    await go_back(office, file)
+    await office.start()
+    await deliver(office, "a1")
+    await settles(office, clinic, "a1")
+    entry = await clinic.redis.rpop(LIST)
+    request = json.loads(entry)
+    failure = {"ref": request["ref"], "dst": request["src"], "err": {"code": 500, "message": "no table"}}
+    copy = f"{FAILED_PREFIX}{request['src']} {request['ref']}"
+    await clinic.redis.set(copy, entry)  # as a worker with a lease does
+    await clinic.redis.lpush(request["ret"], json.dumps(failure))
+    await eventually(lambda: clinic.redis.xlen(keys.DEAD), equals=1)
+    assert await office.redis.xlen(keys.DEAD) == 0
 
 
 @story
