@@ -7,7 +7,7 @@ import pytest
 from rmb_peer.durable import keys
 from rmb_peer.durable.resending import former_uids
 from rmb_peer.queues.keys import CANCELLATIONS
-from tests.support.stepped_sites import HUB, job_of, settle, stepped_sites
+from tests.support.stepped_sites import HUB, SHOP, job_of, settle, stepped_sites
 
 
 @pytest.fixture
@@ -99,3 +99,47 @@ async def test_only_the_latest_retries_are_remembered(sites, monkeypatch):
     await shop.dead("retry", "--all")
     assert [(await shop.cancel(uid=uid))[0]["outcome"] for uid in uids] == ["unknown", "removed", "removed"]
     assert min([await shop.redis.ttl(name) for name in (keys.RETRIES, keys.RETRIES_IN_ORDER)]) > 0
+
+
+@pytest.mark.parametrize("retry_count", [1, 2])
+async def test_an_unconfirmed_attempt_is_cancelled_after_its_key_has_kept_the_retry_out(sites, retry_count):
+    shop, hub = sites
+    uid = await shop.send("job", "k")
+    await shop.transfer(hub)
+    await shop.redis.zadd(keys.AWAITED_DEADLINES, {f"{HUB} {uid}": 0})
+    await settle(shop, hub)
+    for _ in range(retry_count):
+        assert await shop.dead("retry", *await shop.letters())
+        await settle(shop, hub)
+    assert [(one["uid"], one["site"], one["outcome"]) for one in await shop.cancel(uid=uid)] == [(uid, HUB, "sent")]
+    await hub.read_cancellations(shop)
+    (result,) = await shop.take_responses(hub)
+    assert (result["uid"], result["outcome"], result["may_have_run"]) == (uid, "removed", True)
+    assert await jobs(hub) == []
+
+
+async def test_an_equal_superseding_message_runs_after_the_retry_was_cancelled(sites):
+    shop, hub = sites
+    uid = await shop.send("job", "k", supersede=True)
+    await fail_and_retry(shop, hub, 500)
+    await settle(shop, hub)
+    await shop.cancel(uid=uid)
+    for _ in range(2):
+        await settle(shop, hub)
+        await shop.send("job", "k", supersede=True)
+    await settle(shop, hub)
+    assert (await jobs(hub), await shop.letters()) == (["job"], {})
+
+
+async def test_a_repeated_removal_gets_the_same_outcome(sites):
+    """A sender that has missed the first response would otherwise warn that the message may have run."""
+    shop, hub = sites
+    taken, waiting = await shop.send("taken", "a"), await shop.send("waiting", "b")
+    await settle(shop, hub)
+    await hub.start_job()
+    for _ in range(2):
+        assert [await hub.durable.receiver.remove_replaced(SHOP, uid, "work") for uid in (taken, waiting)] == [
+            False,
+            True,
+        ]
+        await settle(shop, hub)

@@ -16,10 +16,15 @@ LIFE_S = 2 * KEEP_S_MAX
 
 
 class Attempt(NamedTuple):
-    """A message or a retry. `unconfirmed` has the uids of its earlier attempts that its site may still run."""
+    """A message or a retry. `unconfirmed` has the uids of its earlier attempts that its site may still run.
+
+    Only a retry has `site` and `command`.
+    """
 
     uid: str
     unconfirmed: tuple[str, ...] = ()
+    site: str = ""
+    command: str = ""
 
 
 def place_of(uid: str) -> str:
@@ -30,9 +35,9 @@ def place_of(uid: str) -> str:
     return f"retry:{uid}"
 
 
-def note_retry(change: Change, former_uid: str, ending: str) -> None:
-    """Remember that the message of `change` retries a letter with this uid and ending."""
-    change.do("note_retry", f"{former_uid} {change.uid} {ending}", RETRIES_MAX, LIFE_S)
+def note_retry(change: Change, former_uid: str, ending: str, site: int | str, command: str) -> None:
+    """Remember that the message of `change` retries a letter with these fields. An unconfirmed one has one site."""
+    change.do("note_retry", f"{former_uid} {change.uid} {ending} {site} {command}", RETRIES_MAX, LIFE_S)
     place = place_of(change.uid)
     change.do("mark_place", place, acceptance_json(place), 0)
 
@@ -47,7 +52,7 @@ async def latest_attempts(call: Call, uid: str) -> list[Attempt]:
         if attempt.uid == uid or not retries:
             found.append(attempt)
         for retry in retries:
-            former_uid, new_uid, ending = retry.decode().split(" ")
+            former_uid, new_uid, ending, site, command = retry.decode().split(" ", 4)
             unconfirmed = (former_uid,) if ending_named(ending) is Ending.UNCONFIRMED else ()
-            unread.append(Attempt(new_uid, attempt.unconfirmed + unconfirmed))
+            unread.append(Attempt(new_uid, attempt.unconfirmed + unconfirmed, site, command))
     return found
