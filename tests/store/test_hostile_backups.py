@@ -58,6 +58,7 @@ def test_hostile_backups(command, kept, store_of_worker, tmp_path):
     """No traceback or control character, bounded memory, and a good backup can be restored afterwards."""
     header = {"rmb-backup": 1, "of": kept.of, "format": 1, "release": "0.1.0", "made_at": "2020", "server": "Valkey"}
     path, good = tmp_path / "hostile", tmp_path / "good"
+    marks = [b"rmb:durable:lost"] if kept is GATEWAY else []
     with Redis.from_url(store_of_worker) as redis:
         redis.flushall()
         redis.set("string", "value")
@@ -87,5 +88,5 @@ def test_hostile_backups(command, kept, store_of_worker, tmp_path):
             else:
                 assert code == 1 and output.count("\n") == 1
             assert run(command, good, store_of_worker)[0] == 0
-            assert [*kept.keys(redis)] == [b"relay.good"] and redis.get("relay.good") == b"value"
+            assert {*kept.keys(redis)} == {b"relay.good", *marks} and redis.get("relay.good") == b"value"
             assert redis.get("other") == (b"untouched" if kept.prefixes else None)
