@@ -4,15 +4,12 @@ from typing import NamedTuple
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.backlog import Call
+from rmb_peer.durable.cancelled_schedules import LIFE_S
 from rmb_peer.durable.changes import Change
 from rmb_peer.durable.endings import Ending, ending_named
-from rmb_peer.durable.wire import KEEP_S_MAX
 from rmb_peer.queues.codec.cancel_messages import acceptance_json
 
 RETRIES_MAX = 20_000
-
-LIFE_S = 2 * KEEP_S_MAX
-"""A retry can wait for one `keep` until it is due, and then for another."""
 
 
 class Attempt(NamedTuple):
