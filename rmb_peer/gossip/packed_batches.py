@@ -25,13 +25,13 @@ class PackedBatches:
     def __init__(
         self,
         unpack: Callable[[JoinedTopic, Delivered], None],
-        is_crowded: Callable[[JoinedTopic, PeerId, int], bool],
+        must_wait: Callable[[JoinedTopic, PeerId, int], bool],
         quota: Quota[JoinedTopic],
         tasks: asyncio.TaskGroup,
     ) -> None:
-        """`is_crowded` returns whether a batch of this topic, publisher and incarnation should wait."""
+        """`must_wait` returns whether a batch of this topic, publisher and incarnation should wait."""
         self._unpack = unpack
-        self._is_crowded = is_crowded
+        self._must_wait = must_wait
         self._quota = quota
         self._tasks = tasks
         self._waiting: dict[tuple[JoinedTopic, PeerId], list[tuple[int, int, Delivered]]] = {}
@@ -51,7 +51,7 @@ class PackedBatches:
         assert isinstance(batch.id, Stamp)
         author, life, _ = batch.id
         if not self.holds(topic, author):
-            if not self._is_crowded(topic, author, life):
+            if not self._must_wait(topic, author, life):
                 self._unpack(topic, batch)
                 return
             self._waiting[topic, author] = []
@@ -66,7 +66,7 @@ class PackedBatches:
         waiting = self._waiting[topic, author]
         while waiting:
             life, _, _ = waiting[0]
-            if self._is_crowded(topic, author, life):
+            if self._must_wait(topic, author, life):
                 await asyncio.sleep(POLL_S)
             else:
                 self._unpack_oldest(topic, author)
