@@ -3,7 +3,7 @@
 import sys
 from types import SimpleNamespace
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"
 __all__ = ["__version__"]
 
 

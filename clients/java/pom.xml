@@ -2,7 +2,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>rmbpeer</groupId>
   <artifactId>rmb-peer</artifactId>
-  <version>0.11.0</version>
+  <version>0.12.0</version>
   <description>Call and serve commands through an rmb-peer gateway</description>
   <licenses>
     <license><name>Apache-2.0</name></license>

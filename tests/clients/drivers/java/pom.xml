@@ -9,7 +9,7 @@
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
   <dependencies>
-    <dependency><groupId>rmbpeer</groupId><artifactId>rmb-peer</artifactId><version>0.11.0</version></dependency>
+    <dependency><groupId>rmbpeer</groupId><artifactId>rmb-peer</artifactId><version>0.12.0</version></dependency>
     <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>2.0.16</version></dependency>
   </dependencies>
   <build>
