@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from rmb_peer.commands import run
 from rmb_peer.commands.shared.command_line import EXIT_OK, EXIT_USAGE, complain
 from rmb_peer.runtime.configuration.settings import read_flags, read_toml
-from rmb_peer.runtime.configuration.site_files import retired_note
+from rmb_peer.runtime.configuration.site_files import retired_in
 
 if TYPE_CHECKING:
     from rmb_peer.gateway.configuration.config import GatewayConfig
@@ -72,14 +72,16 @@ def main(argv: list[str]) -> int:
     except (LocalError, ValueError) as error:
         complain(PROG, str(error))
         return EXIT_USAGE
-    if note := retired_note(flags.get("config")):
-        complain(PROG, note)
+    for warning in retired_in(flags.get("config")):
+        complain(PROG, f"warning: {warning}")
     values = argparse.Namespace(**{name: getattr(config, name) for name in origins})
     for name, origin in origins.items():
         if getattr(values, name) is None and origin != DEFAULT:
             setattr(values, name, "")  # a gateway would take "none" for a name or a path
     if origins["allow"] == DEFAULT:
         values.allow = None  # not shown as an empty list, which would close the gateway
+    if config.lowest_format > 1:  # a saved 1 would stay in effect when the site joins a named network
+        values.least_format = config.lowest_format
     for line in lines_of(parser, Settings(values, origins)):
         print(line)
     print(f"# access: {access_line(config)}")

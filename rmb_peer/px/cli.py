@@ -340,7 +340,7 @@ def _check_config(parsed: argparse.Namespace) -> int:
 
     settings = read_settings(parsed.config)
     errors, warnings = check_config(settings)
-    for text in (*errors, *(f"warning: {warning}" for warning in warnings)):
+    for text in (*errors, *(f"warning: {warning}" for warning in (*warnings, *settings.retired))):
         _complain(text, OK)
     if errors or warnings:
         return USAGE if errors else FAILED

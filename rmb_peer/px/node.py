@@ -167,6 +167,8 @@ class Node:
         Raises:
             NodeError, JournalError: a fatal error occurred.
         """
+        for warning in self._settings.retired:
+            _log.warning(warning)
         if not self._settings.reader:
             self._handle(ev.Verify(self._safeguards.suspect))
         work = (

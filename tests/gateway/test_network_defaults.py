@@ -3,6 +3,7 @@
 import pytest
 
 from rmb_peer.bridges.configuration import toml_settings
+from rmb_peer.cli import main
 from rmb_peer.gateway.configuration.config import config_of
 from tests.gateway.test_network_groups import REGISTRY
 
@@ -25,6 +26,12 @@ NETWORK = {"registry": REGISTRY}
 def test_a_network_has_no_format_1_unless_a_setting_asks_for_it(settings, least):
     assert config_of([("file", settings)]).lowest_format == least
     assert toml_settings.read(settings).least_format == least
+
+
+def test_check_config_prints_the_format_that_is_in_effect(tmp_path, capsys):
+    (file := tmp_path / "gateway.toml").write_text(f'registry = "{REGISTRY}"')
+    assert main(["check-config", "--config", str(file)]) == 0
+    assert "least-format = 2  # default" in capsys.readouterr().out.splitlines()
 
 
 @pytest.mark.parametrize(

@@ -40,6 +40,7 @@ def redate(folder, name: str, first_day: int, last_day: int) -> list[str]:
     ("change", "code", "text"),
     [
         (lambda config: None, 0, "is valid: member a"),
+        (lambda config: config["log"].update(wait_for_reader=False), 0, "wait-for-reader is ignored"),
         (lambda config: config.update(logs={}), 1, "did you mean log?"),
         (lambda config: config["me"].update(id="A"), 1, "me.id is 'A', but"),
         (lambda config: config["me"]["tls_config_info"].update(ca_cert_path="b.pem"), 1, "is not signed by a root"),

@@ -66,11 +66,11 @@ def written(directory, **changes):
     return path
 
 
-def test_a_retired_key_is_dropped_unless_it_asks_for_what_is_gone(tmp_path) -> None:
-    [note] = read_settings(written(tmp_path, log={"wait_for_reader": True})).warnings
-    assert "you can remove" in note
-    with pytest.raises(SettingsError, match="wait_for_reader no longer exists"):
-        read_settings(written(tmp_path, log={"wait_for_reader": False}))
+@pytest.mark.parametrize("value", [True, False])
+def test_a_retired_key_is_dropped(tmp_path, value) -> None:
+    settings = read_settings(written(tmp_path, log={"wait_for_reader": value}))
+    [warning] = settings.retired
+    assert "read the output while the member runs" in warning and settings.warnings == ()
 
 
 def test_a_tilde_is_the_home_directory(tmp_path, monkeypatch) -> None:

@@ -3,12 +3,12 @@
 import pytest
 
 from rmb_peer.cli import main
+from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.commands.tunnelling.entries import read_entries
 from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.gateway.configuration.settings import SETTINGS
-from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.configuration.retired import RETIRED, migrated, retired_flag
-from tests.support.processes import run_here
+from rmb_peer.runtime.configuration.retired import RETIRED, migrated, retired_flag, retired_warnings
+from rmb_peer.runtime.configuration.site_files import log_retired
 
 TABLE = '[[serve]]\ncommand = "greet"\nallow = ["*"]\nprogram = "true"\n'
 
@@ -22,26 +22,35 @@ def test_no_retired_setting_still_exists():
     assert {name.replace("-", "_") for name, one in RETIRED.items() if one.in_files}.isdisjoint(SETTINGS)
 
 
-@pytest.mark.parametrize("value", ["true", '"Yes"', '""'])
-def test_the_safe_value_is_dropped_with_one_line_and_the_file_stays(file, capsys, value):
+@pytest.mark.parametrize("value", ["true", "false", '"perhaps"', '""', "413"])
+def test_any_value_is_dropped_with_one_warning_and_the_file_stays(file, capsys, value):
     file.write_text(text := f"Keep_Children = {value}\nkeep-copies = {value}\n{TABLE}keep-children = {value}\n")
     assert main(["check-config", "--config", str(file)]) == 0
-    notes = [line for line in capsys.readouterr().err.splitlines() if "keep-" in line]
-    assert len(notes) == 1 and notes[0].endswith("keep-children, keep-copies")
+    children, copies = (line for line in capsys.readouterr().err.splitlines() if "keep-" in line)
+    assert "warning" in children and children.endswith(RETIRED["keep-children"].step)
+    assert copies.endswith(RETIRED["keep-copies"].step)
     assert load_site(file).relay
     assert [entry.name for entry in read_entries(file)] == ["serve greet"]
     assert file.read_text() == text
 
 
-@pytest.mark.parametrize(
-    "text", ["keep-children = false", 'keep-children = "perhaps"', f"{TABLE}keep-children = false"]
-)
-@pytest.mark.parametrize("command", ["run", "check-config", "tunnels", "bridge"])
-async def test_another_value_stops_the_start_and_names_the_step(file, command, text):
-    file.write_text(text)
-    ended = await run_here(main, command, "--config", str(file))
-    assert ended.code == 2
-    assert RETIRED["keep-children"].step in ended.err
+def test_a_bridge_opens_a_file_with_a_retired_key(file):
+    file.write_text('keep-copies = false\n[bridge.nats]\nserver = "nats://localhost:4222"\n')
+    assert BridgeFile(file).named.outline()[0].nats.servers == ("nats://localhost:4222",)
+
+
+def test_a_starting_program_logs_the_warning(file, caplog):
+    file.write_text("keep-copies = false")
+    log_retired(file)
+    [record] = caplog.records
+    assert record.levelname == "WARNING" and RETIRED["keep-copies"].step in record.message
+
+
+@pytest.mark.parametrize(("allow", "is_named"), [([], True), (["*"], False)])
+def test_the_warning_names_the_empty_allow_of_saved_settings(allow, is_named):
+    [warning] = retired_warnings({"keep-copies": False, "allow": allow})
+    assert ("`allow = []` closes the site" in warning) == is_named
+    assert retired_warnings({"allow": allow}) == []
 
 
 @pytest.mark.parametrize(
@@ -62,22 +71,17 @@ def test_a_retired_flag_is_an_error_with_the_step(capsys, name, words):
     assert RETIRED[name].step in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(
-    ("key", "harmless", "other"),
-    [("pass-redirects", "false", "true"), ("trailing-slash", '"no"', "true"), ("no-stream-status", "502", "413")],
-)
-def test_a_table_with_a_retired_http_key(file, key, harmless, other):
+@pytest.mark.parametrize("line", ["pass-redirects = true", "trailing-slash = true", "no-stream-status = 413"])
+def test_a_table_with_a_retired_http_key(file, line):
     table = '[[serve]]\ncommand = "web"\nallow = []\nhttp = "http://localhost"\nno-trailing-slash = true\n'
-    file.write_text(f"{table}{key} = {harmless}")
+    file.write_text(table + line)
     assert read_entries(file)[0].arguments.no_trailing_slash
-    file.write_text(f"{table}{key} = {other}")
-    with pytest.raises(BadRequest, match=RETIRED[key].step):
-        read_entries(file)
 
 
-@pytest.mark.parametrize("value", ["5min", 300, 0])
-def test_every_cancel_wait_is_dropped(value):
-    assert migrated({"cancel-wait": value}, "gateway.toml") == ({}, ["cancel-wait"])
+@pytest.mark.parametrize("name", [name for name, one in RETIRED.items() if one.in_files])
+def test_every_retired_key_is_dropped(name):
+    assert migrated({name: "5min", "debug": 1}) == {"debug": 1}
+    assert retired_warnings({name: 0})[0].endswith(RETIRED[name].step)
 
 
 def test_a_misplaced_flag_that_still_exists_is_not_called_retired():
@@ -86,4 +90,4 @@ def test_a_misplaced_flag_that_still_exists_is_not_called_retired():
 
 def test_a_site_or_group_may_have_the_name_of_a_retired_setting():
     document = {"names": {"keep-copies": 7}, "group": {"keep-children": [7]}}
-    assert migrated(document, "file") == (document, [])
+    assert migrated(document) == document

@@ -76,7 +76,7 @@ class BridgeFile:
     def _read(self) -> dict[str, Any]:
         try:
             with reading_settings():
-                values = with_resolved_paths(migrated(read_toml(self._path), self._path)[0], self._path)
+                values = with_resolved_paths(migrated(read_toml(self._path)), self._path)
                 return with_service_data(values, self._path, DATA_DEFAULT, BRIDGE)
         except OSError as error:
             raise BadSetting(f"cannot read {self._path}: {error.strerror}") from None

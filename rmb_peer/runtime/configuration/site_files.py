@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.configuration.retired import migrated, removal_note
+from rmb_peer.runtime.configuration.retired import migrated, retired_warnings
 from rmb_peer.runtime.configuration.setting_values import file_path, plain, variable
 from rmb_peer.runtime.configuration.settings import CONFIG_BYTES_MAX, read_toml
 from rmb_peer.runtime.configuration.tunnel_tables import KINDS, Table, tables_of
@@ -148,7 +148,7 @@ def read_config_file(path: Path) -> dict[str, Any]:
         BadRequest: the file is unreadable, is invalid, or contains a mnemonic.
     """
     path = config_file(path)
-    settings, _ = migrated(read_document(path), path)
+    settings = migrated(read_document(path))
     if "mnemonic" in settings:
         raise BadRequest(f"{path}: put the mnemonic into a file of its own and name it with mnemonic-file")
     for name in ("bridge", *KINDS):  # `rmb-peer bridge` and `rmb-peer tunnels` share the file
@@ -156,20 +156,20 @@ def read_config_file(path: Path) -> dict[str, Any]:
     return with_resolved_paths(settings, path)
 
 
-def retired_note(path: Path | None) -> str:
-    """Return a line about the retired keys in a settings file that has been found valid; empty if it has none."""
-    with suppress(OSError, ValueError, BadRequest):  # it has changed since, and the next reload reports that
-        if path and (names := migrated(read_toml(config_file(path)), path)[1]):
-            return f"{config_file(path)}: {removal_note(names)}"
-    return ""
+def retired_in(path: Path | None) -> list[str]:
+    """Return the warnings about the retired keys in a settings file that has been found valid."""
+    with suppress(BadRequest):  # it has changed since, and the next reload reports that
+        if path:
+            return [f"{config_file(path)}: {text}" for text in retired_warnings(read_document(path))]
+    return []
 
 
 def log_retired(path: Path | None) -> None:
-    """Log the `retired_note` of a program that starts with this file."""
+    """Log the warnings of `retired_in`, for a program that starts with this file."""
     from rmb_peer.runtime.logs import get_logger
 
-    if note := retired_note(path):
-        get_logger("site").info(note)
+    for warning in retired_in(path):
+        get_logger("site").warning(warning)
 
 
 def read_tunnel_tables(path: Path, settings: Collection[str] = ()) -> list[Table]:

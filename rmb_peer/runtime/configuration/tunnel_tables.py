@@ -55,7 +55,7 @@ def tables_of(text: str, file: str, settings: Collection[str] = ()) -> list[Tabl
         ValueError: the text is not TOML.
         BadRequest: a table is invalid; the message names `file` and the line.
     """
-    document, _ = migrated(parse_toml(text), file)
+    document = migrated(parse_toml(text))
     known = [*KINDS, *map(setting_name, settings)]
     for name in document:
         if settings and setting_name(name) not in known:
