@@ -3,7 +3,7 @@ FROM python:3.11-slim
 
 RUN useradd --create-home --uid 10001 rmb
 WORKDIR /src
-# The same packages in every build, by their hashes, with the extras direct, px, qr and socks.
+# The same packages in every build, by their hashes, with the extras direct, px, qr, s3 and socks.
 COPY deploy/requirements.txt ./
 RUN pip install --no-cache-dir --require-hashes -r requirements.txt
 COPY pyproject.toml README.md LICENSE ./
@@ -16,5 +16,7 @@ COPY deploy/probe /usr/local/bin/
 RUN mkdir /data && chown rmb:rmb /data
 USER rmb
 WORKDIR /data
+# An S3 bridge compiles its hash function for the processor that it runs on, and keeps the result in the volume.
+ENV NUMBA_CACHE_DIR=/data/.numba
 
 CMD ["rmb-peer", "--help"]

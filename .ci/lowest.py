@@ -12,6 +12,8 @@ extras = [
 ]
 for text in [*project["dependencies"], *extras]:
     requirement = Requirement(text)
+    if requirement.name == project["name"]:  # one extra includes another
+        continue
     [lowest] = [bound.version for bound in requirement.specifier if bound.operator == ">="]
     wanted = f"[{','.join(requirement.extras)}]" if requirement.extras else ""
     if requirement.marker is None or requirement.marker.evaluate():

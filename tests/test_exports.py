@@ -57,7 +57,7 @@ EVERY_MODULE = """
 import importlib, pkgutil, relay, rmb_peer
 for package in (rmb_peer, relay):
     for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
-        if not module.name.endswith((".__main__", ".bao.core.compression")):
+        if not module.name.endswith((".__main__", ".bao.core.compression", ".bao.core.compiled")):
             importlib.import_module(module.name)
 """
 """Only hashing a tree imports numba, so a gateway, a relay and a NATS bridge never do."""

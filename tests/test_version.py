@@ -37,6 +37,10 @@ def test_image_tags_in_the_manual():
     assert set(re.findall(r"rmb-peer:(\d+\.\d+\.\d+)", "".join(MANUAL.values()))) == {__version__}
 
 
+def test_wheels_and_git_tags_in_the_manual():
+    assert set(re.findall(r"(?:rmb_peer-|\.git@v)(\d+\.\d+\.\d+)", "".join(MANUAL.values()))) == {__version__}
+
+
 def test_upgrade_steps_stand_only_in_the_changelog():
     assert [path.name for path, text in MANUAL.items() if re.search(r"(?im)^#+ upgrade (steps|notes)", text)] == []
 

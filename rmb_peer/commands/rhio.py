@@ -26,8 +26,8 @@ KEY_BYTES_MAX = 4096
 LEVELS = {"ERROR": 0, "WARN": 0, "INFO": 0, "DEBUG": 1, "TRACE": 2}
 
 _EPILOG = f"""\
-Accepts rhio's configuration. Nodes link directly, which needs `pip install '.[direct]'`. With one more
-key, `relay: wss://HOST`, messages go through a relay instead, and no port has to be open.
+Accepts rhio's configuration. Nodes link directly, which needs the extra direct; buckets need s3.
+With one more key, `relay: wss://HOST`, messages go through a relay instead, and no port has to be open.
 Only the file's `nodes` may read. To name others, or with a relay, set `readers`.
 The key file holds 64 hex digits; PRIVATE_KEY may hold them instead. SIGHUP, or a change of the file, reloads the
 publications and subscriptions.

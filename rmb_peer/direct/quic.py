@@ -17,6 +17,7 @@ from rmb_peer.direct.core.frames import ALPN, HEAD_BYTES, QUESTION_BYTES_MAX, Re
 from rmb_peer.direct.errors import CannotListen, NoDirectLink
 from rmb_peer.direct.side_loop import aside
 from rmb_peer.runtime.concurrency.tasks import finish
+from rmb_peer.runtime.extras import needs_extra
 from rmb_peer.runtime.network.address import address_text, parse_address
 
 QUESTIONS_MAX = 512
@@ -402,9 +403,7 @@ async def open_endpoint(
         import iroh
         from iroh import iroh_ffi
     except ImportError:
-        raise CannotListen(
-            "direct links need the package iroh: run `pip install '.[direct]'` in the checkout"
-        ) from None
+        raise CannotListen(needs_extra("a direct link", "direct")) from None
     fast_copy.install(iroh_ffi)
     try:
         builder = iroh.EndpointBuilder()

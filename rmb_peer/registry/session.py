@@ -9,8 +9,9 @@ from urllib.parse import urlsplit
 import aiohttp
 from aiohappyeyeballs import AddrInfoType
 
+from rmb_peer.runtime.extras import needs_extra
 from rmb_peer.runtime.network.authorities import http_tls
-from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, Proxy, ProxyFailed, proxy_for
+from rmb_peer.runtime.network.proxies import Proxy, ProxyFailed, proxy_for
 from rmb_peer.runtime.network.relay_trust import current_trust
 
 CONNECTIONS_MAX = 100
@@ -101,7 +102,7 @@ def _socks(proxy: Proxy, tls: ssl.SSLContext | bool) -> tuple[aiohttp.TCPConnect
     try:
         from aiohttp_socks import ProxyConnectionError, ProxyConnector, ProxyError, ProxyTimeoutError, ProxyType
     except ImportError:
-        raise ProxyFailed(f"a SOCKS proxy needs the package {SOCKS_PACKAGE}") from None
+        raise ProxyFailed(needs_extra("a SOCKS proxy", "socks")) from None
     connector = ProxyConnector(
         proxy.host,
         proxy.port,

@@ -80,7 +80,7 @@ def test_any_threads_give_the_same(size: int, threads: int, tmp_path: Path, caps
             shown = told(capsys)
             expected, outboard = encode_outboard(pattern(size), 4, order, with_size=with_size)
             assert out.read_bytes() == outboard
-            assert (shown["root"], shown["bytes"], shown["engine"]) == (expected.hex(), size, "numba")
+            assert (shown["root"], shown["bytes"]) == (expected.hex(), size)
             assert (shown["written_bytes"], shown["chunk_log"], shown["action"]) == (len(outboard), 4, "encode")
             assert bao("verify", path, out, "--root", expected.hex(), *flags, "--threads", threads, "--json") == 0
             checked = told(capsys)

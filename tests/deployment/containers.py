@@ -174,6 +174,8 @@ def _build(root: Path, source: Path, steps: list[tuple[str, str]], done: int = 0
                 inside(rest).mkdir(exist_ok=True)
             case "USER":
                 settings["User"] = rest
+            case "ENV":
+                settings["Env"].append(rest)
             case "CMD":
                 settings["Cmd"] = json.loads(rest)
             case "COPY" | "RUN" if number < done:

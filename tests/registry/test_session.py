@@ -106,7 +106,7 @@ async def test_socks_without_its_package(monkeypatch: pytest.MonkeyPatch) -> Non
     """It is said what to install."""
     monkeypatch.setitem(sys.modules, "aiohttp_socks", None)
     monkeypatch.setenv("socks_proxy", f"socks5h://127.0.0.1:{CLOSED}")
-    with pytest.raises(RegistryUnavailable, match="a SOCKS proxy needs the package aiohttp-socks"):
+    with pytest.raises(RegistryUnavailable, match="a SOCKS proxy needs the extra socks"):
         await ask("http://relay.test")
 
 

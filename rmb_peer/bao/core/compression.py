@@ -1,12 +1,13 @@
 """BLAKE3's compression function, for many inputs side by side (spec bao A2).
 
-numba compiles it, and turns the loop over the inputs (lanes) into vector instructions. Without numba, the same code
-runs as plain Python. Importing this module takes seconds and much memory, so `hashing` imports it on first use.
+numba compiles it, and turns the loop over the inputs (lanes) into vector instructions. Importing this module takes
+seconds and much memory, so `hashing` imports it on first use.
 """
 
 from collections.abc import Callable
-from importlib.util import find_spec
 from typing import Any, TypeVar
+
+from numba import njit, typeof, types, uint32, uint64
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 _Words = tuple[int, ...]
@@ -15,28 +16,18 @@ IV = (0x6A09E667, 0xBB67AE85, 0x3C6EF372, 0xA54FF53A, 0x510E527F, 0x9B05688C, 0x
 LANES = 16
 SCRATCH_BYTES = 4 * 32 * LANES
 
-if find_spec("numba"):
-    from numba import njit, typeof, types, uint32, uint64
 
-    def _inlined(function: _Function) -> _Function:
-        return njit(forceinline=True)(function)  # type: ignore[no-any-return]
+def _inlined(function: _Function) -> _Function:
+    return njit(forceinline=True)(function)  # type: ignore[no-any-return]
 
-    def _compiled(function: _Function) -> _Function:
-        read, written = (typeof(memoryview(buffer).cast("I")) for buffer in (bytes(4), bytearray(4)))
-        signature = types.void(read, written, written, *[types.int64] * 7)
-        try:
-            return njit(signature, nogil=True, cache=True)(function)  # type: ignore[no-any-return]
-        except Exception:  # noqa: BLE001 - no directory for the cache is writable, or the cache is damaged
-            return njit(signature, nogil=True)(function)  # type: ignore[no-any-return]
 
-else:
-    uint32 = (0xFFFFFFFF).__and__
-    uint64 = int
-
-    def _inlined(function: _Function) -> _Function:
-        return function
-
-    _compiled = _inlined
+def _compiled(function: _Function) -> _Function:
+    read, written = (typeof(memoryview(buffer).cast("I")) for buffer in (bytes(4), bytearray(4)))
+    signature = types.void(read, written, written, *[types.int64] * 7)
+    try:
+        return njit(signature, nogil=True, cache=True)(function)  # type: ignore[no-any-return]
+    except Exception:  # noqa: BLE001 - no directory for the cache is writable, or the cache is damaged
+        return njit(signature, nogil=True)(function)  # type: ignore[no-any-return]
 
 
 @_inlined

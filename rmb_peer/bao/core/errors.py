@@ -67,6 +67,10 @@ class WrongArgument(BadRequest):
     """Error for an invalid argument, raised before any data is read. The message states the valid values."""
 
 
+class CompilerFailed(Exception):
+    """Error for a process in which numba cannot start. The message has numba's own error."""
+
+
 def failure(damage: Damage) -> VerificationFailed:
     """Return the exception that corresponds to `damage`: `HashMismatch` or `Truncated`."""
     return (HashMismatch if damage.kind == "hash mismatch" else Truncated)(damage)

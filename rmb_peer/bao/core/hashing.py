@@ -1,6 +1,7 @@
 """The hashes (chaining values, CVs) of chunks, parent nodes and subtrees (spec bao A3 to A6).
 
-Several threads may hash at once. The first call imports `compression`, which takes seconds.
+Several threads may hash at once. The first call imports `compression`, which takes seconds, and raises
+`CompilerFailed` if numba cannot start.
 """
 
 from functools import cache
@@ -19,6 +20,7 @@ from rmb_peer.bao.core.constants import (
     ROOT,
     Bytes,
 )
+from rmb_peer.bao.core.errors import CompilerFailed
 
 
 def parent_cv(pair: Bytes, root: bool) -> bytes:
@@ -108,6 +110,8 @@ def _cvs(inputs: Bytes, blocks: int, *arguments: int) -> bytes:
 
 @cache
 def _compression() -> ModuleType:
-    from rmb_peer.bao.core import compression
+    from rmb_peer.bao.core import compiled
 
-    return compression
+    if compiled.FAILURE:
+        raise CompilerFailed(f"numba cannot start, so no hash tree can be computed: {compiled.FAILURE}")
+    return compiled

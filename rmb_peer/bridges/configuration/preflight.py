@@ -6,6 +6,7 @@ from rmb_peer.bridges.failover.standby import check_standby
 from rmb_peer.bridges.s3.login import BadS3Login
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.extras import has_extra, needs_extra
 from rmb_peer.runtime.network.relay_trust import RelayTrust
 
 
@@ -23,6 +24,8 @@ def check_settings(settings: BridgeSettings, author: bytes | None = None) -> Non
     except BadRequest as error:
         raise BadSetting(without_wire_prefix(str(error))) from None
     if settings.buckets is not None:
+        if not has_extra("s3"):
+            raise BadSetting(needs_extra("a bridge with buckets", "s3"))
         settings.buckets.check(author)
         try:
             settings.buckets.login.verify()

@@ -10,6 +10,7 @@ from pathlib import Path
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_USAGE, complain, exit_on_sigterm, make_parser
 from rmb_peer.runtime.configuration.quantities import read_integer, read_size
 from rmb_peer.runtime.configuration.settings import flag_type
+from rmb_peer.runtime.extras import has_extra, needs_extra
 
 PROG = "rmb-peer bao"
 
@@ -41,7 +42,7 @@ seconds, bytes. Damage: kind, item, start, length, number, text.
 exit codes:
   0  success; all content was verified
   1  the content is damaged (details on standard error), or a file cannot be read or written
-  2  wrong usage
+  2  wrong usage, or the extra s3 is missing; only `hash` works without it
 """
 
 
@@ -63,7 +64,10 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: list[str]) -> int:
     """Run `rmb-peer bao` and return its exit code; the help lists the codes."""
     arguments = build_parser().parse_args(argv)
-    from rmb_peer.bao.core import VerificationFailed, WrongArgument
+    if arguments.action != "hash" and not has_extra("s3"):
+        complain(PROG, needs_extra("a hash tree", "s3"))
+        return EXIT_USAGE
+    from rmb_peer.bao.core.errors import CompilerFailed, VerificationFailed, WrongArgument
     from rmb_peer.bao.files.reading import ContentChanged
     from rmb_peer.commands.bao import common, cut, encode, repair, verify
 
@@ -90,7 +94,7 @@ def main(argv: list[str]) -> int:
         return EXIT_USAGE
     except BrokenPipeError:
         raise  # handled by `run_command`
-    except (OSError, ContentChanged) as error:
+    except (OSError, ContentChanged, CompilerFailed) as error:
         reason = f"{error.filename}: {error.strerror}" if isinstance(error, OSError) and error.filename else str(error)
         complain(PROG, f"cannot use {reason}" if isinstance(error, OSError) else reason)
         return EXIT_FAILED

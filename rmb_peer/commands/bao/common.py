@@ -7,7 +7,6 @@ import sys
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -45,10 +44,7 @@ class JsonReport:
     def __init__(self, arguments: argparse.Namespace) -> None:
         self._arguments = arguments
         self._begin = time.monotonic()
-        self.fields: dict[str, Any] = {
-            "action": arguments.action,
-            "engine": "numba" if find_spec("numba") else "python",
-        }
+        self.fields: dict[str, Any] = {"action": arguments.action}
 
     def tell(self, size: int, lines: list[str], output_is_taken: bool = False) -> None:
         """Print a `bao` command's result: the text `lines` or, with `--json`, the collected fields and the byte count

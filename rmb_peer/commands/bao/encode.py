@@ -110,7 +110,7 @@ def hash_files(arguments: argparse.Namespace) -> int:
         hashes[name] = root
         total += size
         lines.append(f"{root}  {printable(name)}")
-    outcome.fields |= {"engine": "blake3", "roots": hashes}
+    outcome.fields["roots"] = hashes
     outcome.tell(total, lines)
     return EXIT_FAILED if failed else EXIT_OK
 

@@ -8,11 +8,11 @@ import logging
 import ssl
 from collections.abc import Callable
 from datetime import UTC, datetime
-from importlib.util import find_spec
 from typing import Protocol
 
 from rmb_peer.px.settings import Peer, Settings
 from rmb_peer.px.transport.streams import ALPN, HELLO_S, Stream
+from rmb_peer.runtime.extras import has_extra, needs_extra
 from rmb_peer.runtime.files.directory_owner import reading_settings
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.network.authorities import without_strict_checks
@@ -46,11 +46,11 @@ class Carrier(Protocol):
 def make_carriers(settings: Settings) -> list[Carrier]:
     """Return the usable transports in order of preference: QUIC if configured and installed, then TCP."""
     if settings.carrier == "quic":
-        if find_spec("qh3") is not None:
+        if has_extra("px"):
             from rmb_peer.px.transport.quic import QuicCarrier
 
             return [QuicCarrier(settings), TcpCarrier(settings)]
-        event(_log, logging.WARNING, 'using TCP, because QUIC needs a library: pip install "rmb-peer[px]"')
+        event(_log, logging.WARNING, needs_extra("using TCP, because QUIC", "px"))
     return [TcpCarrier(settings)]
 
 

@@ -22,6 +22,7 @@ from websockets.exceptions import InvalidStatus, WebSocketException
 
 from rmb_peer.registry.tfchain.errors import NodeFailed
 from rmb_peer.runtime.concurrency.loop_threads import loop_in_thread
+from rmb_peer.runtime.extras import needs_extra
 from rmb_peer.runtime.network.aborting import abort
 from rmb_peer.runtime.network.authorities import client_context
 from rmb_peer.runtime.network.failures import (
@@ -31,7 +32,7 @@ from rmb_peer.runtime.network.failures import (
     unexpected,
     why_unreachable,
 )
-from rmb_peer.runtime.network.proxies import SOCKS_PACKAGE, TUNNEL_CLOSED, ProxyFailed, proxy_for
+from rmb_peer.runtime.network.proxies import TUNNEL_CLOSED, ProxyFailed, proxy_for
 
 log = logging.getLogger(__name__)
 
@@ -80,7 +81,7 @@ class NodeSocket:
         except TimeoutError:
             raise NodeFailed(f"no connection within {open_s_max:g} s") from None
         except ImportError:
-            raise NodeFailed(f"a SOCKS proxy needs the package {SOCKS_PACKAGE}") from None
+            raise NodeFailed(needs_extra("a SOCKS proxy", "socks")) from None
         except (OSError, WebSocketException, ValueError, EOFError) as error:
             raise NodeFailed(_reason(error)) from None
         except Exception as error:  # noqa: BLE001  # the other nodes must still be tried

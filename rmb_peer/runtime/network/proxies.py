@@ -9,9 +9,6 @@ from typing import Self
 from urllib.parse import quote, unquote, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
-SOCKS_PACKAGE = "aiohttp-socks"
-"""The package required for SOCKS proxies."""
-
 _PORTS = {"http": 80, "https": 443, "socks4": 1080, "socks4a": 1080, "socks5": 1080, "socks5h": 1080}
 _LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
 """Hosts that are never proxied: a remote proxy cannot reach this machine's loopback interface."""

@@ -58,17 +58,12 @@ print(b"".join(subtree_rows(sys.stdin.buffer.read(), 2**32 - 5)).hex())
 """
 
 
-def assert_same_rows_in_a_program(prelude="", **variables):
+def assert_same_rows_in_a_program(**variables):
     content = pattern(19 * CHUNK_BYTES + 65)
-    words = [sys.executable, "-c", f"import sys\n{prelude}{ROWS}"]
+    words = [sys.executable, "-c", f"import sys\n{ROWS}"]
     ended = subprocess.run(words, input=content, capture_output=True, cwd=ROOT, env=os.environ | variables)
     assert ended.stderr == b""
     assert bytes.fromhex(ended.stdout.decode()) == b"".join(subtree_rows(content, 2**32 - 5))
-
-
-@pytest.mark.slow
-def test_without_numba():
-    assert_same_rows_in_a_program("sys.modules.update(numba=None, numpy=None)")
 
 
 @pytest.mark.slow

@@ -216,7 +216,7 @@ async def test_ports_and_addresses_that_cannot_be_had():
 
 async def test_the_missing_package_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "iroh", None)
-    with pytest.raises(CannotListen, match=r"run `pip install '\.\[direct\]'`"):
+    with pytest.raises(CannotListen, match=r"needs the extra direct: run .*'rmb-peer\[direct\]'"):
         async with open_socket(bytes(32), "127.0.0.1:0"):
             pass
 

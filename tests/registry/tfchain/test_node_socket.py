@@ -50,5 +50,5 @@ def test_socks_without_its_package(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr("websockets.asyncio.client.connect_socks_proxy", missing)
     monkeypatch.setenv("socks_proxy", f"socks5h://127.0.0.1:{CLOSED}")
-    with pytest.raises(NodeFailed, match="needs the package aiohttp-socks"):
+    with pytest.raises(NodeFailed, match="needs the extra socks"):
         ask("ws://node.test:1234")
