@@ -26,7 +26,7 @@ def needs_extra(feature: str, extra: str) -> str:
 def _install_command(extra: str) -> str:
     from importlib.metadata import distributions  # slow to import
 
-    package = next(distributions(name="rmb-peer"), None)
+    package = next(iter(distributions(name="rmb-peer")), None)
     origin = package and package.read_text("direct_url.json")  # PEP 610
     for marker, install in _TOOLS.items():
         if origin and Path(sys.prefix, marker).exists():  # the tool forgets the extras that the command does not name
