@@ -63,6 +63,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--part", default="1/1", metavar="K/N", help="run every Nth test file, beginning with the Kth")
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Leave the rows of a table that `ci_rows` does not name to the run before a release."""
+    rows = item.get_closest_marker("ci_rows")
+    if rows is not None and item.callspec.id not in rows.args and not item.get_closest_marker("long_simulation"):
+        item.add_marker("release")
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Select this run's tests. The slowest files begin first; all else stays in its order."""
     items[:] = [item for item in items if not has_only_smoke(item.path, config) or item.get_closest_marker("smoke")]

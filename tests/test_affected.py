@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.support.affected import COMMANDS_OF, FEATURES, ROOT, affected, changed_since
+from tests.support.affected import COMMANDS_OF, FEATURES, ROOT, affected, changed_since, of_features
 from tests.support.run_order import QUICK
 
 pytestmark = pytest.mark.slow
@@ -54,6 +54,13 @@ def test_a_change_selects_its_tests_and_not_all(path, expected):
     assert all((ROOT / one.partition("::")[0]).exists() for one in selected)
 
 
+def test_a_changed_feature_keeps_its_release_tests_beside_a_change_of_shared_code():
+    changed = ["rmb_peer/remaphore/__init__.py", "rmb_peer/gateway/__init__.py", "tests/conftest.py"]
+    assert affected(changed) == ["tests"]
+    assert of_features(changed) == affected(changed[:1])
+    assert "tests/faults/backlogs/test_backlogs.py" in of_features(changed)
+
+
 def test_each_feature_exists():
     paths = [str(path.relative_to(ROOT / "rmb_peer")) for path in ROOT.glob("rmb_peer/**/*.py")]
     assert [start for start in FEATURES if not any(re.match(start, path) for path in paths)] == []
@@ -61,6 +68,7 @@ def test_each_feature_exists():
     assert [place for place in QUICK if not (ROOT / "tests" / place).exists()] == []
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("words", "takes_all"),
     [([], False), (["tests/inspection"], True), (["-k", "test"], True), (["-m", "not long_simulation"], True)],

@@ -61,6 +61,7 @@ def test_the_rules_list_the_warnings_that_wake_and_the_errors_that_do_not():
     assert "|".join(re.findall(r'code!~"(.*?)"', rules)).split("|") == sorted(can_wait)
 
 
+@pytest.mark.release
 def test_each_problem_alerts_once_at_its_level_until_it_ends(check):
     inputs = {}
     alerts = {"wake": [], "look": []}
@@ -81,6 +82,7 @@ def test_a_program_that_is_down_wakes_somebody(check):
     check("1m", inputs, {"1m": [], "2m": [series(alertname="RmbDown", level="wake", severity="critical")], "4m": []})
 
 
+@pytest.mark.release
 def test_a_closed_shop_wakes_nobody_and_is_reported_after_three_days(check):
     inputs = {
         series("up", job="rmb-sites", may_be_off="true"): "0x80 1",
@@ -111,6 +113,7 @@ def test_sites_without_series_are_reported(check):
     check("1h", {"relay_sites_omitted": "3 3 0"}, {"1h": [series(alertname="RmbSitesOmitted", level="look")], "2h": []})
 
 
+@pytest.mark.release
 def test_with_the_manuals_configuration_only_the_last_relay_wakes_somebody(check):
     manual = (ROOT / "docs/operations/monitoring.md").read_text()
     inputs = {series("up", job="rmb-relays", replica_group="another"): "1x70"}
@@ -125,6 +128,7 @@ def test_with_the_manuals_configuration_only_the_last_relay_wakes_somebody(check
     check("1m", inputs, {"5m": [], "60m": look, "64m": look + wake, "67m": []})
 
 
+@pytest.mark.release
 def test_a_lasting_warning_is_reported_through_the_relays(check):
     labels = {"site": "porto", "code": "partner_call_denied", "severity": "warning"}
     inputs = {series("relay_site_problems", instance=relay, **labels): "1x73" for relay in "ab"}
@@ -144,6 +148,7 @@ def test_a_crash_loop_wakes_somebody_although_some_scrapes_succeed(check):
     check("15s", inputs, {f"{seconds}s": wake for seconds in range(240, 600, 15)})
 
 
+@pytest.mark.release
 def test_a_site_that_is_also_scraped_directly_alerts_once(check):
     inputs, alerts = {}, {}
     for code, name, level, at in (
@@ -156,6 +161,7 @@ def test_a_site_that_is_also_scraped_directly_alerts_once(check):
     check("1m", inputs, alerts)
 
 
+@pytest.mark.ci_rows("durable_failed-RmbProblem-wake")
 @pytest.mark.parametrize(
     ("code", "name", "level"), [("durable_failed", "RmbProblem", "wake"), ("disk_low", "RmbWarning", "look")]
 )
@@ -174,6 +180,7 @@ def test_a_standby_alerts_only_for_what_the_active_gateway_of_its_site_does_not_
     check("1m", inputs, {"61m": [a, c], "130m": [b, c]})
 
 
+@pytest.mark.release
 def test_a_relay_without_redis_wakes_somebody_only_if_no_other_is_ready(check):
     a, b = ({"instance": name, "replica_group": "relays"} for name in "ab")
     stalled = {"code": "not_ready", "severity": "critical"}
@@ -186,6 +193,7 @@ def test_a_relay_without_redis_wakes_somebody_only_if_no_other_is_ready(check):
     check("1m", inputs, {"5m": [], "60m": look, "65m": wake})
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("code", "level", "direct", "relayed"),
     [
@@ -226,6 +234,7 @@ def test_a_dead_worker_wakes_somebody_once(check, metric, label, alert):
     check("1m", inputs, {f"{minute}m": alerts for minute in range(2, 9)})
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("metric", "kind", "mistyped", "real"),
     [("rmb_problems", "Rmb", {"subject": "pirce"}, {"subject": "price"}), ("relay_site_problems", "RmbSite", {}, {})],

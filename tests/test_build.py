@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.processes import ROOT
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 def test_a_build_neither_reads_nor_changes_an_earlier_one(tmp_path):

@@ -50,6 +50,7 @@ def cited_by(find: "re.Pattern[str] | str") -> dict[str, list[str]]:
     return found
 
 
+@pytest.mark.ci_rows("sealed")
 @pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_every_citation_finds_its_section(name: str) -> None:
@@ -63,7 +64,7 @@ def test_every_citation_finds_its_section(name: str) -> None:
     assert {section: files for section, files in cited.items() if section not in headings} == {}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_every_item_of_the_checklist_that_is_cited_exists() -> None:
     """Tests name the item that they belong to."""
     items = set(re.findall(r"(?m)^\| C (\d+) \|", (PROTOCOL / "rmb.md").read_text(encoding="utf-8")))

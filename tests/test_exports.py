@@ -63,6 +63,7 @@ for package in (rmb_peer, relay):
 """Only hashing a tree imports numba, so a gateway, a relay and a NATS bridge never do."""
 
 
+@pytest.mark.ci_rows("import rmb_peer.sdk-redis asyncio orjson")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "forbidden"),

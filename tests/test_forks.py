@@ -47,6 +47,7 @@ def test_which_programs_are_forked(variables, is_forked):
     assert program.returncode == -9
 
 
+@pytest.mark.release
 def test_a_stopped_process_stays_stopped():
     ended = subprocess.run([sys.executable, "-c", BESIDE_A_STOPPED_PROCESS], cwd=ROOT, start_new_session=True)
     assert ended.returncode == 0

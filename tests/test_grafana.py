@@ -113,7 +113,7 @@ async def test_every_query_finds_its_metric(tmp_path: Path) -> None:
             assert used <= offered, f"{title}: {name} has no label {used - offered}"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.skipif(shutil.which("prometheus") is None, reason="Prometheus is not installed")
 async def test_prometheus_answers_every_query(tmp_path: Path) -> None:
     """It collects from a gateway, its relay, and a relay that waits for another one; no panel stays empty."""

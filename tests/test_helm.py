@@ -123,7 +123,7 @@ def objects(request: pytest.FixtureRequest) -> list[dict[str, Any]]:
     return rendered(request.param)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_kubernetes_takes_it(objects: list[dict[str, Any]]) -> None:
     """Each object has the form that the interface asks for; none comes twice."""
     kubernetes = pytest.importorskip("kubernetes_validate")
@@ -396,7 +396,7 @@ def test_a_site_that_joins_keeps_its_identity_in_the_volume():
     assert "--relay" not in container["args"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_bridge_gets_its_site_from_the_secrets_while_the_relay_is_down(tmp_path):
     objects = rendered({"relay": {"enabled": False}, "bridge": INVITED | BRIDGE})
     (secret,) = (one for one in objects if one["kind"] == "Secret")
@@ -617,6 +617,7 @@ def test_containers_beside_the_gateway_reach_its_redis():
     assert ("--redis", "embedded:6379") in pairwise(args)
 
 
+@pytest.mark.ci_rows("earlier0")
 @pytest.mark.slow
 @pytest.mark.parametrize("earlier", [[], ["off"], ["own"], ["own", "off"]])
 async def test_a_relay_keeps_the_tls_mode_of_its_sites_and_status_finds_it(earlier, tmp_path):
@@ -634,7 +635,7 @@ async def test_a_relay_keeps_the_tls_mode_of_its_sites_and_status_finds_it(earli
             assert await asyncio.to_thread(status.main, [f"--config={file}", "--interval-s=0"]) == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_valkey_requires_the_password_that_the_relay_gets(tmp_path, monkeypatch):
     relay, store = (pod_of(part, STRICT)["spec"] for part in ("relay", "valkey"))
     (secret,) = store["containers"][0]["env"]

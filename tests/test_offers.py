@@ -152,6 +152,7 @@ def test_every_listed_offer_is_taken_from_a_problem_by_its_test():
             assert re.search(r"\b(paste|offered)\(", source), file
 
 
+@pytest.mark.release
 def test_every_offer_takes_the_flags_that_are_added_to_it():
     site = Selection("rmb-peer", "site", "redis://host")
     relay = Selection("rmb-relay", "relay.toml", data=ROOT)

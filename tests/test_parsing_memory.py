@@ -176,6 +176,7 @@ def at_the_limits(kind):
         yield name, within(path[:-1], item_of(path[-1]) * count)
 
 
+@pytest.mark.ci_rows("rmb.gossip.Publication-at_the_limits")
 @pytest.mark.slow
 @pytest.mark.parametrize("inputs", [floods, at_the_limits])
 @pytest.mark.parametrize("kind", DECODERS)
@@ -194,7 +195,7 @@ def answer_of(count, headers=(), payload=b"", *, is_packed):
     return requests.Reply("S", 7, packed=packed_records.pack(origin, signed, signing, may_compress=False)).to_bytes()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_millions_of_headers_in_the_records_of_a_response_are_rejected(decoders, tmp_path):
     headers = ((b"", b""),) * 16_000
     inputs = [(f"packed-{is_packed}", answer_of(200, headers, is_packed=is_packed)) for is_packed in (False, True)]
@@ -327,6 +328,7 @@ LEGAL = {
 }
 
 
+@pytest.mark.ci_rows("rmb.durable.Ack")
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", DECODERS)
 def test_the_largest_legal_input_is_accepted_and_takes_little_memory(kind, decoders, tmp_path):

@@ -92,7 +92,7 @@ def test_ci_runs_the_command_of_the_readme_last() -> None:
     """.ci/run installs as the README does, tries the lowest versions, and ends with the README's test command."""
     script = (ROOT / ".ci/run").read_text()
     assert "install -q --prefer-binary -e '.[test]'" in script
-    assert script.strip().splitlines()[-1] == "python -m pytest -q"
+    assert script.strip().splitlines()[-1] == "python -m pytest -q || rerun_alone"
     for tool in ("ruff check .", "ruff format --check .", "mypy"):
         assert f"\n{tool}\n" in script
     assert "python .ci/lowest.py >" in script

@@ -50,6 +50,7 @@ def test_the_manual_says_which_release_it_means():
     assert [path.name for path, text in MANUAL.items() if vague.search(text)] == []
 
 
+@pytest.mark.ci_rows("rmb_peer-rmb-peer")
 @pytest.mark.slow
 @pytest.mark.parametrize(("package", "program"), [("rmb_peer", "rmb-peer"), ("relay", "rmb-relay")])
 def test_the_flag(package, program):

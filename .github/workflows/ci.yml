@@ -17,7 +17,7 @@ concurrency:
 
 jobs:
   full:
-    name: All checks, part ${{ matrix.part }} of 4, with the image's dependencies
+    name: Checks, part ${{ matrix.part }} of 4, with the image's dependencies
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     strategy:
@@ -35,7 +35,7 @@ jobs:
       - name: Compare the tag with the version
         if: github.ref_type == 'tag'
         run: test "$GITHUB_REF_NAME" = "v$(python -c 'import rmb_peer; print(rmb_peer.__version__)')"
-      - run: PYTHON=python .ci/run --part ${{ matrix.part }}/4
+      - run: PYTHON=python .ci/run ${{ github.ref_type == 'tag' && '--release' || '' }} --part ${{ matrix.part }}/4
 
   quick:
     name: Quick tests on Python ${{ matrix.python }}, with the newest dependencies

@@ -15,7 +15,7 @@ from tests.alarms.prometheus import SCRAPE_S
 from tests.alarms.table import BRIDGE_ROWS, COLUMNS, GATEWAY_ROWS, Loud
 from tests.support.stepped.stories import clock, eventually, story
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 ENDS_S = 120
 LACKS_PROMTOOL = not shutil.which("promtool") and not os.environ.get("REQUIRE_TOOLCHAINS")

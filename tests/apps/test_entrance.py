@@ -73,6 +73,7 @@ async def sent(url, *commands, logs_in=True):
         writer.close()
 
 
+@pytest.mark.ci_rows("3")
 @pytest.mark.parametrize("protocol", [2, 3])
 async def test_a_library_uses_any_ordinary_list(site, protocol):
     async with Redis.from_url(await site.add("shop"), protocol=protocol, client_name="shop") as redis:
@@ -84,6 +85,7 @@ async def test_a_library_uses_any_ordinary_list(site, protocol):
     assert await site.admin.acl_log() == []
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("logs_in", [False, True])
 async def test_nobody_becomes_the_default_user(site, logs_in):
     url = await site.add("shop")
@@ -227,6 +229,7 @@ async def test_an_external_redis_gets_an_acl_line(site):
         assert not await redis.exists("relay", "reply", "r", "stream:events", "{shop}", "msgbus.order")
 
 
+@pytest.mark.release
 async def test_logins_outlive_a_flush_unless_they_are_removed(site):
     async def names():
         return [row["name"] for row in json.loads((await site.app("list", "--json")).out)]
@@ -267,6 +270,7 @@ async def test_no_url_is_printed_for_a_redis_that_is_not_the_gateways(site, tmp_
         assert (ended.code, ended.out, advice in ended.err) == (1, b"", True)
 
 
+@pytest.mark.release
 async def test_a_restore_keeps_the_present_logins_or_names_those_that_return(site, tmp_path):
     file, place = str(tmp_path / "backup"), ("--data", str(site.server.folder))
     await site.add("removed")

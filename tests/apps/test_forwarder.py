@@ -99,6 +99,7 @@ async def test_a_forwarder_that_hangs_is_reported_and_replaced(site, url, monkey
     assert await reply_to_login(url) == b"+OK\r\n"
 
 
+@pytest.mark.release
 async def test_a_large_pool_may_open_all_its_connections_before_it_logs_in(url):
     raise_open_files()
     parts = urlsplit(url)

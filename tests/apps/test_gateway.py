@@ -45,6 +45,7 @@ async def respond(reader, writer):
     writer.close()
 
 
+@pytest.mark.release
 async def test_the_commands_need_no_more_rights(gateway, tmp_path):
     env, twin = {"RMB_REDIS": await add(tmp_path, "shop")}, gateway.twin
     async with AsyncExitStack() as stack:
@@ -103,6 +104,7 @@ async def test_a_login_does_not_wait_for_the_gateway_but_ends_with_it(gateway, t
     await gateway.start()
 
 
+@pytest.mark.release
 async def test_logins_outlive_the_gateway_and_a_taken_port_is_reported(gateway, tmp_path):
     async def is_reported():
         return b"Applications cannot connect" in (await run_here(main, "status", "--redis", url_in(tmp_path))).out

@@ -7,7 +7,7 @@ import pytest
 from tests.benchmarks.interfaces.__main__ import main
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_selected_row_runs_beside_its_baseline(capsys) -> None:
     assert main(["--quick", "--json", "calls: Client, single"]) == 0
     baseline, row = json.loads(capsys.readouterr().out)["calls"]

@@ -23,7 +23,7 @@ CHOSEN = ["--parts", "end-to-end", "--keys", "ed25519", "--protocols", "rmb.2", 
 SHORT = ["--payloads", "100", "--rounds", "1", "--seconds", "0.1"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_benchmark_measures(capsys: pytest.CaptureFixture[str]) -> None:
     """`python -m tests.benchmarks` gives its figures as JSON."""
     assert main(["--json", *CHOSEN, *SHORT]) == 0
@@ -33,7 +33,7 @@ def test_benchmark_measures(capsys: pytest.CaptureFixture[str]) -> None:
     assert figures["per_s"] > 0 and figures["cpu_by_floor"] > 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_commands_and_frames_per_request_are_few(tmp_path) -> None:
     """For one of many, and for a lone one."""
     async with route(tmp_path, "ed25519", "rmb.2") as way:

@@ -11,7 +11,7 @@ import pytest
 
 from tests.benchmarks.__main__ import EXIT_STOPPED
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 MARK = "RMB_BENCHMARK_TEST"
 

@@ -52,7 +52,7 @@ def test_missing_figures_are_shown_and_a_failed_scenario_is_named(monkeypatch, c
     assert "wan could not be measured: no figures for px, thin" in lines
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_scenario_crosses_the_link(capsys):
     """It has every figure of its table, and a commit is never faster than the round trip."""
     if obstacle():

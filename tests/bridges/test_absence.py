@@ -30,7 +30,7 @@ def test_an_expired_request_points_to_the_relay_of_the_publisher():
     assert "its relay" in error_text(ErrorAnswer(0, "message has expired", from_relay=True))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_stopped_publisher_is_a_warning_until_it_is_back(tmp_path, relay, monkeypatch):  # noqa: F811
     def state():
         code, document = health(office.status())

@@ -32,7 +32,7 @@ async def relay(tmp_path):
     await process.end()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_publications_and_subscriptions_come_and_go(tmp_path, relay, monkeypatch):
     """A reload takes them without a restart; author keys find their twin by themselves."""
     monkeypatch.setattr(subscriber, "RETRY_S_MAX", 0.5)
@@ -95,7 +95,7 @@ def test_a_reload_keeps_the_nats_server_that_holds_the_lease():
     assert before.without_entries() != after.without_entries()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_skipped_messages_are_shown(tmp_path, relay, capsys):
     """A message on a subject that no subscriber may publish is named in the status, `/health` and `/metrics`."""
     async with nats_server(tmp_path / "n") as server, connected(NatsLogin((server.url,))) as connection:

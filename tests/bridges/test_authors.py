@@ -74,7 +74,7 @@ async def test_the_author_key_of_an_sr25519_twin(tmp_path, relay):
     assert json.loads((tmp_path / "2" / "bridge.json").read_text())[f"twin {publisher.author.hex()}"] == str(twin)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_subscriber_continues_when_the_publisher_has_another_valid_key(tmp_path, relay, monkeypatch):
     monkeypatch.setattr(authors, "CHECK_EVERY_S", 0.05)
     key = await working_key(relay, tmp_path)

@@ -25,7 +25,7 @@ __all__ = ["relay"]
 SECRET = "0x" + "02" * 32
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_an_operator_checks_repairs_and_confirms(tmp_path, relay, capsys):
     config = tmp_path / "gateway.toml"
 

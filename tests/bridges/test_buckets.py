@@ -35,7 +35,7 @@ def settings_text(relay, server, folder, more):
     """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_an_object_crosses_a_relay(tmp_path, relay, monkeypatch):
     """Put into a bucket here, it is in a bucket there; health, metrics and status know."""
     async with s3_server(tmp_path / "s3") as server, s3_store(server, "out", "into") as store:

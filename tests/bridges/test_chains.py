@@ -41,6 +41,7 @@ async def mirroring(mirror, source, subject="s.>"):
         yield
 
 
+@pytest.mark.release
 async def test_a_chain_is_healthy_while_its_mirror_is(chain):
     source, mirror, end = chain
     async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)) as reader:
@@ -53,6 +54,7 @@ async def test_a_chain_is_healthy_while_its_mirror_is(chain):
         await until(lambda: "its status" in reader.last_error)
 
 
+@pytest.mark.ci_rows("first1-restore")
 @pytest.mark.parametrize("change", [recreate, restore])
 @pytest.mark.parametrize("first", [FOR_THE_MIRROR, FOR_ALL])
 async def test_a_mirror_passes_on_reused_sequences(chain, change, first):
@@ -80,6 +82,7 @@ async def test_a_mirror_passes_on_reused_sequences(chain, change, first):
             assert reader.counts["stored"] == 1
 
 
+@pytest.mark.ci_rows("start1")
 @pytest.mark.parametrize("start", [NEW, Start(3)])
 async def test_a_chain_begins_at_its_start(chain, start):
     source, mirror, end = chain
@@ -97,6 +100,7 @@ async def test_a_chain_begins_at_its_start(chain, start):
             await holds(end, [2, 3])
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("subject", ["s.a", "s.>"])
 async def test_a_chain_gets_the_subjects_that_its_mirror_adds(chain, subject):
     source, mirror, end = chain
@@ -123,6 +127,7 @@ async def test_a_restored_copy_in_a_chain_is_filled_again(chain, site):
         await holds(end, range(4))
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.parametrize("is_valid", [True, False])
 async def test_an_earlier_key_counts_until_it_is_revoked(chain, is_valid):
     async def accepts(key):
@@ -143,6 +148,7 @@ async def test_an_earlier_key_counts_until_it_is_revoked(chain, is_valid):
     assert reader.skipped()["total"] == (not is_valid)
 
 
+@pytest.mark.release
 async def test_a_chain_reports_what_its_mirror_has_dropped(chain):
     source, mirror, end = chain
     await recreate(mirror, max_msgs=1)
@@ -156,6 +162,7 @@ async def test_a_chain_reports_what_its_mirror_has_dropped(chain):
             await until(lambda: reader.skipped()["total"], equals=2)
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("is_chain", [True, False])
 async def test_a_queue_gets_no_job_twice_however_many_gaps_there_are(chain, monkeypatch, is_chain):
     monkeypatch.setattr(progress, "RANGES_MAX", 3)
@@ -207,6 +214,7 @@ async def test_mirrors_do_not_vouch_for_each_other(chain):
         await until(lambda: "its status" in near.last_error and "its status" in far.last_error)
 
 
+@pytest.mark.release
 async def test_new_includes_a_stream_that_reaches_the_chain_later(chain, monkeypatch):
     monkeypatch.setattr("rmb_peer.bridges.messages.subscriber.LOOK_FOR_STREAMS_EVERY_S", 0.05)
     source, mirror, end = chain
@@ -238,6 +246,7 @@ async def test_a_chain_warns_that_it_cannot_compare_keys(chain):
             await until(lambda: far.key_checks["KV_b"].warning, equals="")
 
 
+@pytest.mark.ci_rows("config0")
 @pytest.mark.parametrize("config", [{"max_msgs": 1}, {"max_msgs_per_subject": 1}, {"retention": "workqueue"}])
 async def test_a_mirror_counts_what_it_drops_between_two_responses(chain, config):
     source, mirror, _ = chain
@@ -269,6 +278,7 @@ async def holds_last(side, sequence):
     await until(last, equals=sequence)
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("was_direct", [False, True])
 async def test_a_new_chain_of_two_mirrors_reports_only_what_it_may_lack(chain, was_direct):
     source, mirror, end = chain
@@ -286,6 +296,7 @@ async def test_a_new_chain_of_two_mirrors_reports_only_what_it_may_lack(chain, w
     assert reader.skipped()["total"] == (0 if was_direct else 2)
 
 
+@pytest.mark.ci_rows("S")
 @pytest.mark.parametrize("stream", ["S", "NEWS"])
 async def test_a_chain_goes_on_when_the_publisher_shares_less_than_its_mirror(chain, stream):
     source, mirror, end = chain
@@ -319,6 +330,7 @@ async def test_a_mirror_that_restarts_without_its_publisher_serves_its_copy(chai
         await holds(end, range(2))
 
 
+@pytest.mark.release
 async def test_a_silent_mirror_does_not_delay_another(chain):
     source, mirror, end = chain
     ask = end.ask
@@ -334,6 +346,7 @@ async def test_a_silent_mirror_does_not_delay_another(chain):
         await holds(end, [0])
 
 
+@pytest.mark.release
 async def test_a_queue_keeps_the_gaps_that_an_absent_mirror_can_fill(tmp_path, monkeypatch):
     monkeypatch.setattr(progress, "RANGES_MAX", 3)
     async with clusters(tmp_path, 4) as (source, first, second, end):
@@ -357,6 +370,7 @@ async def test_a_queue_keeps_the_gaps_that_an_absent_mirror_can_fill(tmp_path, m
             assert reader.counts["stored"] == 16
 
 
+@pytest.mark.release
 async def test_a_chain_ends_without_its_mirror_once_the_publisher_shares_as_much(chain):
     source, mirror, end = chain
     source.publish(replace(FOR_THE_MIRROR, subject="s.a"))
@@ -369,6 +383,7 @@ async def test_a_chain_ends_without_its_mirror_once_the_publisher_shares_as_much
         await holds(end, [0, 1])
 
 
+@pytest.mark.release
 async def test_a_partial_reader_is_told_what_its_mirror_has_and_gets_it_in_a_chain(chain, monkeypatch):
     monkeypatch.setattr("rmb_peer.bridges.messages.subscriber.LOOK_FOR_STREAMS_EVERY_S", 0.05)
     source, mirror, end = chain
@@ -389,6 +404,7 @@ async def test_a_partial_reader_is_told_what_its_mirror_has_and_gets_it_in_a_cha
             await holds(end, [1, 0, 2])
 
 
+@pytest.mark.ci_rows("max_msgs-kept1")
 @pytest.mark.parametrize(("limit", "kept"), [("max_msgs_per_subject", [0, 8, 6, 7]), ("max_msgs", [8, 6, 7])])
 async def test_late_messages_do_not_push_out_a_newer_one(chain, limit, kept):
     source, mirror, end = chain
@@ -429,6 +445,7 @@ async def test_late_messages_do_not_push_out_a_newer_one_behind_a_subject_transf
     assert await numbers(end) == kept
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("cause", "subject"), [("purge", "s.a"), ("skip", "s.>"), ("rhio", "s.>")])
 async def test_a_chain_reports_once_what_its_mirror_lacks(chain, cause, subject):
     source, mirror, end = chain
@@ -461,6 +478,7 @@ async def holds_number(side, number):
     await until(is_stored)
 
 
+@pytest.mark.ci_rows("file")
 @pytest.mark.parametrize("storage", ["file", "memory"])
 async def test_late_messages_do_not_push_a_newer_one_over_the_limit_on_bytes(chain, storage):
     source, mirror, end = chain
@@ -480,6 +498,7 @@ async def test_late_messages_do_not_push_a_newer_one_over_the_limit_on_bytes(cha
     assert reader.skipped()["total"] == 5
 
 
+@pytest.mark.release
 async def test_a_mirrors_response_and_its_bookmark_are_saved_together(chain, monkeypatch):
     source, mirror, end = chain
     async with mirroring(mirror, source), end.following(source, "s.>", also=(2,)) as reader:

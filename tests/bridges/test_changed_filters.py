@@ -115,7 +115,7 @@ async def sites(request, tmp_path, monkeypatch):
         yield made
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_filters_are_widened_narrowed_split_and_merged(sites):
     waiting = []
     for turn, filters in enumerate(("s.a", "s.*", "s.a", "s.b s.c", "s.* s.b", "s.b", "s.a s.b", "s.>")):
@@ -168,6 +168,7 @@ async def test_overlapping_subscriptions_fill_each_target_subject(sites):
     assert [one.subject for one in await sites.here.stored("T")] == ["s.a", "s.b", "s.second"]
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.slow
 @pytest.mark.parametrize("has_record", [True, False])
 async def test_the_position_outlives_the_publishers_key(sites, has_record):
@@ -185,6 +186,7 @@ async def test_the_position_outlives_the_publishers_key(sites, has_record):
         await sites.take("a1")
 
 
+@pytest.mark.ci_rows("workqueue-True")
 @pytest.mark.slow
 @pytest.mark.parametrize("knows_shares", [True, False])
 @pytest.mark.parametrize("sites", ["workqueue"], indirect=True)

@@ -79,6 +79,7 @@ async def test_a_restored_target_gets_no_skipped_message_after_later_ones(pair, 
         await holds(target, [0, 1, 2])
 
 
+@pytest.mark.ci_rows("2-2")
 @pytest.mark.parametrize(("to", "first"), [(2, 2), (4, 3)])
 async def test_a_rewind_backwards_hides_nothing_from_a_recreated_target(pair, to, first):
     source, target = pair
@@ -92,6 +93,7 @@ async def test_a_rewind_backwards_hides_nothing_from_a_recreated_target(pair, to
         await holds(target, list(range(first, 5)))
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.parametrize("is_deleted", [True, False])
 async def test_a_target_with_another_name_is_filled_if_the_former_is_gone(pair, is_deleted):
     source, target = pair
@@ -167,6 +169,7 @@ async def test_what_a_queue_has_discarded_before_the_subscription_is_not_counted
     assert not (await copy_through(source, target, 3)).skipped()["total"]
 
 
+@pytest.mark.ci_rows("0")
 @pytest.mark.parametrize("kept", [0, 1])
 async def test_messages_that_expired_unread_stay_in_the_status(pair, caplog, kept):
     source, target = pair
@@ -181,6 +184,7 @@ async def test_messages_that_expired_unread_stay_in_the_status(pair, caplog, kep
     assert caplog.text.count("messages left the source") == 1
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.parametrize("is_record_lost", [False, True])
 async def test_a_retried_value_does_not_replace_a_newer_one(pair, monkeypatch, is_record_lost):
     source, target = pair
@@ -201,6 +205,7 @@ async def test_a_retried_value_does_not_replace_a_newer_one(pair, monkeypatch, i
     assert follower.counts["outdated values"] == 1
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.parametrize("is_stored", [True, False])
 async def test_only_messages_that_have_overtaken_another_count_as_out_of_order(pair, monkeypatch, is_stored):
     """At a change of leader, a message can lose its confirmation although the target has stored it."""
@@ -330,6 +335,7 @@ async def values(side):
     return {message.subject[6:]: int(message.payload) for message in messages if not is_marker(message.headers)}
 
 
+@pytest.mark.release
 async def test_a_key_that_vanished_in_an_outage_is_deleted_and_local_changes_stay(buckets):
     source, target = buckets
     async with target.following(source, KEYS) as follower:
@@ -366,6 +372,7 @@ async def test_values_outlive_a_restored_source_and_a_lost_one(buckets):
         await until(lambda: not follower.key_checks["KV_b"].warning)
 
 
+@pytest.mark.ci_rows("purge of the oldest")
 @pytest.mark.parametrize("loss", ["max_age", "purge", "purge of the oldest", "purge of a subject"])
 async def test_keys_that_nobody_deleted_stay_with_a_warning(buckets, loss):
     source, target = buckets
@@ -387,6 +394,7 @@ async def test_keys_that_nobody_deleted_stay_with_a_warning(buckets, loss):
     assert "are kept" in follower.key_checks["KV_b"].warning
 
 
+@pytest.mark.release
 async def test_keys_that_are_no_longer_shared_stay(buckets):
     source, target = buckets
     source.publish(Publication("$KV.b.b", "KV_b", None))
@@ -395,6 +403,7 @@ async def test_keys_that_are_no_longer_shared_stay(buckets):
     assert await values(target) == {"a": 1, "c": 1}
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.parametrize("is_older", [False, True])
 async def test_without_a_complete_list_no_key_is_deleted_and_copying_goes_on(buckets, monkeypatch, is_older):
     source, target = buckets

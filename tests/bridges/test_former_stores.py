@@ -41,7 +41,7 @@ async def test_a_former_position_counts_only_if_it_is_further(own, former, is_ta
     assert await positions.load("key") == "new"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_no_change_of_the_store_repeats_a_message(tmp_path):
     async with two_clusters(tmp_path) as (relay, there, here), valkey(tmp_path / "valkey") as (redis, _):
         common = BridgeSettings(relays=(relay.url,), register=True, data=tmp_path / "publisher")

@@ -36,6 +36,7 @@ class LaggingCursor(Cursor):
         return [message for message in await super().read(*limits) if message.sequence == 1]
 
 
+@pytest.mark.ci_rows("source")
 @pytest.mark.parametrize("reader", [key_server, scan], ids=["source", "target"])
 async def test_the_leader_completes_the_list_of_a_lagging_replica(buckets, monkeypatch, reader):
     source, target = buckets
@@ -46,6 +47,7 @@ async def test_the_leader_completes_the_list_of_a_lagging_replica(buckets, monke
     assert not follower.key_checks["KV_b"].warning
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("is_older", [False, True])
 async def test_after_an_unconfirmed_list_the_leader_is_asked_about_the_key(buckets, monkeypatch, is_older):
     source, target = buckets
@@ -92,6 +94,7 @@ async def test_confirming_deletes_only_reported_keys_that_the_source_still_lacks
         assert "$KV.b.d" in checks.warning
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("is_recorded", [False, True])
 async def test_only_values_that_a_recorded_key_signed_are_deleted(buckets, is_recorded):
     source, target = buckets
@@ -105,6 +108,7 @@ async def test_only_values_that_a_recorded_key_signed_are_deleted(buckets, is_re
     assert ("b" not in await values(target)) == is_recorded
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("is_position_lost", [False, True])
 async def test_what_a_restore_undid_outlives_later_gaps_until_the_operator_decides(buckets, is_position_lost):
     source, target = buckets
@@ -151,6 +155,7 @@ async def test_a_key_that_will_expire_in_the_copy_is_reported_only_after_a_resto
     assert bool(follower.key_checks["KV_b"].warning) == is_restored
 
 
+@pytest.mark.release
 async def test_the_warning_stops_naming_a_key_that_the_source_has_again(buckets):
     source, target = buckets
     await source.connection.api("STREAM.PURGE.KV_b")
@@ -164,6 +169,7 @@ async def test_the_warning_stops_naming_a_key_that_the_source_has_again(buckets)
         await until(lambda: not checks.warning)
 
 
+@pytest.mark.release
 async def test_a_key_that_a_restore_of_the_copy_brings_back_is_not_deleted_again(buckets):
     source, target = buckets
     back_up(target)

@@ -13,6 +13,7 @@ from tests.support.nats import make_stream
 from tests.support.waiting import until
 
 
+@pytest.mark.ci_rows("command0-0")
 @pytest.mark.slow
 @pytest.mark.parametrize(("command", "stored"), [({"command": "skip"}, 0), ({"command": "rewind", "to": "all"}, 2)])
 async def test_one_command_resolves_all_that_a_recreated_queue_has_lost(tmp_path, monkeypatch, command, stored):

@@ -27,7 +27,7 @@ async def turn_of(tmp_path):
         yield read
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_hundred_shops_keep_three_cursors_each(turn_of):
     for turn in (1, 2):
         assert {await turn_of(twin, token) for twin in range(100) for token in "abc"} == {turn}

@@ -59,7 +59,7 @@ async def test_an_idle_subscription_keeps_no_response_in_memory(pair, endless_po
             gc.collect()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_history_comes_once_and_in_order_over_crashes(pair):
     """B begins late, is killed again and again, and its positions are lost once."""
     a, b = pair
@@ -97,7 +97,7 @@ async def test_a_stream_that_was_made_again(pair):
     assert [one.payload for one in await b.stored("PLANT")] == [b"\x00", b"\x01", b"\x02", b"new"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_servers_that_are_killed(pair):
     """Both NATS servers die under traffic."""
     a, b = pair
@@ -125,7 +125,7 @@ async def test_servers_that_are_killed(pair):
     assert [one.payload for one in await b.stored("PLANT")] == [one.payload for one in await a.stored("PLANT")]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_two_way(pair):
     """Nothing goes back where it came from."""
     a, b = pair
@@ -214,6 +214,7 @@ async def test_others_hand_on_what_they_have_stored(tmp_path):
         assert {one.author for one in await c.records("PLANT")} == {a.author}
 
 
+@pytest.mark.ci_rows("workqueue")
 @pytest.mark.slow
 @pytest.mark.parametrize("retention", ["workqueue", "interest"])
 async def test_streams_whose_messages_are_used_up(tmp_path, retention):

@@ -19,6 +19,7 @@ from tests.support.nats import make_stream
 from tests.support.waiting import until
 
 
+@pytest.mark.ci_rows("False-waits_s0")
 @pytest.mark.slow
 @pytest.mark.parametrize(("metered", "waits_s"), [(False, [subscriber.WAIT_S] * 2), (True, [WAIT_S_MAX])])
 async def test_the_open_requests_of_an_idle_stream(tmp_path, metered, waits_s):

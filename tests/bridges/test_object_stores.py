@@ -117,6 +117,7 @@ async def test_a_missed_rename_keeps_its_chunks(stores):
     assert not (await ends_equal(source, target)).counts["keys repaired"]
 
 
+@pytest.mark.release
 async def test_a_full_store_makes_room_for_a_replacement(stores):
     source, target = stores
     await put(source, "c", "C")
@@ -125,6 +126,7 @@ async def test_a_full_store_makes_room_for_a_replacement(stores):
     await ends_equal(source, target)
 
 
+@pytest.mark.release
 async def test_former_names_and_unfinished_uploads_go(stores):
     source, target = stores
     await upload(source, "C")
@@ -174,6 +176,7 @@ async def test_a_purged_source_takes_neither_objects_nor_local_uploads(stores):
     assert "are kept" in follower.key_checks["OBJ_b"].warning
 
 
+@pytest.mark.release
 async def test_an_object_that_a_restore_took_from_the_source_is_kept_and_reported(stores):
     source, target = stores
     back_up(source)
@@ -191,6 +194,7 @@ async def test_an_object_that_a_restore_took_from_the_source_is_kept_and_reporte
     assert await contents(target) == await contents(source)
 
 
+@pytest.mark.release
 async def test_a_version_that_a_restore_undid_stays_until_the_source_gets_a_new_one(stores):
     source, target = stores
     back_up(source)
@@ -223,6 +227,7 @@ async def test_no_chunk_overtakes_a_rejected_one(stores, monkeypatch):
     assert (await contents(target))["$O.b.C.C"] == [b"1"]
 
 
+@pytest.mark.release
 async def test_late_messages_of_a_mirror_undo_and_reorder_nothing(stores):
     source, target = stores
     await put(source, "c", "C")
@@ -244,6 +249,7 @@ async def test_late_messages_of_a_mirror_undo_and_reorder_nothing(stores):
         await until(lambda: contents(target), equals=await contents(source))
 
 
+@pytest.mark.release
 async def test_an_empty_object_follows_its_rename(stores):
     source, target = stores
     await describe(source, "empty", "E", chunks=0)
@@ -255,6 +261,7 @@ async def test_an_empty_object_follows_its_rename(stores):
         await until(lambda: contents(target), equals=await contents(source))
 
 
+@pytest.mark.release
 async def test_objects_that_rhio_has_copied_belong_to_their_publisher(stores):
     source, target = stores
     await purge(target, SUBJECTS)
@@ -267,6 +274,7 @@ async def test_objects_that_rhio_has_copied_belong_to_their_publisher(stores):
     await ends_equal(source, target, start=Start(sequence=1))
 
 
+@pytest.mark.release
 async def test_a_former_name_goes_although_the_object_was_replaced_before_the_comparison(stores, monkeypatch):
     source, target = stores
     async with target.following(source, SUBJECTS) as follower:
@@ -292,6 +300,7 @@ async def test_chunks_that_an_earlier_release_stored_in_the_wrong_order_are_fetc
     await ends_equal(source, target)
 
 
+@pytest.mark.release
 async def test_an_object_that_is_corrupt_at_the_source_is_counted(stores, caplog):
     source, target = stores
     await delete(source, "a", "A")

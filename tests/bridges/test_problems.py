@@ -250,7 +250,7 @@ async def check_outputs(bridge, code, severity, capsys):
         await until(command_shows_it)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_each_problem_is_in_every_output_until_it_ends(tmp_path, monkeypatch, capsys):
     async def has_no_problem():
         return not bridge.status()["problems"] and (await shown(bridge, capsys))[:2] == ({0}, [])

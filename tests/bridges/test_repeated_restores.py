@@ -21,6 +21,7 @@ async def restore_again(side, backup):
     await restore(side)
 
 
+@pytest.mark.release
 async def test_an_older_backup_follows_one_that_lacked_no_copy(pair):
     source, target = pair
     await write(source, [0])
@@ -42,6 +43,7 @@ async def test_an_older_backup_follows_one_that_lacked_no_copy(pair):
         await holds(target, range(3))
 
 
+@pytest.mark.ci_rows("wider filter")
 @pytest.mark.parametrize(
     "steps", [["s.>"], ["s.*.a", "s.>"], ["share"]], ids=["wider filter", "two wider filters", "wider share"]
 )
@@ -63,6 +65,7 @@ async def test_only_subjects_that_were_always_copied_count_as_expired(pair, step
         await holds(target, [3, 1, 2, *range(4, last + 1)])
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.parametrize("is_new", [False, True])
 async def test_a_filter_that_returns_gets_what_a_restore_has_lost_meanwhile(pair, is_new):
     source, target = pair
@@ -88,6 +91,7 @@ async def test_a_filter_that_returns_gets_what_a_restore_has_lost_meanwhile(pair
         await holds(target, [*before, 5, 3, 6])
 
 
+@pytest.mark.ci_rows("s.b")
 @pytest.mark.parametrize("first", ["s.>", "s.b"])
 async def test_a_wider_filter_notices_what_only_an_earlier_one_has_lost(pair, first):
     """The filter changes in the same stop as the restore, so the first one never sees that."""
@@ -106,6 +110,7 @@ async def test_a_wider_filter_notices_what_only_an_earlier_one_has_lost(pair, fi
         await holds(target, [0, 2, 3, 1, 4])
 
 
+@pytest.mark.release
 async def test_a_filter_that_returns_repeats_nothing_that_the_backup_had(pair):
     source, target = pair
     await recreate(target, duplicate_window=10**8)
@@ -123,6 +128,7 @@ async def test_a_filter_that_returns_repeats_nothing_that_the_backup_had(pair):
         await holds(target, [3])
 
 
+@pytest.mark.release
 async def test_a_restore_brings_no_history_of_subjects_that_were_added_as_new(pair):
     source, target = pair
     await recreate(target, duplicate_window=10**8)

@@ -119,7 +119,7 @@ async def test_a_restored_source_loses_and_repeats_nothing(pair, new):
         assert follower.counts["source restored"] == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_restore_is_noticed_after_reading_a_holder(tmp_path):
     async with clusters(tmp_path, 3) as (a, b, c):
         await write(a, range(3))
@@ -296,6 +296,7 @@ async def test_a_recreated_work_queue_gets_no_finished_jobs(pair):
     assert (await b.connection.api("STREAM.INFO.S"))["state"]["messages"] == 1
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.slow
 @pytest.mark.parametrize("by_server", [False, pytest.param(True, marks=pytest.mark.slow)])
 async def test_mapped_messages_are_handed_on_and_never_sent_as_our_own(tmp_path, by_server):

@@ -60,7 +60,7 @@ async def test_a_stream_is_shared_by_a_few_lines_on_each_side(clusters):
 
 
 @pytest.mark.parametrize("count", [1500, pytest.param(20_000, marks=pytest.mark.long_simulation)])
-@pytest.mark.slow
+@pytest.mark.release
 async def test_everything_is_killed_in_turn(clusters, count):
     """Relay, both bridges and both NATS servers: all messages arrive, once and in order."""
     relay, a, b = clusters
@@ -94,7 +94,7 @@ async def test_everything_is_killed_in_turn(clusters, count):
     assert [int(one.payload) for one in await b.stored("PLANT")] == list(range(count))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_rhios_own_configuration(clusters):
     """The command `rhio`, its files, flags and ports; the author is found by its key."""
     relay, a, b = clusters
@@ -116,7 +116,7 @@ async def test_rhios_own_configuration(clusters):
     assert (record.author.hex(), record.payload) == (author, b"hello")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("text", "words"),
     [

@@ -309,7 +309,7 @@ TABLES = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(st.fixed_dictionaries({"bridge": st.fixed_dictionaries({}, optional=TABLES)}, optional={"data": ANY_VALUE}))
 def test_any_settings(values):
     """They can be used, or the reason is one that the command shows."""

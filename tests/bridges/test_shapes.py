@@ -40,7 +40,7 @@ async def publish(side, subject, payload, headers):
     await client.flush()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_payloads_and_headers_arrive_equal(tmp_path):
     """Also when a third side reads them back from where they were stored."""
     async with sides(tmp_path, 3) as (a, b, c):
@@ -91,6 +91,7 @@ def record(author, **other):
 STRANGER = SigningKey(b"s" * 32)
 
 
+@pytest.mark.ci_rows("not wanted")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "make",
@@ -124,7 +125,7 @@ def _signed(key, record):
     return data, *sign(key, [data])
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     "noise", [b"", b"\xff" * 30, MessagesRequest("other", b"k" * 32, ("a",)).to_bytes(), os.urandom(200)]
 )

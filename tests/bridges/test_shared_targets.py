@@ -50,6 +50,7 @@ async def test_a_start_a_retry_and_a_clean_restart_read_nothing(sites, searched)
         assert not searched
 
 
+@pytest.mark.ci_rows("config0")
 @pytest.mark.parametrize(
     "config", [{}, {"retention": "workqueue"}, {"subject_transform": {"src": "s.>", "dest": "t.>"}}]
 )

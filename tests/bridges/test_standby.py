@@ -214,7 +214,7 @@ async def status_of(side, bridge, *flags):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_frozen_subscriber_is_replaced_and_changes_nothing(tmp_path):
     """The target forgets message ids after 0.1 s, so they cannot hide a second write."""
     async with standby_sites(tmp_path, ("nats", "redis")) as sites:

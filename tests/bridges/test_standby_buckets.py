@@ -42,6 +42,7 @@ WRITES = {
 }
 
 
+@pytest.mark.ci_rows("delete")
 @pytest.mark.slow
 @pytest.mark.parametrize("write", WRITES)
 async def test_a_write_that_is_paused_after_the_lease_check_changes_nothing(server, write):
@@ -71,7 +72,7 @@ async def test_a_write_that_is_paused_after_the_lease_check_changes_nothing(serv
         assert (await contents(new, bucket))["existing"] == b"new"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_server_without_conditional_writes_is_used_with_a_warning(server, caplog):
     store = S3Store(login_of(server), WriteGuard(lambda: True))
     intercept(store, lambda request: rejection(501, "NotImplemented") if "If-None-Match" in request.headers else None)

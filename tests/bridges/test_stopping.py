@@ -16,6 +16,7 @@ pytestmark = pytest.mark.slow
 JOBS = 5
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.parametrize("is_confirmed", [True, False])
 async def test_a_stop_sends_no_further_job_and_reports_an_unconfirmed_one(tmp_path, monkeypatch, caplog, is_confirmed):
     on_ack = Target._on_ack

@@ -106,6 +106,7 @@ async def bridged(folder, stream, subject, origin, target, *, durable=False, beh
     assert not [log for log in folder.glob("*/*/*.log") if "Violation" in log.read_text()]
 
 
+@pytest.mark.release
 async def test_a_kv_bucket_behind_leaf_nodes(tmp_path):
     async with bridged(tmp_path, "KV_b", "$KV.b.>", KV, KV, behind_leaf=True) as (there, here, subscriber):
         origin, copy = [await side.js.key_value("b") for side in (there, here)]
@@ -133,6 +134,7 @@ async def test_a_kv_bucket_behind_leaf_nodes(tmp_path):
             await until(keys, equals={"local", "stays"})
 
 
+@pytest.mark.release
 async def test_replaced_and_deleted_objects_free_their_chunks(tmp_path):
     config = {"allow_rollup_hdrs": True}
     async with bridged(tmp_path, "OBJ_b", "$O.b.>", config, config) as (there, here, subscriber), subscriber():

@@ -58,7 +58,7 @@ def test_wildcards_are_mapped_in_order():
     assert mapped("a.*.b.>", "x.y.*.>", "a.1.b.2.3") == "x.y.1.2.3"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_skip_rewind_and_a_durable_publication(tmp_path, monkeypatch):
     monkeypatch.setattr("rmb_peer.bridges.messages.subscriber.WAIT_S", 0.2)
     async with two_clusters(tmp_path) as (relay, a, b):

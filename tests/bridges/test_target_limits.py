@@ -147,6 +147,7 @@ async def test_jobs_wait_for_the_first_consumer_of_an_interest_stream(sites):
         await until(sites.problems, equals={})
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("config", "first", "second"),
     [
@@ -200,6 +201,7 @@ async def test_a_job_that_can_never_fit_is_an_error(nats):
     assert (await state_of(nats))["messages"] == 1
 
 
+@pytest.mark.ci_rows("limit0")
 @pytest.mark.parametrize("limit", [{"max_msgs": 5}, {"max_msgs_per_subject": 5, "discard_new_per_subject": True}])
 async def test_jobs_wait_for_the_worker_across_a_restart_and_cross_the_link_once(sites, limit):
     await sites.offer(["s.a"] * 30)
@@ -216,6 +218,7 @@ async def test_jobs_wait_for_the_worker_across_a_restart_and_cross_the_link_once
         assert sites.there.server.counts["messages sent"] == 25
 
 
+@pytest.mark.release
 async def test_a_work_queue_gets_a_job_once_also_after_a_subscription_is_removed(sites):
     await sites.offer(["s.hot", "s.cold", "s.hot"])
     await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", discard="new", max_msgs=3)
@@ -228,6 +231,7 @@ async def test_a_work_queue_gets_a_job_once_also_after_a_subscription_is_removed
         await until(sites.problems, equals={})
 
 
+@pytest.mark.ci_rows("config1")
 @pytest.mark.parametrize(
     "config",
     [{"max_bytes": 20_000}, {"max_msgs": 60}, {"max_bytes": 20_000, "discard": "new", "max_msgs_per_subject": 1}],
@@ -299,6 +303,7 @@ def test_short_headers_have_no_signature_for_a_mirror(other):
         settings_with({"headers": "short", **other})
 
 
+@pytest.mark.ci_rows("limit2-True")
 @pytest.mark.parametrize(
     ("limit", "is_offered"), [({"max_msgs": 1}, False), ({"max_bytes": 1000}, False), ({"max_msg_size": 50}, True)]
 )

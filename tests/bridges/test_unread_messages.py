@@ -33,6 +33,7 @@ async def skipped_after(sites, follower, *waiting):
     return follower.skipped()["total"]
 
 
+@pytest.mark.release
 async def test_other_subjects_that_expire_are_not_skipped_but_wanted_ones_are(sites):
     await configure(sites, max_msgs=2)
     async with sites.following("s.a") as follower:
@@ -67,6 +68,7 @@ async def test_the_jobs_of_a_local_worker_are_not_skipped(sites):
             assert await skipped_after(sites, follower, "a1", "a2") == 0
 
 
+@pytest.mark.ci_rows("age-workqueue")
 @in_a_queue
 @pytest.mark.parametrize("cause", ["purge", "earlier purge", "size", "age"])
 async def test_jobs_that_a_durable_queue_has_lost_are_skipped(sites, cause, monkeypatch):
@@ -91,6 +93,7 @@ async def test_jobs_that_a_durable_queue_has_lost_are_skipped(sites, cause, monk
             assert follower.copies["S"].recently_missed == 2
 
 
+@pytest.mark.release
 @in_a_queue
 async def test_a_queue_drains_behind_more_old_jobs_than_nats_leaves_unacknowledged(sites, monkeypatch):
     monkeypatch.setattr(durable_module, "ACK_WAIT_S", 0.5)
@@ -111,6 +114,7 @@ async def test_a_queue_drains_behind_more_old_jobs_than_nats_leaves_unacknowledg
             assert not durable.passed_over
 
 
+@pytest.mark.ci_rows("the bridge-workqueue")
 @in_a_queue
 @pytest.mark.parametrize("limited_by", ["the bridge", "the stream"])
 async def test_too_many_old_jobs_are_an_error_until_they_are_removed(sites, limited_by, monkeypatch):

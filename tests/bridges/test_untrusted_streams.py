@@ -127,7 +127,7 @@ async def test_the_response_of_a_service_is_no_acknowledgement(nats, monkeypatch
         assert "no confirmation" in follower.last_error
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_streams_of_one_subscription_do_not_mix_their_acknowledgements(nats):
     author = Author(streams=("A", "B", "C"))
     for _ in range(300):

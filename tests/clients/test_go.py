@@ -30,11 +30,13 @@ LANGUAGE = Language(
 )
 
 
+@pytest.mark.ci_rows("json_arrives_unchanged")
 @pytest.mark.parametrize("behaviour", BEHAVIOURS)
 async def test_behaviour(bench, behaviour):
     await bench.check(behaviour)
 
 
+@pytest.mark.release
 async def test_the_deadline_is_by_the_workers_clock(bench, tmp_path):
     """This Redis has no gateway that would correct its clock, which is 1,000 s ahead."""
     async with valkey(tmp_path, port=0) as (server, redis):
@@ -51,6 +53,7 @@ async def test_the_deadline_is_by_the_workers_clock(bench, tmp_path):
     assert began_s + 590 < json.loads(response)["json"] < began_s + 610
 
 
+@pytest.mark.release
 async def test_a_stop_does_not_give_back_a_started_request_whose_response_is_unsent(bench):
     """The janitor must requeue it, because only that counts the attempt."""
     async with own_redis(bench) as servers:
@@ -71,6 +74,7 @@ async def test_the_linters_pass(project, module):
     assert await project.run(f'"$(go env GOROOT)/bin/gofmt" -l "$CHECKOUT/{module}"') == ""
 
 
+@pytest.mark.release
 async def test_the_code_in_the_readme_compiles_and_its_test_runs(project):
     *blocks, fake = re.findall(r"```go\n(.*?)```", README, re.S)
     code = "".join(blocks)
@@ -82,6 +86,7 @@ async def test_the_code_in_the_readme_compiles_and_its_test_runs(project):
     assert await project.run("./readme") == "HELLO <nil>\n"
 
 
+@pytest.mark.release
 async def test_the_readme_sends_many_messages(bench, project):
     code = re.search(r"(?s)## Send many .*?```go\n(.*?)```", README)[1].replace("office", "lisbon")
     source = 'package main\nimport ("context"; "fmt"; "sync"; "rmb-peer/rmb")\n'
@@ -93,6 +98,7 @@ async def test_the_readme_sends_many_messages(bench, project):
     assert sorted(await bench.orders_of("./many")) == list(range(200))
 
 
+@pytest.mark.release
 async def test_the_fake_agrees_with_the_client(project):
     assert (await project.run("bin/fake")).splitlines() == [
         'key="order-17" trace="t" left=168h0m0s',
@@ -109,6 +115,7 @@ async def test_the_fake_agrees_with_the_client(project):
     ]
 
 
+@pytest.mark.release
 async def test_a_web_server_calls_a_site(bench):
     await bench.serve()
     port = server_port()

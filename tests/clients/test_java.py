@@ -61,6 +61,7 @@ async def push_to_a_replica_goes_to_the_next_primary(bench):
     await bench.round_trip()
 
 
+@pytest.mark.ci_rows("json_arrives_unchanged")
 @pytest.mark.parametrize(
     "behaviour", [*BEHAVIOURS, tls_verifies_the_certificate_and_its_name, push_to_a_replica_goes_to_the_next_primary]
 )
@@ -68,6 +69,7 @@ async def test_behaviour(bench, behaviour):
     await bench.check(behaviour)
 
 
+@pytest.mark.release
 async def test_jedis_8_follows_the_sentinels(bench, monkeypatch):
     """It speaks RESP 3, in which a Sentinel's state is a map."""
     await bench.kill_programs()
@@ -81,6 +83,7 @@ async def test_the_linter_passes(project):
     await project.run(f'{_MAVEN} -f "$CHECKOUT/clients/java" checkstyle:check')
 
 
+@pytest.mark.release
 async def test_the_readme_works_and_a_closed_worker_lets_the_program_end(project, bench):
     readme = (ROOT / "clients/java/README.md").read_text(encoding="utf-8")
     (dependency,) = re.findall(r"```xml\n(.*?)```", readme, re.S)
@@ -93,6 +96,7 @@ async def test_the_readme_works_and_a_closed_worker_lets_the_program_end(project
     assert await terminal.end() == 0 and "HELLO for lisbon" in terminal.output, str(terminal)
 
 
+@pytest.mark.release
 async def test_the_readme_sends_many_messages(project, bench):
     readme = (ROOT / "clients/java/README.md").read_text(encoding="utf-8")
     code = re.search(r"(?s)## Send many .*?```java\n(.*?)```", readme)[1].replace("office", "lisbon")
@@ -102,6 +106,7 @@ async def test_the_readme_sends_many_messages(project, bench):
     assert sorted(await bench.orders_of(f"{_JAVA} Many.java")) == list(range(200))
 
 
+@pytest.mark.release
 async def test_futures_text_and_the_pool(bench):
     terminal = await bench.start(f"{_JAVA} Habits")
     await terminal.until(lambda: bench.lisbon.redis.llen("msgbus.unserved"))
@@ -111,6 +116,7 @@ async def test_futures_text_and_the_pool(bench):
     assert {"interrupted true", "timeout 504", "slept 1"} <= set(terminal.output.splitlines())
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("slf4j", "line"),
     [
@@ -126,6 +132,7 @@ async def test_the_application_chooses_its_logging(project, bench, slf4j, line):
     assert await terminal.end() == 0 and "error 500" in terminal.output and line in terminal.output, str(terminal)
 
 
+@pytest.mark.release
 async def test_slf4j_comes_only_through_jedis(project):
     """Jedis's own pools need it."""
     tree = await project.run(f"{_MAVEN} dependency:tree -Dverbose")
@@ -133,6 +140,7 @@ async def test_slf4j_comes_only_through_jedis(project):
     assert tree.index("jedis") < tree.index("slf4j-api:jar:1.7") < tree.index("org.json:json:jar:20240303")
 
 
+@pytest.mark.release
 async def test_a_value_is_encoded_whole_or_rejected(project):
     plain, *others = (await project.run(f"{_JAVA} Values")).splitlines()[-6:]
     times = ["1970-01-01T00:00:00", "12:00:00", "1970-01-01T00:00:00+01:00[Europe/Paris]"]
@@ -140,6 +148,7 @@ async def test_a_value_is_encoded_whole_or_rejected(project):
     assert others == ["rejected"] * 5
 
 
+@pytest.mark.release
 async def test_the_json_classes_of_spring_boot_tests_are_rejected(project):
     java = _JAVA.replace("target/classes", "target/android/*:target/classes")
     assert "exclude com.vaadin.external.google:android-json" in await project.run(f"! RMB_REDIS= {java} Habits")

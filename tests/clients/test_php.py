@@ -28,6 +28,7 @@ LANGUAGE = Language(
 )
 
 
+@pytest.mark.ci_rows("json_arrives_unchanged")
 @pytest.mark.parametrize("behaviour", BEHAVIOURS)
 async def test_behaviour(bench, behaviour):
     await bench.check(behaviour)
@@ -39,6 +40,7 @@ async def test_the_linters_pass(project):
     await project.run(f'{COMPOSER} && cd "$CHECKOUT/clients/php" && {linters}')
 
 
+@pytest.mark.release
 async def test_a_web_request_uses_the_package_and_the_example(bench, project):
     await bench.serve()
     address = f"127.0.0.1:{server_port()}"
@@ -50,6 +52,7 @@ async def test_a_web_request_uses_the_package_and_the_example(bench, project):
     await kill(server)
 
 
+@pytest.mark.release
 async def test_the_programs_of_the_readme_work(bench, project):
     (project.directory / "call.php").write_text(CALL.replace("office", "lisbon"))
     (project.directory / "serve.php").write_text(SERVE)
@@ -59,16 +62,19 @@ async def test_the_programs_of_the_readme_work(bench, project):
     await kill(worker)
 
 
+@pytest.mark.release
 async def test_the_readme_sends_many_messages_in_order(bench, project):
     (project.directory / "many.php").write_text(MANY.replace("office", "lisbon"))
     assert await bench.orders_of("php many.php") == list(range(200))
 
 
+@pytest.mark.release
 async def test_the_readme_tests_without_a_network(project):
     (project.directory / "test.php").write_text(TEST)
     assert await project.run("php test.php") == "HI, shop\nHI, test"
 
 
+@pytest.mark.release
 async def test_a_fake_client_lists_requests_and_returns_errors(project):
     program = """require "vendor/autoload.php";
         $client = new RmbPeer\\FakeClient(["fail" => fn () => throw new RmbPeer\\ServiceError(409, "taken")]);
@@ -77,6 +83,7 @@ async def test_a_fake_client_lists_requests_and_returns_errors(project):
     assert await project.run(f"php -r '{program}'") == "409acceptedabc"
 
 
+@pytest.mark.release
 async def test_commands_take_turns_and_each_wakes_an_idle_worker(bench):
     await bench.open(bench.lisbon.url)
     for command, count in (("a", 4), ("c", 2)):
@@ -93,6 +100,7 @@ async def test_commands_take_turns_and_each_wakes_an_idle_worker(bench):
     assert await worker.end() == 0, str(worker)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("timeout", ["", str(NEVER_S)])
 async def test_a_signal_during_a_failing_query_stops_a_console_command(bench, timeout):
     async def stop_and_fail(reader, writer):
@@ -108,12 +116,14 @@ async def test_a_signal_during_a_failing_query_stops_a_console_command(bench, ti
         assert await worker.end() == 0 and "RedisException" in worker.output, str(worker)
 
 
+@pytest.mark.release
 async def test_a_generator_is_not_sent_as_an_empty_object(bench):
     send = '(new RmbPeer\\Client())->send("porto", "unserved", (fn () => yield 1)());'
     program = await bench.start(f"""php -r 'require "vendor/autoload.php"; {send}'""")
     assert await program.end() != 0 and "iterator_to_array" in program.output, str(program)
 
 
+@pytest.mark.release
 async def test_a_worker_without_proc_open_says_so_and_serves(bench, project):
     (project.directory / "serve.php").write_text(SERVE.replace("upper'", "plain'", 1))
     (project.directory / "call.php").write_text(CALL.replace("office", "lisbon").replace("upper", "plain"))

@@ -10,7 +10,7 @@ from tests.clients.behaviours import BEHAVIOURS
 from tests.clients.languages import Language
 from tests.support.processes import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900), pytest.mark.asyncio(loop_scope="module")]
 
 LANGUAGE = Language(
     "serve",

@@ -53,6 +53,7 @@ def told(capsys: pytest.CaptureFixture[str]) -> Any:
     return json.loads(capsys.readouterr().out)
 
 
+@pytest.mark.release
 async def test_encode_writes_the_outboard_beside_the_file(tmp_path: Path) -> None:
     """The root on standard output, the outboard of the vectors in FILE.bao4, with ordinary permissions."""
     blob = EXTRA["blobs"][-1]
@@ -87,6 +88,7 @@ def test_any_threads_give_the_same(size: int, threads: int, tmp_path: Path, caps
             assert (checked["good"], checked["size"], checked["damage"]) == (True, size, [])
 
 
+@pytest.mark.release
 async def test_streams(content: Path, root: str, tmp_path: Path) -> None:
     """Standard input and output everywhere: encode -, hash -, a combined encoding through a pipe, a slice."""
     data = content.read_bytes()
@@ -110,6 +112,7 @@ async def test_streams(content: Path, root: str, tmp_path: Path) -> None:
     assert "rmb-peer bao: standard input: hash mismatch at leaf (chunk " in ended.err
 
 
+@pytest.mark.release
 def test_slices_of_every_kind(content: Path, root: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """From an outboard and from a combined encoding, by bytes and by chunks, in any group size: the same content."""
     data, combined, part, out = content.read_bytes(), tmp_path / "c", tmp_path / "part", tmp_path / "out"

@@ -262,6 +262,7 @@ async def test_a_signal_ends_a_call_whose_reader_has_paused(redis_url, redis, nu
     await _nothing_left(redis)
 
 
+@pytest.mark.ci_rows("15-143-small response")
 @pytest.mark.slow
 @pytest.mark.parametrize("is_answered", [True, False], ids=["small response", "timeout line"])
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
@@ -363,7 +364,7 @@ def test_wrong_usage_is_exit_code_2(arguments: list[str], reason: str, capsys: p
     assert (said.out, reason in said.err) == ("", True)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_data_beyond_the_limit_is_refused(tmp_path: Path, redis_url: str, redis: Redis, call: Call) -> None:
     """A payload at the limit is sent; one byte more is refused before anything is sent."""
     path = tmp_path / "big"

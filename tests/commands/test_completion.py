@@ -91,6 +91,7 @@ def read_until(terminal: int, pattern: bytes) -> re.Match[bytes]:
     return found
 
 
+@pytest.mark.ci_rows("zsh")
 @pytest.mark.slow
 @pytest.mark.parametrize("shell", SHELLS)
 async def test_the_tab_key_on_a_terminal(shell: str, tmp_path: Path, store_of_worker: str) -> None:

@@ -52,6 +52,7 @@ async def test_what_is_away(net: Network) -> None:
     assert found["twin 999"] == ("wrong", "not in the registry")
 
 
+@pytest.mark.release
 async def test_settings_that_lead_nowhere(net: Network) -> None:
     """Each step that fails is told once, with what to do; those behind it are left out."""
     a, _ = net.sites

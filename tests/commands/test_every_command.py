@@ -267,7 +267,7 @@ async def network(tmp_path_factory, monkeypatch):
         yield net
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(900)  # over a hundred commands beside nine processes
 async def test_every_command_takes_a_name_the_site_directory_and_a_working_key(network, monkeypatch):
     net, site, porto = network, network.site, network.root / "porto/rmb-gateway"

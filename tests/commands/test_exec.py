@@ -73,6 +73,7 @@ def test_the_program_takes_over_the_process_and_inherits_nothing_of_python(site,
     assert program.returncode == 7
 
 
+@pytest.mark.ci_rows("None-0-127-No such file")
 @pytest.mark.slow
 @pytest.mark.real_start
 @pytest.mark.parametrize(

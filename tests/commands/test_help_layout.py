@@ -13,6 +13,7 @@ def _run(package: str, *words: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.ci_rows("rmb_peer")
 @pytest.mark.slow
 @pytest.mark.parametrize("package", ["rmb_peer", "relay"])
 def test_help_lists_subcommands_before_grouped_flags(package: str) -> None:
@@ -22,6 +23,7 @@ def test_help_lists_subcommands_before_grouped_flags(package: str) -> None:
     assert "--redis URL" in text.partition("\nRedis:\n")[2].partition("\n\n")[0]
 
 
+@pytest.mark.ci_rows("rmb_peer-stauts-status")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("package", "words", "expected"),
@@ -40,6 +42,7 @@ def test_mistyped_subcommand_gets_a_suggestion(package: str, words: str, expecte
     assert f"did you mean '{expected}'?" in result.stderr
 
 
+@pytest.mark.ci_rows("rmb_peer---config X status-True")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("package", "words", "has_hint"),
@@ -57,7 +60,7 @@ def test_subcommand_after_a_flag_gets_a_hint(package: str, words: str, has_hint:
     assert (result.returncode, "write the command first" in result.stderr) == (2, has_hint)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("domains", "warns"), [("a.example status", True), ("status", False)])
 def test_relay_warns_of_a_subcommand_that_it_takes_for_a_domain(domains: str, warns: bool) -> None:
     result = _run("relay", "--listen", "127.0.0.1:0", "--data", "/dev/null/data", "--domain", *domains.split())

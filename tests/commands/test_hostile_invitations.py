@@ -56,7 +56,7 @@ def check_files(folder, invitation, redis):
     assert all(file.stat().st_mode & 0o77 == 0 for file in folder.iterdir())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_hostile_invitations(tmp_path, monkeypatch):
     """Each is rejected in one printable line without writing a file, or gives files that say the same."""
     monkeypatch.delenv("RMB_RELAY_TICKET", raising=False)

@@ -90,7 +90,7 @@ async def test_a_guest_joins(tmp_path: Path) -> None:
         await relay.end()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_rate_limit_is_not_called_silence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from relay.cli import main as relay_main
 

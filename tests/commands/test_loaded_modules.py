@@ -30,7 +30,7 @@ async def command(*words):
     return await run(f"from rmb_peer.cli import main; sys.argv[1:] = {list(words)}; main()")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("login", ["", "default:secret@"])
 async def test_a_call_needs_no_redis_library(redis_url, redis, login):
     async with scripted_gateway(redis, lambda request: [response(request, source="7")]):
@@ -46,20 +46,20 @@ async def test_a_publication_needs_no_redis_library(redis_url, redis):
     assert (output, modules & {"redis", *HEAVY}) == ("", set())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_failed_call_loads_it_for_the_error():
     output, _ = await command("call", "7", "echo", "-r", f"redis://127.0.0.1:{CLOSED}")
     assert output.startswith("rmb-peer call: cannot use Redis at")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_status(redis_url):
     output, modules = await command("status", "-r", redis_url)
     assert "not running" in output
     assert modules & {"rmb_peer.store.client", *HEAVY} == set()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("code", "unused"),
     [

@@ -86,6 +86,7 @@ async def test_where_a_message_is_on_both_sides_and_after_a_kill(net: Network) -
     assert (await run_here(main, "where", "never", *redis)).code == 4
 
 
+@pytest.mark.release
 @pytest.mark.asyncio(loop_scope="module")
 async def test_status_says_whether_it_runs(net: Network) -> None:
     """0 connected, 3 not connected, 1 killed, with what was known last; the depths are live all the same."""
@@ -122,6 +123,7 @@ async def test_an_orderly_stop_is_seen_at_once(net: Network) -> None:
     assert (ended.code, objects(ended)[0]["live"]["state"]) == (1, "stopped")
 
 
+@pytest.mark.release
 async def test_the_port_for_metrics_and_health(tmp_path: Path) -> None:
     """Ready means that a message went to the relay and back and the store accepts writes; alive is alive."""
     async with network(tmp_path, (*ED25519, "--http", "127.0.0.1:0")) as net, aiohttp.ClientSession() as http:
@@ -398,6 +400,7 @@ async def test_help_has_examples_and_exit_codes(command: str) -> None:
         assert word in ended.out or (command == "dead" and word == b"--json")
 
 
+@pytest.mark.ci_rows("None--")
 @pytest.mark.parametrize(
     ("seconds", "text"), [(None, "-"), (0.85, "850 ms"), (1, "1 s"), (120, "2 min"), (7200, "2 h"), (172_800, "2 d")]
 )

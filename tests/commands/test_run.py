@@ -100,7 +100,7 @@ def test_wrong_usage_as_a_process(tmp_path: Path) -> None:
     assert "11" * 32 not in result.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_no_redis_is_exit_code_1_and_says_where(tmp_path: Path) -> None:
     """The URL without its password, and the flag to change it."""
     result = run(
@@ -113,7 +113,7 @@ def test_no_redis_is_exit_code_1_and_says_where(tmp_path: Path) -> None:
     assert "Traceback" not in result.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_no_twin_without_update(tmp_path: Path) -> None:
     """With --no-update an unknown account ends the program with the known text (spec rmb 7.3)."""
     async with valkey(tmp_path, port=0) as (store, _):
@@ -139,6 +139,7 @@ async def relay(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Relay
         yield made
 
 
+@pytest.mark.ci_rows("15")
 @pytest.mark.asyncio(loop_scope="module")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.slow
@@ -158,7 +159,7 @@ async def test_signals_stop_it_in_order(relay: RelayProgram, tmp_path: Path, num
 
 
 @pytest.mark.asyncio(loop_scope="module")
-@pytest.mark.slow
+@pytest.mark.release
 async def test_it_stops_even_if_its_store_is_gone(relay: RelayProgram, tmp_path: Path) -> None:
     """A store that died cannot hold up the end; what it holds goes out at the next start."""
     async with valkey(tmp_path / "store", port=0) as (store, _):
@@ -172,7 +173,7 @@ async def test_it_stops_even_if_its_store_is_gone(relay: RelayProgram, tmp_path:
 
 
 @pytest.mark.asyncio(loop_scope="module")
-@pytest.mark.slow
+@pytest.mark.release
 async def test_it_stops_even_if_its_registry_does_not_answer(relay: RelayProgram, tmp_path: Path) -> None:
     """A look-up under way is given up at the end; its message goes out at the next start."""
     timeouts = "rmb_peer.registry.http.TOTAL_S_MAX", "rmb_peer.gateway.builtin_commands.peers.LOOKUP_S_MAX"
@@ -192,7 +193,7 @@ async def test_it_stops_even_if_its_registry_does_not_answer(relay: RelayProgram
             os.kill(relay.pid, signal.SIGCONT)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_gateway_waits_for_its_relay(tmp_path: Path) -> None:
     """Started before its relay, it says what it waits for, connects when it can, and can be stopped meanwhile."""
     relay = RelayProgram(tmp_path / "relay")
@@ -209,7 +210,7 @@ async def test_a_gateway_waits_for_its_relay(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio(loop_scope="module")
-@pytest.mark.slow
+@pytest.mark.release
 async def test_an_embedded_store(relay: RelayProgram, tmp_path: Path) -> None:
     """`--redis embedded:0` needs no Redis; what was taken is still there after a kill and a new start."""
     gateway = GatewayProgram([relay.url], "embedded:0", new_secret(), "--data", str(tmp_path / "data"))
@@ -219,7 +220,7 @@ async def test_an_embedded_store(relay: RelayProgram, tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio(loop_scope="module")
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_changed_file_counts_after_sighup(relay: RelayProgram, tmp_path: Path) -> None:
     """Who may ask what changes at once; a broken file changes nothing; what needs a restart is named."""
     file = tmp_path / "gateway.toml"

@@ -286,6 +286,7 @@ sys.exit(main(sys.argv[2:]))
 """
 
 
+@pytest.mark.ci_rows("15")
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 async def test_a_signal_does_not_lose_the_reply_that_is_being_read(redis_url: str, redis: Redis, number: int) -> None:

@@ -334,7 +334,7 @@ async def test_a_signal_ends_it_after_what_runs_is_answered(
         assert await redis.llen("msgbus.x") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_an_idle_service_stops_at_once(redis_url: str, redis: Redis, tmp_path: Path) -> None:
     """Waiting workers are woken, so that stopping does not take as long as their wait. SIGHUP ends nothing."""
     env = with_constants(tmp_path, {"rmb_peer.sdk.request_reader.TAKE_S_MAX": NEVER_S})

@@ -106,7 +106,7 @@ def test_the_sandbox_holds(tmp_path: Path) -> None:
     assert float(said.split("Overall exposure level for rmb-peer.service:")[1].split()[0]) <= EXPOSURE_MAX
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_unit_runs_the_settings_that_were_checked(settings: Path) -> None:
     """As another user; homes are out of sight unless something lies there."""
     kind = KINDS["relay"]
@@ -124,6 +124,7 @@ def test_the_unit_runs_the_settings_that_were_checked(settings: Path) -> None:
         assert f"RequiresMountsFor={path}\n" in text.partition("[Service]")[0]
 
 
+@pytest.mark.ci_rows("unknown")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "words"),
@@ -266,7 +267,7 @@ def test_that_directory_is_created_with_the_rights_of_the_service(settings, tmp_
     assert not (settings / "of-root").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_tunnels_reload_with_their_gateway_and_need_no_mnemonic(settings: Path, capsys) -> None:
     (settings / "me.mnemonic").unlink()
     file = settings / "gateway.toml"

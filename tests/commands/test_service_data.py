@@ -308,6 +308,7 @@ def test_the_invitation_file_is_always_new_and_private(machine):
     assert (other.read_text(), file.read_text(), file.lstat().st_mode & 0o777) == ("kept", "the-secret", 0o600)
 
 
+@pytest.mark.ci_rows("px")
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["serve", "proxy", "forward", "px"])
 def test_the_command_of_a_unit_reports_readiness_and_feeds_the_watchdog(machine, kind):

@@ -55,7 +55,7 @@ async def test_what_is_missing_is_said(node: StandIn, secret: Path) -> None:
         node.fund(bytes.fromhex(ED25519[0]))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_create(node: StandIn, secret: Path) -> None:
     """Terms and twin at once, over the second node of the list; the port is left out. A second twin is refused."""
     node.fund(bytes.fromhex(ED25519[0]))

@@ -98,6 +98,7 @@ async def transfer(setup):
     assert [first + rest == sent for first, rest in zip(firsts, rests, strict=True)] == [True, True]
 
 
+@pytest.mark.release
 async def test_it_survives_the_loss_of_the_relay_in_use(world, setup):
     await setup.serve()
     await setup.forward()
@@ -106,6 +107,7 @@ async def test_it_survives_the_loss_of_the_relay_in_use(world, setup):
         await world.relays[max(before, key=lambda line: line.carried_bytes - before[line])].kill()
 
 
+@pytest.mark.release
 async def test_it_survives_a_changed_address(world, setup):
     await setup.serve()
     await setup.forward()
@@ -126,6 +128,7 @@ async def forward_on(clock, setup):
             clock.set(0)
 
 
+@pytest.mark.release
 async def test_it_survives_a_clock_that_is_three_minutes_wrong_and_a_new_one_is_told_of_it(world, setup):
     await setup.serve()
     async with forward_on(world.clock, setup) as forward:
@@ -136,6 +139,7 @@ async def test_it_survives_a_clock_that_is_three_minutes_wrong_and_a_new_one_is_
         assert "clocks" in (await forward.event("connection failed"))["reason"]
 
 
+@pytest.mark.release
 async def test_it_continues_when_a_clock_that_is_too_wrong_is_corrected(world, setup):
     async def is_reported():
         problem = json.loads(await setup.near.redis.get(keys.STATUS_LIVE))["clock_problem"]
@@ -162,6 +166,7 @@ async def test_it_survives_full_redis_servers_and_a_new_one_opens(world, setup):
     await setup.pair()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("channel", ["lists"], indirect=True)
 async def test_on_the_lists_it_continues_when_redis_has_room_again(setup, channel):
     await setup.serve()
@@ -174,6 +179,7 @@ async def test_on_the_lists_it_continues_when_redis_has_room_again(setup, channe
             await setup.far.redis.config_set("maxmemory", 0)
 
 
+@pytest.mark.release
 async def test_it_survives_a_takeover_by_a_standby(world, setup):
     await setup.serve()
     await setup.forward()

@@ -23,7 +23,7 @@ from tests.support.scripted_relay import scripted_relay
 from tests.support.small_disk import run_on_small_disk
 from tests.support.waiting import PATIENCE_S, until, until_slowly
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 

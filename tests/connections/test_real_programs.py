@@ -99,6 +99,7 @@ async def test_rsync_over_ssh(sites, tmp_path):
     assert 502 not in [one.get("code") for one in serve.events]
 
 
+@pytest.mark.release
 @needs_postgres
 async def test_psql_and_pg_dump(sites, home):
     (near, far), port, rows = sites, server_port(), 50_000

@@ -137,6 +137,7 @@ class Link:
         return await asyncio.gather(*(session(*pair) for pair in pairs))
 
 
+@pytest.mark.ci_rows("1")
 @pytest.mark.parametrize("seed", range(2))
 def test_small_writes_build_no_queue_on_a_throttled_link(seed):
     link = Link(0.01, frames_per_s=200, seed=seed)
@@ -144,6 +145,7 @@ def test_small_writes_build_no_queue_on_a_throttled_link(seed):
     assert link.queue_s < 0.3
 
 
+@pytest.mark.release
 def test_more_connections_than_frames_take_turns(monkeypatch):
     monkeypatch.setattr(limits, "SMALL_PARTS_FIRST", 16)
     link = Link(0.01, frames_per_s=200)
@@ -151,6 +153,7 @@ def test_more_connections_than_frames_take_turns(monkeypatch):
     assert link.queue_s < 0.6  # a part and an acknowledgement of every connection would take 1 s
 
 
+@pytest.mark.ci_rows("1-50-0.05")
 @pytest.mark.parametrize(("connections", "writes", "every_s"), [(1, 50, 0.05), (200, 1, 0), (200, 4, 0.2)])
 def test_keystrokes_on_a_long_link_take_about_one_round_trip(connections, writes, every_s):
     link = Link(0.3)
@@ -187,6 +190,7 @@ def test_merged_writes_precede_the_end(ending, last):
     assert link.run(read()) == (bytes(range(100)) + last, ending)
 
 
+@pytest.mark.ci_rows("12 paused")
 @pytest.mark.parametrize(
     ("count", "size", "bytes_per_s"),
     [(12, SOCKETS_BYTES, math.inf), (200, SOCKETS_BYTES, math.inf), (40, MIB, math.inf), (12, math.inf, 20_000)],
@@ -206,6 +210,7 @@ def test_other_readers_leave_a_download_its_rate(count, size, bytes_per_s):
     assert link.run(ratio()) > 0.8
 
 
+@pytest.mark.ci_rows("200000")
 @pytest.mark.parametrize("bytes_per_s", [200_000, 2e6])
 def test_a_steady_reader_gets_its_rate_and_holds_little(bytes_per_s):
     async def read():

@@ -36,7 +36,7 @@ allow = {0}
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_either_reload_is_enough_and_a_mismatch_allows_nothing(tmp_path, monkeypatch):
     monkeypatch.setattr(reporter, "LOOK_S_MAX", 0.05)
     (file := tmp_path / "gateway.toml").touch()

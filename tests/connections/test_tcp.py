@@ -256,6 +256,7 @@ async def test_a_reset_follows_the_bytes_before_it(setup):
             await asyncio.to_thread(client.recv, 9)
 
 
+@pytest.mark.ci_rows("relay")
 @pytest.mark.parametrize("victim", ["relay", "near", "far"])
 async def test_a_transfer_survives_a_kill(setup, victim):
     await setup.serve()
@@ -272,6 +273,7 @@ async def test_a_transfer_survives_a_kill(setup, victim):
     assert [received[0] == DATA * 9, received[1] == DATA * 10] == [True, True]
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("is_killed", [False, True])
 async def test_a_lost_final_acknowledgement_is_repeated(setup, monkeypatch, is_killed):
     """The caller's end completes, but its frames are lost; with `is_killed`, also all that its gateway knew."""
@@ -686,6 +688,7 @@ async def test_the_status_shows_the_open_connections(setup, channel):
     await until_slowly(is_shown)
 
 
+@pytest.mark.release
 async def test_resets_from_both_sites_arrive_when_the_gateway_is_back(setup, monkeypatch):
     monkeypatch.setattr(limits, "KEEPALIVE_S", NEVER_S)
     await setup.serve()
@@ -732,6 +735,7 @@ async def test_with_the_wait_flag_a_client_waits_before_it_has_written(setup, mo
     assert await reader.read() == b"report"
 
 
+@pytest.mark.release
 async def test_clients_that_wait_for_the_own_gateway_keep_their_order(setup):
     await setup.serve()
     await setup.forward(waits=True)
@@ -750,6 +754,7 @@ async def test_clients_that_wait_for_the_own_gateway_keep_their_order(setup):
         assert await reader.read() == b"%d" % number
 
 
+@pytest.mark.release
 async def test_only_a_client_that_has_finished_writing_waits_for_an_offline_site(setup, caplog):
     await setup.serve()
     await setup.forward()
@@ -768,6 +773,7 @@ async def test_only_a_client_that_has_finished_writing_waits_for_an_offline_site
     assert setup.accepted.empty()
 
 
+@pytest.mark.release
 @pytest.mark.skipif(sys.platform != "linux", reason="the sizes are those of Linux")
 async def test_a_local_client_gets_small_segments(setup):
     await setup.serve()

@@ -102,6 +102,7 @@ async def lisbon(acme):
         yield site
 
 
+@pytest.mark.release
 async def test_an_outage(kind, acme, porto, lisbon, monkeypatch):
     relay = acme.primary
     async with kind(porto) as endpoint:
@@ -123,6 +124,7 @@ async def test_an_outage(kind, acme, porto, lisbon, monkeypatch):
         await endpoint.gets(RESPONSE, lisbon)
 
 
+@pytest.mark.release
 async def test_a_removal(kind, acme, porto, lisbon):
     async with kind(porto) as endpoint:
         await endpoint.gets(RESPONSE, lisbon)
@@ -135,6 +137,7 @@ async def test_a_removal(kind, acme, porto, lisbon):
             await endpoint.call(lisbon.id, "rmb.version", timeout_s=PATIENCE_S)
 
 
+@pytest.mark.release
 async def test_a_moved_relay(kind, acme, porto, lisbon):
     first = acme.primary
     second = await acme.relay("second")
@@ -150,6 +153,7 @@ async def test_a_moved_relay(kind, acme, porto, lisbon):
         await endpoint.gets(RESPONSE, lisbon)
 
 
+@pytest.mark.release
 async def test_a_replaced_key(kind, acme, porto, lisbon):
     relay = acme.primary
     async with kind(porto) as endpoint:

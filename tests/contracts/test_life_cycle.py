@@ -203,6 +203,7 @@ class Machine:
                 assert until_s is None, "a key stays taken that no worker has had"
 
 
+@pytest.mark.ci_rows("9")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEEDS))
 async def test_no_job_is_lost_repeated_or_revived(store_of_worker, seed):
@@ -323,6 +324,7 @@ class LastWord(Machine):
         assert not await self.lettered(self.hub)
 
 
+@pytest.mark.ci_rows("0")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEEDS // 2))
 async def test_the_last_word_for_a_key_wins(store_of_worker, seed):

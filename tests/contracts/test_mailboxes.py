@@ -149,6 +149,7 @@ async def test_binary_content_survives(mailboxes: Mailboxes) -> None:
     assert await read_all(mailboxes, A) == data
 
 
+@pytest.mark.ci_rows("memory")
 @pytest.mark.slow
 async def test_a_full_mailbox_refuses_and_keeps_what_it_has(mailboxes: Mailboxes) -> None:
     """At the bound appends fail, for this session alone; a deletion makes room for one."""

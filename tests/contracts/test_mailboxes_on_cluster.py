@@ -160,7 +160,7 @@ async def touched_keys(monitor: asyncio.StreamReader) -> list[tuple[bytes, bool]
     return touched
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_scripts_touch_only_declared_keys(nodes: list[ClusterNode]) -> None:
     """The server allows an undeclared key of the same slot, but the script then fails halfway if that slot moves."""
     async with AsyncExitStack() as stack:

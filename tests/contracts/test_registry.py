@@ -188,6 +188,7 @@ async def test_twins_are_listed(subject: Subject) -> None:
     assert await subject.registry.listed(ids[2], 10) == []
 
 
+@pytest.mark.ci_rows("memory")
 @pytest.mark.slow
 @writable
 async def test_ids_are_never_shared(subject: Subject) -> None:
@@ -223,6 +224,7 @@ steps = st.lists(
 )
 
 
+@pytest.mark.ci_rows("cached hosted")
 @pytest.mark.slow
 @pytest.mark.parametrize("subject", ["store", "agreed", "cached hosted"], indirect=True)
 @given(steps)

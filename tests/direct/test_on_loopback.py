@@ -15,6 +15,7 @@ from tests.support.lean_processes import download_environment
 FOLDER = Path(__file__).parent / "loopback"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("chosen", "limit_s"),
     [

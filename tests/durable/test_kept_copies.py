@@ -99,6 +99,7 @@ async def contents_after_random_traffic(site, seed):
     return has_content
 
 
+@pytest.mark.ci_rows("2")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 async def test_every_failed_message_has_its_content(site, seed):

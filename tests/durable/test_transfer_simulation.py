@@ -16,7 +16,7 @@ from tests.support.stepped.stories import eventually, story
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long_simulation) for seed in range(1, 40))]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_every_message_is_delivered_once_and_in_order_with_one_true_outcome(store_of_worker, seed):
     chance, expected, first_of_key, short_lived = random.Random(seed), {}, {}, set()
@@ -121,6 +121,7 @@ class Orders:
         return {key: versions[-1] for key, versions in self.finished.items()}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", SEEDS[:10])
 @story
 async def test_with_two_workers_the_last_version_of_each_key_is_the_last_to_finish(network, seed):

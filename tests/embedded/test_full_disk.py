@@ -39,6 +39,7 @@ async def fill_and_restart(folder: Path, filler: str) -> None:
         assert await client.strlen("key") == MIB
 
 
+@pytest.mark.ci_rows("its own file")
 @pytest.mark.slow
 @pytest.mark.parametrize("filler", ["another program", "its own file"])
 def test_a_stop_on_a_full_disk_loses_no_confirmed_write(tmp_path, filler):

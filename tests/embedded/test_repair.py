@@ -109,6 +109,7 @@ async def test_the_printed_repair_keeps_later_writes_and_the_original(tmp_path, 
     assert (folder / report["original"]).read_bytes() == before
 
 
+@pytest.mark.ci_rows("1")
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 26, 27, ECHO_BYTES_MAX, 2 * ECHO_BYTES_MAX + 1])
 async def test_a_gap_of_any_size_is_closed(size, tmp_path):

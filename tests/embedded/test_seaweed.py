@@ -8,7 +8,7 @@ from rmb_peer.embedded.seaweed import EmbeddedSeaweed
 from tests.support.s3 import contents, s3_server, s3_store
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_server_left_behind_makes_room_and_leaves_its_data(tmp_path):
     """A program that was killed leaves its server; the next one takes the folder over, with all that was stored."""
     left = await EmbeddedSeaweed.start(tmp_path)

@@ -12,6 +12,7 @@ from rmb_peer.runtime.network.ports import free_port
 from tests.support.ports import CLOSED
 
 
+@pytest.mark.ci_rows("EmbeddedValkey-options0")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "options"), [(EmbeddedValkey, {"port": 0}), (EmbeddedNats, {}), (EmbeddedSeaweed, {})]

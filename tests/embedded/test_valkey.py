@@ -58,6 +58,7 @@ async def test_its_memory_has_a_limit(tmp_path: Path) -> None:
     await server.stop()
 
 
+@pytest.mark.ci_rows("empty")
 @pytest.mark.parametrize(("data_mib", "is_raised"), [(0, False), (40, False), (80, True)], ids=["empty", "full", "old"])
 async def test_a_restart_raises_the_limit_only_for_data_from_a_higher_one(data_mib, is_raised, tmp_path, monkeypatch):
     monkeypatch.setattr("rmb_peer.embedded.valkey.memory_bytes", lambda: 128 << 20)
@@ -105,6 +106,7 @@ async def test_a_server_that_died_is_not_started_again_after_the_end(tmp_path: P
     assert await server._ask(b"PING") is None
 
 
+@pytest.mark.release
 async def test_a_server_left_behind_is_stopped_first(tmp_path: Path) -> None:
     """The server of a program that was killed makes room for ours, with everything it was told."""
     program = f"""
@@ -179,6 +181,7 @@ async def test_a_port_in_use_is_named_first(tmp_path: Path) -> None:
             await EmbeddedValkey.start(tmp_path, port=port)
 
 
+@pytest.mark.release
 async def test_a_server_has_as_long_as_it_needs_to_read_its_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

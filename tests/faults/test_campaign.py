@@ -17,7 +17,7 @@ async def test_a_short_campaign(tmp_path: Path) -> None:
     assert report.kills > 4
 
 
-@pytest.mark.long_simulation
+@pytest.mark.release
 @pytest.mark.timeout(900)
 async def test_durable_messages_streams_and_cancellation(tmp_path: Path) -> None:
     report = await run(Plan(requests=200, faults=30, fault_gap_s=2, seed=34, extensions=True), tmp_path)
@@ -26,7 +26,7 @@ async def test_durable_messages_streams_and_cancellation(tmp_path: Path) -> None
     assert exercised | {"file: repeated key"} <= set(report.extensions.counts)
 
 
-@pytest.mark.long_simulation
+@pytest.mark.release
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("waits", [True, False])
 async def test_failovers_lose_messages_only_without_redis_replicas(tmp_path: Path, waits: bool) -> None:

@@ -5,7 +5,7 @@ import pytest
 from tests.faults.topics import check_campaign
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_each_fault_once(tmp_path):
     """Three gateways, two topics."""
     await check_campaign(tmp_path, [()] * 3, topics=2, rounds=1, per_s=100, away_s=1, seed=1)

@@ -62,6 +62,7 @@ def database():
         yield server
 
 
+@pytest.mark.release
 @needs_postgres
 @pytest.mark.parametrize("outage_s", [0, pytest.param(60, marks=pytest.mark.long_simulation)])
 async def test_django_saves_each_order_once_through_a_reload_and_an_outage(rmb_network, database, tmp_path, outage_s):
@@ -95,6 +96,7 @@ async def test_django_saves_each_order_once_through_a_reload_and_an_outage(rmb_n
             assert redis.xlen(keys.DEAD) == 0
 
 
+@pytest.mark.release
 async def test_fastapi_serves_calls_and_stops(rmb_network, tmp_path):
     near, far, words = tmp_path / "near", tmp_path / "far", "uvicorn main:app --port 0"
     with (

@@ -103,6 +103,7 @@ def signed_by(node, relay):
     return [one for one in relay.received if one.source.twin == node.twin.id and not one.epoch]
 
 
+@pytest.mark.ci_rows("rmb.1-False-1")
 @pytest.mark.parametrize("seed", range(1, 5))
 @pytest.mark.parametrize("encrypted", [False, True])
 async def test_hostile_text_in_every_field_and_error_path(seed, encrypted):

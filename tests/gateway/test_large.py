@@ -65,6 +65,7 @@ async def test_a_cancellation_can_wait_for_a_large_request(monkeypatch: pytest.M
         assert was_waiting
 
 
+@pytest.mark.release
 async def test_the_largest_payload_crosses_intact() -> None:
     """There and back: every byte of it, and nothing is left behind."""
     content = os.urandom(MESSAGE_BYTES_MAX - 1024)

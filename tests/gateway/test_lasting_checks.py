@@ -36,6 +36,7 @@ async def warns(site, *codes):
     await until(listed, equals={(code, "warning") for code in codes})
 
 
+@pytest.mark.release
 async def test_rules_that_name_nobody(network):
     shop = await network.site("shop", allow=("hq:*",), deny=("porto:*",))
     await warns(shop, "access_denies_all", "name_unknown")
@@ -57,6 +58,7 @@ async def standby_of(site):
         await asyncio.wait_for(running, PATIENCE_S)
 
 
+@pytest.mark.release
 async def test_a_standby_that_has_gone(network):
     hq = await network.site("hq", standby=True)
     await warns(hq)
@@ -67,6 +69,7 @@ async def test_a_standby_that_has_gone(network):
             await warns(hq)
 
 
+@pytest.mark.release
 async def test_sentinels_and_replicas(network, tmp_path):
     hq = await network.site("hq")
     await hq.stop()

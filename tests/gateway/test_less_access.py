@@ -63,7 +63,7 @@ class Gateway:
         return any("stays closed" in problem.cause for problem in self.rules.problems())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("own_sites", [None, "allow", "deny"])
 async def test_no_sequence_of_removals_reloads_and_restarts_permits_a_denied_call(own_sites):
     held = [await _random_edits(seed, own_sites) for seed in range(60)]

@@ -121,6 +121,7 @@ async def test_a_silent_connection_is_noticed() -> None:
             await b.popped("msgbus.test.echo")
 
 
+@pytest.mark.ci_rows("rmb.1")
 @steady_clock()
 async def test_a_large_message_on_a_slow_line_is_no_dead_link() -> None:
     """Sending it takes several times as long as a link may be silent, and it arrives over the first connection."""
@@ -140,6 +141,7 @@ async def test_a_large_message_on_a_slow_line_is_no_dead_link() -> None:
             assert relay.accepted == 2
 
 
+@pytest.mark.release
 async def test_the_window_bounds_what_is_under_way() -> None:
     """With a relay that reads nothing, at most one window leaves the outbox's care at a time."""
     # The smallest envelopes, without prekeys beside them: else the socket is full before the window.

@@ -227,6 +227,7 @@ async def test_requester_hears_of_an_unusable_answer_although_the_gateway_was_ki
         assert not b.database.outbox
 
 
+@pytest.mark.ci_rows("rmb.1")
 @pytest.mark.slow
 async def test_with_workers_too_large_is_found_after_sealing_and_order_is_kept() -> None:
     """A payload that fits, but not with its envelope, is refused as without `--workers`; what follows it arrives."""

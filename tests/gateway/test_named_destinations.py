@@ -60,6 +60,7 @@ async def test_the_first_request_and_its_response_carry_names() -> None:
         assert not ghent.database.outbox
 
 
+@pytest.mark.ci_rows("rmb.2")
 async def test_a_slow_name_keeps_its_order_and_delays_no_other_destination() -> None:
     async with sites() as (registry, url, ghent, lisbon), running_node(registry, [url]) as third:
         registry.open.clear()
@@ -145,6 +146,7 @@ async def test_a_request_that_ends_during_its_lookup_is_not_sent() -> None:
         assert (await lisbon.popped("msgbus.test.echo"))["tag"] == "wanted"
 
 
+@pytest.mark.ci_rows("rmb.1")
 async def test_a_group_gives_one_outcome_for_each_member() -> None:
     async with sites() as (registry, url, ghent, lisbon):
         absent = [str(twin) for twin in range(9000, 9300)]

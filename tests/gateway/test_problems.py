@@ -161,6 +161,7 @@ async def shows(site, code, severity):
     await until(lambda: outputs_without(site.config, code, severity), equals=[])
 
 
+@pytest.mark.release
 async def test_a_gateway_is_locked_out_while_its_replica_is_down(site, tmp_path):
     async def is_locked_out():
         problems = (await checked(config))[1]["problems"]
@@ -243,6 +244,7 @@ async def test_a_failed_scan_is_a_problem(site, tmp_path):
     assert b"store_failing" in await status_gauge.ProblemsGauge(site.collector, f"unix://{tmp_path}/none").text()
 
 
+@pytest.mark.release
 async def test_every_code_is_tested_and_documented():
     packages = ("gateway", "inspection", "endpoint", "registry", "embedded", "durable")
     paths = [path for name in packages for path in ROOT.glob(f"rmb_peer/{name}/**/*.py")]

@@ -112,6 +112,7 @@ async def test_a_missing_relay_is_reported_until_it_is_listed(site):
         await until(lambda: causes(site, "own_record_incomplete"), equals="")
 
 
+@pytest.mark.release
 async def test_a_node_given_as_registry_is_written_to_only_at_startup(site, monkeypatch):
     monkeypatch.setattr(own_record, "LOOK_S", 0.01)
     monkeypatch.setattr(own_record, "_link_snapshot", lambda *_: looks.append(None) or len(looks))
@@ -126,6 +127,7 @@ async def test_a_node_given_as_registry_is_written_to_only_at_startup(site, monk
         assert site.node.twins[1].relay == OTHER.encode()
 
 
+@pytest.mark.ci_rows("None-verdict2")
 @pytest.mark.parametrize(
     ("description", "verdict"),
     [({"domains": [OTHER]}, (False, False)), ({"domains": [OURS]}, (True, False)), (None, (False, True))],
@@ -139,6 +141,7 @@ async def test_a_relay_may_be_reached_under_another_name(site, description, verd
         await until(lambda: "third.test" in causes(site))
 
 
+@pytest.mark.release
 async def test_a_slow_write_needs_no_second_start(site, monkeypatch, caplog):
     async def time_out_during_the_write(search, cached, timeout_s):
         await held.reached.wait()
@@ -158,6 +161,7 @@ async def test_a_slow_write_needs_no_second_start(site, monkeypatch, caplog):
     assert "does not respond" not in caplog.text
 
 
+@pytest.mark.release
 async def test_a_relay_that_stays_away_is_one_warning(site, caplog):
     def levels():
         return [record.levelno for record in caplog.records if record.msg == "no connection to the relay"][:2]

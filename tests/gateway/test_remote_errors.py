@@ -165,6 +165,7 @@ async def test_refused_requests_are_answered(make: Callable[[Scene], Envelope], 
         await s.nothing_reached_a_service()
 
 
+@pytest.mark.ci_rows("rmb.2")
 @pytest.mark.slow
 async def test_with_workers_the_same_is_refused() -> None:
     """With `--workers` each of these requests is answered with the same code and text."""

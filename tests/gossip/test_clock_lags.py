@@ -43,7 +43,7 @@ def test_a_silent_peer_is_awaited_briefly_and_seldom(passed_s, awaits, may_ask):
     assert (lags.awaits(7), lags.may_ask(7)) == (awaits, may_ask)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.real_start
 async def test_the_first_message_of_an_author_with_a_slow_clock_arrives(tmp_path, monkeypatch):
     async with network(tmp_path, ()) as net:
@@ -64,7 +64,7 @@ def fetched(author, identity, *times_s):
     return message._replace(signature=identity.signer.sign(signed_bytes(NEWS, message)))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.real_start
 async def test_a_fetched_message_waits_for_its_authors_clock_and_delays_no_other_author(tmp_path, monkeypatch):
     for name, value in with_constants(tmp_path, {"rmb_peer.gossip.clock_lags.WAIT_S": NEVER_S}).items():

@@ -55,6 +55,7 @@ async def fill(store, name):
     return last + 5
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("rule", ["+memory", "-memory"])
 async def test_unread_lists_leave_room_and_learn_what_they_missed(redis, store, rule):
     await redis.execute_command("ACL", "SETUSER", await redis.acl_whoami(), rule)
@@ -91,6 +92,7 @@ async def test_a_backlog_takes_half_of_the_room(redis, store):
     assert LIMIT_BYTES / 3 < await fill(store, "slow") * ENTRY_BYTES < LIMIT_BYTES / 2
 
 
+@pytest.mark.release
 async def test_a_list_without_room_is_reported_and_keeps_its_subscription(redis, store):
     await fill(store, "unread")
     await redis.config_set("maxmemory", int(0.9 * LIMIT_BYTES))
@@ -119,6 +121,7 @@ async def test_a_list_that_stays_full_keeps_its_subscription_and_entries(redis, 
     assert (topic.subscribers, await redis.ttl("unread")) == ({"unread": subscriber}, -1)
 
 
+@pytest.mark.release
 async def test_a_backlog_of_publications_can_move_to_a_list(redis, store):
     while (await redis.info("memory"))["used_memory"] < 0.92 * LIMIT_BYTES:
         await redis.lpush(keys.PUBLICATIONS, *[b"x" * ENTRY_BYTES] * 4)

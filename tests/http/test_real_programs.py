@@ -65,6 +65,7 @@ def has_ipv6():
     return True
 
 
+@pytest.mark.release
 async def test_pip_installs_from_an_index_with_absolute_paths(shared, tmp_path):
     wheel, path = BytesIO(), "/packages/stock-1-py3-none-any.whl"
     with zipfile.ZipFile(wheel, "w") as files:
@@ -88,6 +89,7 @@ async def test_pip_installs_from_an_index_with_absolute_paths(shared, tmp_path):
     assert (tmp_path / "stock.py").read_text() == "COUNT = 17\n"
 
 
+@pytest.mark.release
 async def test_signed_s3_requests_and_a_multipart_upload_are_accepted_with_the_host_of_the_caller(shared, tmp_path):
     def store_and_read(port, secret_key):
         client = boto3.client(
@@ -113,6 +115,7 @@ async def git(folder, *words, **options):
     return await asyncio.create_subprocess_exec("git", "-C", folder, *flags, *words, env=settings, **options)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("megabytes", [20, pytest.param(100, marks=pytest.mark.long_simulation)])
 async def test_git_pushes_and_clones(shared, tmp_path, megabytes):
     async def backend(request):
@@ -140,6 +143,7 @@ async def test_git_pushes_and_clones(shared, tmp_path, megabytes):
     assert len(sizes) == 2 and all(float(size) > 0.9 * len(data) for size in sizes)
 
 
+@pytest.mark.ci_rows("https")
 @pytest.mark.parametrize("scheme", ["http", "https"])
 async def test_a_websocket_echoes(shared, tmp_path, scheme):
     async def echo(websocket):
@@ -167,6 +171,7 @@ LOGIN_PAGE = '<form method="post" action="/login"><input name="password"></form>
 HOME_PAGE = "<script>new WebSocket(`ws://${location.host}/news`).onmessage = e => document.title = e.data</script>"
 
 
+@pytest.mark.release
 @needs_chromium
 async def test_chromium_logs_in_with_a_form_and_opens_a_websocket(shared, tmp_path):
     """Like web frameworks, the application compares `Origin` with `Host`, and redirects to an absolute URL."""
@@ -236,6 +241,7 @@ async def test_errors_are_counted_and_a_port_alone_includes_ipv6(shared):
         assert {'proxy_errors_total{code="502"} 1', "proxy_requests_running 0"} <= await metrics_of(proxy)
 
 
+@pytest.mark.ci_rows("words0")
 @pytest.mark.parametrize("words", [("proxy", "--listen", "0"), ("serve", "app", "--http", "http://localhost")])
 async def test_a_metrics_port_that_is_in_use_ends_the_program(shared, words):
     with socket.create_server(("127.0.0.1", 0)) as holder:

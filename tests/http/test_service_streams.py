@@ -139,6 +139,7 @@ async def test_a_post_that_has_run_gets_its_events(setup: Setup) -> None:
     assert len(setup.server.requests) == before + 3
 
 
+@pytest.mark.release
 async def test_cancelling_before_the_response_closes_the_connection(setup: Setup) -> None:
     arrived, closed = asyncio.Event(), asyncio.Event()
     async with setup.stream(until_closed(b"", arrived, closed)) as parts:

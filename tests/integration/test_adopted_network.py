@@ -15,7 +15,7 @@ from tests.support.ports import server_port
 from tests.support.programs import GatewayProgram, Program, RelayProgram, Site, new_secret, payload, running
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 BEFORE_NETWORKS = "963c9577"
 

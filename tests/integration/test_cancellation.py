@@ -282,6 +282,7 @@ async def test_a_replacement_does_not_overtake_the_search_for_the_cancelled_mess
         assert not (await send()).duplicate
 
 
+@pytest.mark.release
 async def test_the_removal_of_a_waiting_repeat_names_the_message_that_may_still_run(net: Network) -> None:
     a, b = net.sites
     async with Client(a.store.url) as client:
@@ -343,6 +344,7 @@ async def test_cancelling_a_stream_ends_it_at_both_sites(net: Network) -> None:
     assert b"sending has failed" not in await until(timeline_with_the_end)
 
 
+@pytest.mark.release
 async def test_a_cancel_list_of_the_wrong_type_holds_up_no_request(net: Network) -> None:
     a, b = net.sites
     await a.gateway.stop()

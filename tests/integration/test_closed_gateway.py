@@ -13,7 +13,7 @@ from tests.support.processes import run_peer
 from tests.support.programs import Program, running
 from tests.support.waiting import until, until_slowly
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 RULES = 'allow = ["@support:status"]\n[group]\nsupport = [%s"helpdesk@globex"]'
 CLOSED = "own sites may call nothing; helpdesk@globex may call status"

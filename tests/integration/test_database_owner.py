@@ -62,6 +62,7 @@ async def test_waiting_messages_are_sent_by_another_twin_only_on_request(store, 
     await until(lambda: redis.llen("msgbus.test.echo"))
 
 
+@pytest.mark.release
 async def test_two_gateways_notice_each_other_without_client(store, new_gateway):
     url, redis = store
     await redis.execute_command("ACL", "SETUSER", "few", "on", ">x", "~*", "+@all", "-client")
@@ -80,6 +81,7 @@ async def test_two_gateways_notice_each_other_without_client(store, new_gateway)
     assert not await redis.exists(keys.INSTANCE)
 
 
+@pytest.mark.release
 async def test_join_checks_the_redis_before_it_uses_the_invitation(store, tmp_path):
     url, redis = store
     async with named_relay(tmp_path / "relay") as relay, cluster(tmp_path / "cluster", 1) as (nodes, _):
@@ -104,6 +106,7 @@ async def test_join_checks_the_redis_before_it_uses_the_invitation(store, tmp_pa
         assert "needs no password" not in str(early["warnings"])
 
 
+@pytest.mark.release
 async def test_doctor_reports_the_database_of_another_site(store, tmp_path):
     async with named_relay(tmp_path / "relay") as relay:
         for name in ("porto", "faro"):
@@ -114,6 +117,7 @@ async def test_doctor_reports_the_database_of_another_site(store, tmp_path):
             assert "belongs to" not in (await command("doctor", "--config", tmp_path / "porto"))[1]
 
 
+@pytest.mark.release
 async def test_a_database_passes_on_only_when_its_site_is_removed(store, tmp_path):
     async with named_relay(tmp_path / "relay") as relay:
         for name in ("porto", "faro"):

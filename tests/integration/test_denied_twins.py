@@ -74,6 +74,7 @@ async def test_the_relay_blocks_a_flood_but_not_the_response_to_a_call(sites):
     assert payload(await home.pop()) == b'"ok"'
 
 
+@pytest.mark.release
 async def test_a_response_to_an_earlier_run_passes_the_block_of_its_sender(sites):
     home, _, service = sites
     await home.push(service.twin, ret="earlier", exp=600)

@@ -17,6 +17,7 @@ pytestmark = pytest.mark.slow
 LIST = "msgbus.stock.set"
 
 
+@pytest.mark.release
 async def test_waiting_requests_become_dead_letters(tmp_path):
     async def has(waiting, dead):
         await until(lambda: hub.redis.llen(LIST), equals=waiting)
@@ -68,6 +69,7 @@ async def test_a_removal_does_not_scan_the_stored_directory(tmp_path):
                 assert not (command.startswith("HSCAN") and " void " in command)
 
 
+@pytest.mark.release
 async def test_a_sender_that_missed_its_unsharing_gets_an_error(tmp_path):
     async with partner_networks(tmp_path) as (acme, globex), AsyncExitStack() as stack:
         ours = Network(acme, tmp_path, stack)

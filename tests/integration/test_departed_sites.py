@@ -48,12 +48,14 @@ async def error_at(place):
     return f"{error['code']} {error['message']}"
 
 
+@pytest.mark.release
 async def test_a_delivered_request_ends_when_its_site_is_unshared(net):
     await deliver(net.purchasing, WAREHOUSE)
     await run(net.ours, "partner", "unshare", "acme", "purchasing")
     assert (await error_at(net.purchasing)).startswith("403 no response will come, and the request may have run: site")
 
 
+@pytest.mark.release
 async def test_sites_restart_while_no_relay_responds(net):
     await net.stop()
     await net.purchasing.gateway.stop()
@@ -72,6 +74,7 @@ async def test_a_delivered_request_ends_if_its_site_was_removed_while_the_gatewa
     assert "may have run: twin" in await error_at(net.purchasing)
 
 
+@pytest.mark.release
 async def test_a_name_that_was_never_resolved_fails_when_the_partnership_has_ended(net):
     await run(net.ours, "partner", "end", "acme")
     await net.stop()

@@ -82,7 +82,7 @@ async def test_once_sends_a_message_shows_its_way_and_stops(folder: Path) -> Non
     assert list(folder.iterdir()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_examples_work_secrets_stay_secret_and_ctrl_c_ends_everything(tmp_path: Path, folder: Path) -> None:
     """Each printed example gets its answer; mnemonics are in files of ours alone; Ctrl-C ends all with exit code 0."""
     from tests.commands.demo.test_examples import path_with_redis_cli, run_example
@@ -123,7 +123,7 @@ async def test_examples_work_secrets_stay_secret_and_ctrl_c_ends_everything(tmp_
     assert twins[0] == twins[1] == {1, 2}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_part_that_dies_ends_everything_with_its_last_words(folder: Path) -> None:
     """Exit code 1, the part's name and its last log lines on standard error, nothing left."""
     async with running_dev(folder=folder) as (process, shown):
@@ -137,7 +137,7 @@ async def test_a_part_that_dies_ends_everything_with_its_last_words(folder: Path
         await until(lambda: processes_of(folder) == set())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_nothing_survives_a_killed_dev(folder: Path) -> None:
     """Even when dev itself is killed and cannot stop anything, no process is left."""
     async with running_dev(folder=folder) as (process, shown):
@@ -147,6 +147,7 @@ async def test_nothing_survives_a_killed_dev(folder: Path) -> None:
         await until(lambda: processes_of(folder) == set())
 
 
+@pytest.mark.ci_rows("0")
 @pytest.mark.slow
 @pytest.mark.parametrize("seen", [0, 2, 4])
 async def test_a_signal_while_it_starts_stops_what_runs(folder: Path, seen: int) -> None:
@@ -171,7 +172,7 @@ async def test_a_folder_that_cannot_be_used_is_explained(tmp_path: Path) -> None
     assert "cannot use the data directory" in ended.err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_bridges_carry_a_message_and_an_object(folder: Path) -> None:
     """--bridges: two more servers and a bridge on each side; both cross, and nothing is left behind."""
     ended = await run_peer("dev", "--once", "--json", "--bridges", env={"TMPDIR": str(folder)}, timeout_s=120)
@@ -186,7 +187,7 @@ async def test_bridges_carry_a_message_and_an_object(folder: Path) -> None:
     assert processes_of(folder) == set()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_partners_trace_a_request_across_two_networks(folder: Path) -> None:
     """The request passes both relays, the printed commands work, and nothing is left."""
 

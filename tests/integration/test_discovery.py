@@ -13,7 +13,7 @@ from tests.support.completing import completed
 from tests.support.processes import Ended, run_here
 from tests.support.programs import Site, network, site
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 LONG = ("--timeout", "30")
 

@@ -109,6 +109,7 @@ async def test_a_key_is_an_error_for_another_command_and_a_marked_duplicate_for_
         await until(partial(place.redis.exists, unfinished), equals=0)  # or the next test finds this message
 
 
+@pytest.mark.ci_rows("volatile-lru")
 @pytest.mark.parametrize("policy", ["volatile-lru", "allkeys-lru"])
 async def test_an_evicted_list_is_never_taken_for_processed(net, policy):
     a, b = net.sites

@@ -80,6 +80,7 @@ async def test_messages_that_failed_at_the_service_are_retried_in_their_order(ne
     assert await work(a, b, 20) == list(range(20))
 
 
+@pytest.mark.release
 async def test_cancelling_by_site_command_and_ordering_key(net):
     a, b = net.sites
     await b.gateway.kill()
@@ -124,6 +125,7 @@ async def test_dropped_letters_are_shown_until_they_are_acknowledged(net):
     await until(problems, equals=["were"])
 
 
+@pytest.mark.release
 async def test_responses_for_a_site_that_is_gone_can_be_cancelled(net):
     a, b = net.sites
     await a.redis.delete(keys.DEAD)

@@ -45,7 +45,7 @@ async def until_backlog(place, condition):
             await asyncio.sleep(0.02)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_messages_arrive_once_and_in_order_through_every_fault(tmp_path):
     async with (
         network(tmp_path, (), ("--allow", "*:test.echo", "--sender-share", "2")) as net,

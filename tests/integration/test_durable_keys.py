@@ -9,7 +9,7 @@ from tests.support.processes import run_peer
 from tests.support.programs import RelayProgram, new_secret, running, site
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_only_a_revocation_frees_keys_and_never_for_the_same_message(tmp_path):
     root = new_secret()
     async with (

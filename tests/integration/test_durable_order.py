@@ -7,7 +7,7 @@ from rmb_peer.durable.accepting import intake
 from tests.integration import test_following_relays
 from tests.integration.test_new_name_holder import has, run, send
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 network = test_following_relays.network
 short_times = test_following_relays.short_times

@@ -174,6 +174,7 @@ async def test_a_second_response_does_not_erase_a_failure(net: Network) -> None:
     await settled(net)
 
 
+@pytest.mark.release
 async def test_responses_and_other_keys_pass_a_full_list(net: Network) -> None:
     a, b = net.sites
     await b.redis.lpush("msgbus.audit", *["{}"] * 8000)

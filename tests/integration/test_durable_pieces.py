@@ -9,7 +9,7 @@ from rmb_peer.queues import keys
 from tests.support.programs import network, payload, request_json
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_site_that_allows_no_calls_does_not_take_the_pieces_of_a_response_for_a_flood(tmp_path):
     request, response = os.urandom(2**20), os.urandom(15 * 2**20)
     caller_flags = ("-k", "ed25519", "--allow", "999:other")

@@ -138,6 +138,7 @@ async def test_a_worker_has_the_whole_keep_from_the_scheduled_time(net: Network)
     await a.pop()
 
 
+@pytest.mark.release
 async def test_it_is_cancelled_before_it_travels(net: Network) -> None:
     a, b = net.sites
     await b.gateway.kill()
@@ -164,6 +165,7 @@ async def test_rejections(net: Network, ahead_s: int, fields: dict[str, Any], co
     assert (error["code"], text in error["message"]) == (code, True), error
 
 
+@pytest.mark.release
 async def test_messages_beyond_the_quota_fail_and_leave_room_for_others(net: Network) -> None:
     a, b = net.sites
     await a.redis.delete(keys.DEAD)

@@ -85,6 +85,7 @@ async def test_an_offline_receiver_gets_its_messages_when_it_comes_back(net: Net
     assert [payload(await b.pop("msgbus.test.later")) for _ in range(100)] == [b"%d" % n for n in range(100)]
 
 
+@pytest.mark.ci_rows("kill-1-0")
 @pytest.mark.parametrize(("how", "one", "other"), [("stop", 0, 2), ("kill", 0, 1), ("kill", 1, 0)])
 async def test_a_relay_restart_in_the_middle_loses_nothing(net: Network, how: str, one: int, other: int) -> None:
     """Requests go on being pushed while the relay is stopped or killed and started again; all are answered."""
@@ -145,6 +146,7 @@ async def test_a_killed_receiver_loses_nothing_and_doubles_nothing(net: Network,
     assert await b.redis.llen("msgbus.test.echo") == 0
 
 
+@pytest.mark.release
 async def test_large_payloads_cross_and_larger_ones_get_a_clear_error(net: Network) -> None:
     """Every byte arrives, both ways; beyond the limit code 413 with both sizes; then the next request is served."""
     a, b = net.sites[:2]
@@ -179,6 +181,7 @@ async def test_thousands_of_requests_and_none_missing(net: Network) -> None:
     assert await a.redis.llen("my-ret") == 0
 
 
+@pytest.mark.release
 async def test_another_gateway_joins_later(net: Network, tmp_path: Path) -> None:
     """A twin that registers after others were running is found by them."""
     async with site(tmp_path / "late", [net.relay.url]) as late:

@@ -96,7 +96,7 @@ async def test_an_expired_request_is_gone_when_its_caller_has_the_timeout(net: N
     assert await b.redis.llen("msgbus.test.stopped") == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_second_gateway_on_one_redis_is_refused(net: Network) -> None:
     """It ends with code 1 and says why; the first one goes on; after a kill a successor starts at once."""
     a, _ = net.sites
@@ -130,7 +130,7 @@ async def test_a_gateway_that_finds_itself_second_ends(net: Network) -> None:
         await rival.aclose()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_caller_that_has_gone_leaves_no_list(net: Network) -> None:
     """The list of a program that gave up holds one error, and goes by itself."""
     a, _ = net.sites

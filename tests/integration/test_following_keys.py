@@ -78,6 +78,7 @@ async def has_followed(relay, *sites):
         await site.is_listed(relay)
 
 
+@pytest.mark.release
 async def test_sites_come_back_from_a_forged_removal_and_from_forged_relays(acme, monkeypatch):
     lisbon, porto, faro = [await acme.site(name, metered=name == "porto") for name in ("lisbon", "porto", "faro")]
     await has_followed(relay := acme.primary, lisbon, porto, faro)
@@ -134,6 +135,7 @@ async def deliver(sender, receiver, **fields):
     await until(lambda: receiver.redis.llen(INBOX), equals=before + 1)
 
 
+@pytest.mark.release
 async def test_only_the_open_requests_of_a_wrongly_removed_site_are_requeued(acme):
     lisbon, porto, faro = [await acme.site(name) for name in ("lisbon", "porto", "faro")]
     genuine = await facts_at(relay := acme.primary)
@@ -178,6 +180,7 @@ async def only_the_genuine_request_waits(site):
     assert [json.loads(one)["src"] for one in await site.redis.lrange(INBOX, 0, -1)] == [str(site.id)]
 
 
+@pytest.mark.release
 async def test_a_void_site_loses_its_requests_and_connections_until_it_is_admitted(acme, leak):
     (lisbon, thief, genuine), relay = leak, acme.primary
     admitted = [one for one in await facts_at(relay) if getattr(one, "twin_id", None) == thief.id]
@@ -204,6 +207,7 @@ async def test_a_void_site_loses_its_requests_and_connections_until_it_is_admitt
     assert await lisbon.redis.llen(INBOX) == 2
 
 
+@pytest.mark.release
 async def test_a_report_does_not_wait_for_a_void_site(acme, leak):
     lisbon, thief, genuine = leak
     await thief.stop()
@@ -234,6 +238,7 @@ async def test_a_restored_backup_from_before_the_replacement_follows(acme, leak,
         await lisbon.stop()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("active", ["has followed", "has missed it"])
 async def test_a_standby_takes_over_after_the_replacement(acme, leak, active):
     (lisbon, thief, genuine), relay = leak, acme.primary
@@ -262,6 +267,7 @@ def unavailable(entries):
     raise RegistryUnavailable("busy")
 
 
+@pytest.mark.release
 async def test_messages_for_the_name_of_a_void_site_reach_its_next_holder_once_that_is_accepted(acme, monkeypatch):
     monkeypatch.setattr("rmb_peer.registry.site_names.RECHECK_S", 0.1)
     monkeypatch.setattr("rmb_peer.registry.site_names.FAILURE_S", 0.1)

@@ -70,6 +70,7 @@ async def load(sender, receiver):
     assert arrived == list(range(sent))
 
 
+@pytest.mark.release
 async def test_sites_follow_added_moved_and_retired_relays_under_load(network, tmp_path):
     first, lisbon, porto = network.primary, await network.site("lisbon"), await network.site("porto")
 
@@ -111,6 +112,7 @@ async def test_sites_follow_added_moved_and_retired_relays_under_load(network, t
         await running
 
 
+@pytest.mark.release
 async def test_traffic_leaves_a_retired_relay_in_order(network):
     first, second = network.primary, await network.relay("second")
     lisbon, porto = await network.site("lisbon"), await network.site("porto")
@@ -127,6 +129,7 @@ async def test_traffic_leaves_a_retired_relay_in_order(network):
             await site.is_listed(first)
 
 
+@pytest.mark.release
 async def test_a_metered_site_takes_a_second_relay_only_while_its_own_is_unreachable(network):
     first, second = network.primary, await network.relay("second")
     metered, fixed = await network.site("faro", metered=True), await network.site("evora", configured_relays_only=True)
@@ -169,6 +172,7 @@ async def test_a_gateway_that_cannot_write_its_record_says_what_to_run(network, 
     await site.is_listed(first, second)
 
 
+@pytest.mark.release
 async def test_the_mailbox_at_an_unlisted_relay_is_read_and_a_client_yields_to_the_gateway(network):
     first, second = network.primary, await network.relay("second")
     lisbon, porto = await network.site("lisbon"), await network.site("porto")

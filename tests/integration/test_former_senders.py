@@ -21,7 +21,7 @@ from tests.support.programs import Network, RelayProgram, payload, running
 from tests.support.programs import site as new_site
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 RELEASES = {"0.8.0": "fec78a2e", "0.10.0": OLDEST_PEER}
 SENDERS = [("0.8.0", "0.8.0"), ("0.10.0", "0.10.0"), ("today", "today"), ("today", "0.8.0"), ("0.8.0", "today")]

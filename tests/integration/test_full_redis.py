@@ -165,6 +165,7 @@ async def test_a_leased_service_starts_on_a_full_redis_and_drains_it(net):
         assert [payload(one) for one in await a.pop_all(200, patience_s=PATIENCE_S)] == [DATA] * 200
 
 
+@pytest.mark.release
 async def test_a_service_does_not_pile_up_responses_without_a_gateway(net):
     b = net.sites[1]
     await b.gateway.stop()
@@ -239,6 +240,7 @@ async def test_a_full_relay_lets_a_receiver_empty_its_mailbox(net):
             await eventually(lambda: holds(0))
 
 
+@pytest.mark.release
 async def test_a_standby_with_a_replica_starts_on_a_full_redis(net, tmp_path):
     b = net.sites[1]
     async with (
@@ -281,6 +283,7 @@ async def test_a_gateway_that_starts_on_a_full_disk_is_running_and_resumes(net):
     assert payload(await a.pop("msgbus.test.echo")) == b"hello"
 
 
+@pytest.mark.release
 async def test_small_messages_for_an_offline_site_overshoot_only_by_the_reserve(net):
     """Each takes several times as much memory in its queue. This test is the last, since it leaves a backlog."""
     a, b = net.sites

@@ -68,6 +68,7 @@ async def gateway(identity, **settings):
         await asyncio.wait_for(task, PATIENCE_S)
 
 
+@pytest.mark.release
 async def test_a_gateway_without_a_relay_hands_over(tmp_path):
     """First one that is stuck at startup, then one that loses its connection. Their rules differ until a reload."""
 
@@ -122,6 +123,7 @@ async def test_a_gateway_without_a_relay_hands_over(tmp_path):
         assert b"\nrmb_gateway_handovers_total 1" in second._standby_status.metrics()
 
 
+@pytest.mark.ci_rows("redis")
 @pytest.mark.parametrize("lease", ["redis", "nats"])
 async def test_a_bridge_with_a_wrong_relay_url_hands_over(tmp_path, relay, lease):
     async with AsyncExitStack() as stack:
@@ -197,6 +199,7 @@ async def test_the_check_of_a_networks_site_says_that_it_follows_new_keys(tmp_pa
         assert (await stated()).follows_keys
 
 
+@pytest.mark.release
 async def test_the_active_gateway_keeps_pins_that_its_predecessor_writes_back(tmp_path, relay, monkeypatch):
     monkeypatch.setattr(pin_copy, "REFRESH_S", 0.05)
     tables = KNOWN_TWINS, f"{KNOWN_TWINS}:names"
@@ -224,6 +227,7 @@ async def test_the_check_applies_a_bridges_pins(tmp_path):
         assert "pinned" in (await BridgeRelayCheck(settings, identity).run()).reason
 
 
+@pytest.mark.release
 async def test_a_digest_that_arrives_during_startup_is_no_sign_of_lost_data(tmp_path, relay, monkeypatch):
     """The startup is held up right after the topics are joined, until the neighbor has said what it has."""
     recall, confirm, verdicts = Subscriptions.recall, Publisher.confirm, []

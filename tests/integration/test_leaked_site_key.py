@@ -166,6 +166,7 @@ async def machines():
             yield machines
 
 
+@pytest.mark.release
 async def test_the_site_keeps_its_twin_if_the_thief_has_not_replaced_the_root_key(machines):
     before = await machines.site("porto")
     await machines.running["porto"].stop()
@@ -202,6 +203,7 @@ async def test_a_suspended_site_replaces_its_keys_before_it_is_resumed(machines)
     await machines.check_that_only_the_real_site_works()
 
 
+@pytest.mark.release
 async def test_the_site_gets_a_new_twin_under_its_name_if_the_thief_was_first(machines):
     before = await machines.site("porto")
     await machines.steal("rmb-peer keys root")

@@ -37,6 +37,7 @@ async def may_call(site, expected):
     await until(lambda: site.gateway._rules.permits(site.id, "valve") is expected)
 
 
+@pytest.mark.release
 async def test_changes_apply_after_new_rules_and_an_outage_and_then_the_polls_end(net, polling):
     pump = await net.site("pump", metered=True, allow=("@admins:*",))
     await pump.uses(net.primary)
@@ -54,6 +55,7 @@ async def test_changes_apply_after_new_rules_and_an_outage_and_then_the_polls_en
     await until(lambda: not polling[-1])
 
 
+@pytest.mark.release
 async def test_a_change_is_announced_by_a_relay_that_did_not_make_it(net):
     second = await net.relay("second")
     pump = await net.site("pump", metered=True, allow=("@admins:*",))
@@ -78,6 +80,7 @@ async def test_a_relay_that_cannot_read_its_digests_makes_its_sites_poll(net, po
     await until(lambda: polling[-1])
 
 
+@pytest.mark.release
 async def test_a_relay_that_announces_nothing_is_polled_and_reported(net, monkeypatch):
     async def is_reported():
         return "does not announce group changes" in await pump.problems()

@@ -51,6 +51,7 @@ async def command(capsys, *words):
     return code, *capsys.readouterr()
 
 
+@pytest.mark.release
 async def test_a_gateway_denies_the_holders_of_a_name_and_takes_no_group_for_a_site(tmp_path, capsys):
     async with AsyncExitStack() as stack:
         flags = ("--deny", "mallory:*", "--group", "ops=900", "--allow", "*:rmb.*", "--allow", "opps:vm.*")

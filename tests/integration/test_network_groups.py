@@ -58,6 +58,7 @@ async def net(tmp_path_factory):
         yield made
 
 
+@pytest.mark.release
 async def test_an_empty_group_is_reported(net):
     await net.hub.gateway.event("doubtful group in the settings")
 
@@ -85,6 +86,7 @@ async def test_a_durable_message_waits_for_its_senders_group(net, payload):
     await net.group("remove", "shops", "porto")
 
 
+@pytest.mark.release
 async def test_a_group_is_a_destination(net):
     async def command(*words, code=0):
         result = await run_peer(*words, "--json", "--redis", net.hub.store.url)
@@ -144,6 +146,7 @@ async def test_a_topic_connects_and_disconnects_with_the_group(net):
     await until_counted(lambda counts: counts["neighbors"] == 0, net.hub, net.porto)
 
 
+@pytest.mark.release
 async def test_a_bridge_is_read_only_by_the_members_of_a_group(net):
     def bridge(name, side, kind, line):
         (file := side.folder / "bridge.toml").write_text(
@@ -189,6 +192,7 @@ async def test_durable_messages_wait_for_a_suspended_site_and_fail_for_a_removed
     await until(lambda: net.porto.redis.xlen(DEAD), equals=2)
 
 
+@pytest.mark.ci_rows("suspended")
 @pytest.mark.parametrize("words", [("twins", "suspend"), ("remove",)], ids=["suspended", "removed"])
 async def test_a_request_from_an_excluded_site_fails_with_that_reason(net, words):
     async def is_told():

@@ -62,6 +62,7 @@ async def shows_conflict(site, is_shown):
     await until(shown, equals=is_shown)
 
 
+@pytest.mark.release
 async def test_in_a_conflict_only_that_names_messages_wait(network):
     old, shop = await network.site("hq"), await network.site("shop")
     await send(shop, "hq", "1")
@@ -89,6 +90,7 @@ async def test_in_a_conflict_only_that_names_messages_wait(network):
     assert (await reply(shop, "news"))["src"] == str(new.id)
 
 
+@pytest.mark.release
 async def test_an_accepted_message_for_an_unpinned_name_waits_while_the_relay_knows_no_holder(network):
     async def is_unknown():
         return b"no site is named hq" in (await shop.redis.hget(f"{keys.STATE_PREFIX}hq", "error") or b"")
@@ -103,6 +105,7 @@ async def test_an_accepted_message_for_an_unpinned_name_waits_while_the_relay_kn
     await has(await network.site("hq", folder="new"), "1")
 
 
+@pytest.mark.release
 async def test_messages_accepted_offline_go_to_the_new_holder_in_order(network):
     old, new = await network.site("hq"), await network.site("next")
     shop = await network.site("shop", follow_names=True, metered=True, allow=("hq:order",))
@@ -139,6 +142,7 @@ class GrownBackoff:
         self.pause_s = 0.1
 
 
+@pytest.mark.release
 async def test_a_new_holder_that_starts_late_does_not_inherit_the_backoff(network, monkeypatch):
     async def waits_because(text):
         return text in (await shop.redis.hget(f"{keys.STATE_PREFIX}hq", "error") or b"").decode()
@@ -169,6 +173,7 @@ async def mark_as_sent(site, queue, **state):
     await site.redis.hset(f"{keys.STATE_PREFIX}{queue}", mapping={"sent": order, **state})
 
 
+@pytest.mark.release
 async def test_what_a_removed_holder_may_have_fails_and_the_rest_waits_for_the_next(network):
     old, shop = await network.site("hq"), await network.site("shop", follow_names=True)
     await old.stop()
@@ -185,6 +190,7 @@ async def test_what_a_removed_holder_may_have_fails_and_the_rest_waits_for_the_n
     assert "may have been delivered" in (await reply(shop, "2"))["err"]["message"]
 
 
+@pytest.mark.release
 async def test_a_holder_that_the_directory_has_not_announced_is_not_followed(network):
     old, other = await network.site("hq"), await network.site("other")
     shop = await network.site("shop", follow_names=True)
@@ -206,6 +212,7 @@ async def test_an_upgraded_primary_announces_an_earlier_replacement(network):
     await until(lambda: shop.gateway.names.peek_id("hq"), equals=new.id)
 
 
+@pytest.mark.release
 async def test_a_bridge_reports_a_former_holder_until_it_follows(network, tmp_path):
     old, shop = await network.site("hq"), await network.site("shop")
     _, path, _, secret = shop.flags(tmp_path)

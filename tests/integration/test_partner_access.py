@@ -58,6 +58,7 @@ async def until_shown(place, text):
     await until_slowly(is_shown)
 
 
+@pytest.mark.release
 async def test_a_site_without_rules_rejects_a_partner_and_both_sides_learn_what_to_do(net):
     for fields in ({}, {"keep": 600}):
         await net.warehouse.push("purchasing@globex", cmd="orders.add", **fields)
@@ -95,6 +96,7 @@ async def test_a_stream_ends_when_its_caller_is_no_longer_shared(net):
     await shared_again(net)
 
 
+@pytest.mark.release
 async def test_a_topic_spans_the_networks_while_all_its_members_are_shared(net):
     wish = {"ver": 1, "top": "open", "ret": "open", "via": ["purchasing@globex"]}
     await net.warehouse.redis.lpush(keys.SUBSCRIPTIONS, json.dumps(wish))
@@ -114,6 +116,7 @@ async def test_a_topic_spans_the_networks_while_all_its_members_are_shared(net):
     await until_counted(lambda counts: counts["neighbors"] == 2, net.warehouse, net.purchasing)
 
 
+@pytest.mark.release
 async def test_a_stream_and_a_bucket_replicate_until_the_partnership_ends(net):
     async def bridge(network, name, side, entries):
         login = login_of(s3)

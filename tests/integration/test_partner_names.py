@@ -88,6 +88,7 @@ async def diagnosis(net):
     return next(one["text"] for one in json.loads(ended.out) if one["what"] == WAREHOUSE)
 
 
+@pytest.mark.release
 async def test_each_missing_step_is_named(net):
     assert "103 this network has no partner named initech" in await error_of(net, "warehouse@initech", PATIENCE_S)
     assert "acme shares no site named warehouse" in await diagnosis(net)
@@ -144,6 +145,7 @@ async def test_programs_and_http_services_see_the_full_name(net):
         assert decode_response(answer.payload).body == b"purchasing@globex"
 
 
+@pytest.mark.release
 async def test_a_name_that_moves_to_another_site_must_be_accepted(net):
     async def twin(*words):
         ended = await run_peer("twin", *words, "--redis", net.purchasing.store.url)
@@ -171,6 +173,7 @@ async def test_a_name_that_moves_to_another_site_must_be_accepted(net):
     await run(net.theirs, "partner", "unshare", "globex", "depot")
 
 
+@pytest.mark.release
 async def test_a_former_name_ends_when_a_site_that_is_not_shared_takes_it(net):
     await share_both(net)
     await run(net.theirs, "rename", "warehouse", "store")
@@ -192,6 +195,7 @@ async def test_a_former_name_ends_when_a_site_that_is_not_shared_takes_it(net):
     await run(net.ours, "rename", "buying", "purchasing")
 
 
+@pytest.mark.release
 async def test_unsharing_ends_requests_streams_and_durable_messages(net):
     async def follow(request):
         yield b"line"
@@ -221,6 +225,7 @@ async def test_unsharing_ends_requests_streams_and_durable_messages(net):
     assert "acme no longer shares" in await output(net, dead.main, "list", "--site", WAREHOUSE)
 
 
+@pytest.mark.release
 async def test_a_suspension_at_the_partner_is_told_apart(net):
     await share_both(net)
     await run(net.theirs, "twins", "suspend", str(net.warehouse.twin))
@@ -235,6 +240,7 @@ async def test_a_suspension_at_the_partner_is_told_apart(net):
     await net.warehouse.pop("msgbus.stock.later")
 
 
+@pytest.mark.release
 async def test_peers_follows_a_rename_and_a_removal(net):
     async def names():
         return {one.name for one in (await net.client.peers()).peers} - {WAREHOUSE}
@@ -252,6 +258,7 @@ async def test_peers_follows_a_rename_and_a_removal(net):
     await run(net.ours, "rename", "buying", "purchasing")
 
 
+@pytest.mark.release
 async def test_durable_messages_wait_for_an_offline_partner_until_the_partnership_ends(net):
     await share_both(net)
     await net.warehouse.gateway.stop()

@@ -45,6 +45,7 @@ async def queued(site, command, count):
     await until(has_count)
 
 
+@pytest.mark.ci_rows("http")
 @pytest.mark.parametrize("protocol", ["tcp", "http"])
 async def test_connections(sites, protocol):
     hq, one, two = sites
@@ -100,6 +101,7 @@ async def test_queued_requests(sites):
     await hq.redis.delete("msgbus.wait")
 
 
+@pytest.mark.release
 async def test_durable_responses(sites):
     hq, one, two = sites
     await one.push(HQ, cmd="report", keep=600)

@@ -8,7 +8,7 @@ from tests.support.programs import GatewayProgram, RelayProgram, new_secret, run
 from tests.support.services import valkey
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.real_start]
+pytestmark = [pytest.mark.release, pytest.mark.real_start]
 
 REMOTE = {"rmb_peer.gateway.identity.state_pins.is_loopback_host": "lambda host: False"}
 

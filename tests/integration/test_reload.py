@@ -49,6 +49,7 @@ async def test_a_gateway_and_its_standby_report_their_results(tmp_path, monkeypa
         assert await reload(peer_cli, "--pid", standby.pid) == (3, [])
 
 
+@pytest.mark.release
 async def test_a_relay_waits_for_all_its_processes(tmp_path, monkeypatch):
     (file := tmp_path / "relay.toml").write_text("")
     relay = RelayProgram(tmp_path / "relay", "--config", str(file), "--processes", "2")

@@ -89,6 +89,7 @@ EXPECTED = {  # the exit code and problems of `status --check`, the doctor's ver
 }
 
 
+@pytest.mark.ci_rows("heroku")
 @pytest.mark.parametrize("name", PLANS)
 async def test_the_main_job_works_at_each_provider(tmp_path, name):
     code, codes, verdict, can_back_up = EXPECTED[name]
@@ -109,6 +110,7 @@ async def test_the_main_job_works_at_each_provider(tmp_path, name):
     assert not [line for line in (*site.gateway.events, *relay.events) if "Traceback" in str(line)]
 
 
+@pytest.mark.release
 async def test_with_a_stated_limit_orders_pass_the_backlog_of_an_absent_site(tmp_path, net):
     shop, van = net.sites
     stated = "--redis-maxmemory", "30MiB", "--redis-maxmemory-policy", "noeviction"
@@ -192,6 +194,7 @@ def is_write(words):
     return words[0].upper() in {b"BLMOVE", b"EVAL", b"EVALSHA", b"HSET", b"LMOVE", b"SET", b"SETRANGE", b"XADD"}
 
 
+@pytest.mark.ci_rows("everything")
 @pytest.mark.parametrize("is_rejected", [bool, is_write], ids=["everything", "writes"])
 async def test_a_gateway_waits_and_says_so_while_its_provider_rejects_all_writes(tmp_path, net, is_rejected):
     other, _ = net.sites
@@ -258,6 +261,7 @@ def large():
     return base64.b64encode(os.urandom(180_000)).decode()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("fields", [{}, {"keep": 600}], ids=["calls", "durable"])
 async def test_a_backlog_of_large_messages_passes_a_limit_on_requests(tmp_path, net, fields):
     """The gateway is stopped while each backlog grows, so that it meets all of it at once."""

@@ -106,6 +106,7 @@ async def test_only_the_wait_after_the_pause_counts_as_stuck(net, due_in_s, is_s
     await place.redis.delete("msgbus.x")
 
 
+@pytest.mark.ci_rows("fields1")
 @pytest.mark.parametrize("fields", [{"exp": 3000}, {"keep": 86400, "exp": 3000}, {"keep": 86400, "one_way": True}])
 async def test_the_receiver_cancels_the_retries_of_one_sender(net, fields):
     a, b = net.sites

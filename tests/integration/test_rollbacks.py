@@ -28,6 +28,7 @@ async def round_trip(a, b, tag):
     assert (request["tag"], payload(await a.pop())) == (tag, b'"ok"')
 
 
+@pytest.mark.release
 async def test_requests_work_after_each_store_has_lost_data(tmp_path):
     relay = RelayProgram(tmp_path / "relay")
     async with (
@@ -56,6 +57,7 @@ async def test_requests_work_after_each_store_has_lost_data(tmp_path):
                 await asyncio.sleep(0.02)
 
 
+@pytest.mark.release
 async def test_a_gateway_writes_its_pins_back_even_those_that_it_has_not_used(tmp_path):
     async with running(relay := RelayProgram(tmp_path / "relay")), valkey(tmp_path / "store") as (store, redis):
         await redis.hset(KNOWN_TWINS, "7 other", "00" * 32 + " 1")
@@ -73,6 +75,7 @@ async def test_a_gateway_writes_its_pins_back_even_those_that_it_has_not_used(tm
         assert all(before[key].keys() <= after.get(key, {}).keys() for key in before)
 
 
+@pytest.mark.release
 async def test_a_gateway_reports_the_embedded_data_that_it_has_left_behind(tmp_path):
     (tmp_path / "former/appendonlydir").mkdir(parents=True)
     secret = new_secret()
@@ -83,6 +86,7 @@ async def test_a_gateway_reports_the_embedded_data_that_it_has_left_behind(tmp_p
             assert f'"embedded_data_unused","severity":"{severity}"'.encode() in await redis.get(keys.STATUS_LIVE)
 
 
+@pytest.mark.release
 async def test_a_gateway_warns_of_embedded_logins_in_an_own_redis_until_they_are_deleted(tmp_path):
     async with running(relay := RelayProgram(tmp_path / "relay")), valkey(tmp_path / "store") as (store, redis):
         await redis.hset(LOGINS, mapping={"shop": Login("shop", "00" * 32, "127.0.0.1:6380", None).encode(), SEEN: ""})

@@ -15,7 +15,7 @@ from tests.support.named_network import named_relay
 from tests.support.processes import run_here
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 async def test_only_the_denied_ones_fail_and_a_retry_keeps_their_time_and_key(tmp_path):

@@ -23,6 +23,7 @@ pytestmark = pytest.mark.slow
 DAY_S = 86400
 
 
+@pytest.mark.release
 async def test_both_sites_show_the_time_and_no_problem(tmp_path, capsys):
     async def run(command, site, *words):
         code = await asyncio.to_thread(command.main, ["--redis", site.store.url, *words])

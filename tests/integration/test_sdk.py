@@ -70,6 +70,7 @@ def path_with_redis_cli(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return f"{tmp_path / 'bin'}{os.pathsep}{os.environ['PATH']}"
 
 
+@pytest.mark.ci_rows("redis-cli")
 async def test_the_worker_in_bash_answers_and_may_be_killed(tmp_path: Path, path_with_redis_cli: str) -> None:
     """With plain Redis commands: answers once, and what it had when it was killed goes to the next one."""
     async with valkey(tmp_path / "store", port=0) as (server, _), patient(server.url) as redis:
@@ -108,6 +109,7 @@ shared = shared_network((), ())
 net = tidy_network()
 
 
+@pytest.mark.release
 @pytest.mark.asyncio(loop_scope="module")
 async def test_the_examples_of_the_sdk(net: Network) -> None:
     """Client and service through two gateways, and a direct client that asks and answers."""
@@ -148,6 +150,7 @@ async def test_a_direct_client_beside_a_gateway(net: Network) -> None:
         assert answer.json() == f"{two.twin.id}:{two.session}"
 
 
+@pytest.mark.release
 @pytest.mark.asyncio(loop_scope="module")
 async def test_the_gateway_looks_after_leases(net: Network) -> None:
     """No worker lives: the gateway's own janitor gives up the request, and its sender far away hears of it."""

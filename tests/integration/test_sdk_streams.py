@@ -23,6 +23,7 @@ shared = shared_network((), ())
 net = tidy_network()
 
 
+@pytest.mark.release
 async def test_the_example(net: Network) -> None:
     a, b = net.sites
     program = (sys.executable, str(EXAMPLES / "sdk_stream.py"))
@@ -68,6 +69,7 @@ async def test_concurrent_streams_arrive_in_order_and_leaving_closes_the_generat
         await asyncio.wait_for(closed.wait(), 30)
 
 
+@pytest.mark.release
 async def test_the_output_of_two_runs_is_not_joined(net: Network, tmp_path: Path) -> None:
     """The first worker is killed after one part; the second run begins with other output."""
     a, b = net.sites

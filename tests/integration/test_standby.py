@@ -80,7 +80,7 @@ async def test_a_standby_replaces_a_frozen_gateway_and_a_stopped_one(site: Site)
     assert await site.redis.exists(keys.command_list("frozen"), keys.command_list("stopped")) == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_it_waits_for_redis_at_startup_and_rejects_the_key_of_another_twin(tmp_path: Path) -> None:
     async with replicated(tmp_path, replicas=0) as group, site_on(tmp_path, group.url, group.primary.client) as site:
         await group.primary.kill()

@@ -138,6 +138,7 @@ async def check_work(servers, ports, count):
     assert len(await servers.hub.stored("JOBS")) == count
 
 
+@pytest.mark.release
 async def test_sites_and_their_relay_start_in_reverse_order_twice(servers, tmp_path):
     late_ports = {name: proxy.port for name, proxy in servers.proxies.items()}
     ports = SimpleNamespace(relay=server_port(), proxy=server_port(), forward=server_port(), **late_ports)

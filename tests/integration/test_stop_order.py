@@ -29,6 +29,7 @@ async def step(redis, worker, *arguments):
     return await redis.eval(await redis.get(keys.WORKER_SCRIPT), 1, keys.lease_list(worker, "1", "x"), *arguments)
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("is_killed", [False, True])
 async def test_a_stopping_site_responds_and_keeps_its_backlog_for_the_next_start(tmp_path, is_killed):
     async with AsyncExitStack() as stack:

@@ -49,7 +49,7 @@ async def gateway_and_relay(folder: Path) -> AsyncIterator[tuple[GatewayProgram,
             await gateway.stop()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_stopping_waits_for_the_relay(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """What is acknowledged in time is forgotten, and the end is an orderly one."""
     for name, value in with_constants(tmp_path, {"rmb_peer.gateway.app.DRAIN_S_MAX": NEVER_S}).items():

@@ -26,7 +26,7 @@ PK = bytes.fromhex(vectors()["identity"]["pk"])
 ACCOUNTS = {kind: bytes.fromhex(vectors()["identity"][kind][0]) for kind in ("sr25519", "ed25519")}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_start_without_twin_and_without_chain(tmp_path: Path) -> None:
     """No twin ends the program; a known record carries it through a chain that is away; nothing is written twice."""
     account = ACCOUNTS["ed25519"]

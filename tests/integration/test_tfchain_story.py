@@ -111,6 +111,7 @@ async def test_terms_come_first(chain: str) -> None:
     assert "--accept-terms" in ended.err
 
 
+@pytest.mark.ci_rows("real")
 @pytest.mark.slow
 async def test_gateways_meet_over_a_relay(chain: str, tmp_path: Path) -> None:
     """Two gateways find each other on the chain, whatever their keys; a change on chain reaches the relay at once."""

@@ -138,6 +138,7 @@ async def test_a_ticket(sites, files, tmp_path):
     assert tickets.stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.ci_rows("reload")
 @pytest.mark.parametrize("how", ["reload", "restart"])
 async def test_a_ticket_that_is_given_up_reveals_nothing(sites, files, tmp_path, how):
     """What waits for the ticket's holders becomes a dead letter, and subscribers learn of the change."""
@@ -167,6 +168,7 @@ async def test_a_ticket_that_is_given_up_reveals_nothing(sites, files, tmp_path,
     assert [request.data for request in requests if request.topic == how] == [b"secret"]
 
 
+@pytest.mark.release
 async def test_a_durable_subscription_that_waited_for_the_gateway_is_warned(sites):
     """One with a reference learns from its confirmation when it began, and a renewal has missed nothing."""
     _, b, _ = sites
@@ -201,6 +203,7 @@ async def test_a_subscription_is_not_warned_while_a_ready_gateway_loads_its_topi
         assert not await redis.exists("meanwhile")
 
 
+@pytest.mark.release
 async def test_publishing_to_many_topics_leaves_room_for_subscriptions(tmp_path):
     async with network(tmp_path, ()) as net:
         (place,) = net.sites
@@ -239,6 +242,7 @@ async def assert_outside(outsider, a, b, topic):
     await joined(a, b, outsider, topic=another)
 
 
+@pytest.mark.release
 async def test_say_warns_if_the_site_is_shut_out(sites, files):
     a = sites[0]
     await configure(a, files[0], 'deny = ["*:rmb.topic"]')

@@ -310,6 +310,7 @@ async def test_an_expired_subscription(net: Network) -> None:
     assert (await a.pop("short"))["missed"] == [2, 2]
 
 
+@pytest.mark.release
 async def test_an_author_whose_store_went_back(net: Network) -> None:
     """It reuses numbers, which are delivered and marked; a neighbor's digest restores its incarnation."""
     a, b, _ = net.sites
@@ -333,6 +334,7 @@ async def test_an_author_whose_store_went_back(net: Network) -> None:
     assert int(await a.redis.get(keys.TOPIC_INCARNATION)) > future
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("restarts_after_copy", [False, True])
 async def test_own_subscriber_is_told_of_a_rollback_during_a_restart(net: Network, restarts_after_copy: bool) -> None:
     """The gateway's unread messages vanish with the rollback. A crash alone reports nothing."""
@@ -396,6 +398,7 @@ async def test_an_overlong_line_is_skipped(net: Network, tmp_path: Path) -> None
     assert [text for _, _, text in await heard(a, 2, "long")] == ["before", "after"]
 
 
+@pytest.mark.release
 async def test_a_long_outage_is_reported(net: Network) -> None:
     """The stored times are moved back by an hour. The subscription continues after the notice."""
     a = net.sites[0]

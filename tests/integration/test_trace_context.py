@@ -60,7 +60,7 @@ def _fail(request: Request) -> None:
 @pytest.mark.slow
 async def test_calls_and_handlers_are_spans(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Of one trace, each within the one that caused it, also in a thread; failures have their code."""
-    sdk = pytest.importorskip("opentelemetry.sdk.trace", reason="needs opentelemetry-sdk; .ci/run runs it separately")
+    sdk = pytest.importorskip("opentelemetry.sdk.trace", reason="needs opentelemetry-sdk; see .ci/run --release")
     trace = pytest.importorskip("opentelemetry.trace")
     export = pytest.importorskip("opentelemetry.sdk.trace.export")
     memory = pytest.importorskip("opentelemetry.sdk.trace.export.in_memory_span_exporter").InMemorySpanExporter()

@@ -12,7 +12,7 @@ from tests.support.processes import run_here
 from tests.support.programs import GatewayProgram, Program, RelayProgram, new_secret, running, site
 from tests.support.waiting import until
 
-pytestmark = [needs_chain_data, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [needs_chain_data, pytest.mark.release, pytest.mark.timeout(300)]
 
 
 async def test_only_the_accepted_new_owner_gets_messages(tmp_path):

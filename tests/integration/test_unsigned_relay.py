@@ -92,6 +92,7 @@ async def test_a_call_from_the_far_side_fails_at_once_and_names_the_flag(sites):
     assert (ended.code, "--federation-from" in ended.err) == (1, True), ended
 
 
+@pytest.mark.release
 async def test_a_topic_without_neighbors_names_the_flag(sites):
     a, b = sites
 

@@ -3,6 +3,8 @@
 import asyncio
 import json
 
+import pytest
+
 from rmb_peer.cli import main
 from rmb_peer.durable.keys import DEADLINES
 from rmb_peer.queues import keys
@@ -25,6 +27,7 @@ async def lists(site, *expected):
     await eventually(lambda: [f"{one.code} {one.subject}".strip() for one in site.listed()], equals=list(expected))
 
 
+@pytest.mark.release
 @story
 async def test_a_closed_shop(network):
     office, shop = await two_sites(network)
@@ -40,6 +43,7 @@ async def test_a_closed_shop(network):
     await lists(office)
 
 
+@pytest.mark.release
 @story
 async def test_a_stopped_a_slow_and_a_failing_service(network):
     office, shop = await two_sites(network)
@@ -74,6 +78,7 @@ async def test_a_mistyped_site_is_a_problem_only_if_its_sender_does_not_hear_of_
     await eventually(lambda: "messages: 2. The latest: 'x' for prto" in office.listed()[0].cause)
 
 
+@pytest.mark.release
 @story
 async def test_a_request_that_keeps_failing(network):
     office, shop = await two_sites(network)

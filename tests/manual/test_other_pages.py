@@ -5,6 +5,7 @@ import pytest
 from tests.manual.examples import PARTS
 
 
+@pytest.mark.ci_rows("README.md")
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("source", PARTS["other_pages"])

@@ -397,6 +397,7 @@ async def _has_moved(redis, position: bytes) -> bool:
     return await redis.hget(keys.ORDER_POSITIONS, "g") != position
 
 
+@pytest.mark.ci_rows("3")
 @pytest.mark.parametrize("unseen", [0, 1, 3])
 async def test_a_cluster_that_goes_back_to_a_copy(place: Place, unseen: int) -> None:
     """The list continues where the logs part, also if the cluster has passed its position meanwhile."""

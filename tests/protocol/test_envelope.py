@@ -211,7 +211,7 @@ def test_a_changed_byte_is_refused_unless_not_covered(
             verify_envelope(damaged, signer.account)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_every_single_byte_of_the_request_vector() -> None:
     """All 47,685 one-byte changes of vector A.3: three are not covered, all by moving content to a neighbour."""
     original = parse_envelope(WIRE)

@@ -32,7 +32,7 @@ class Link:
         return delivered / duration_s / bytes_per_s, late
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(st.floats(3e4, 3e6), st.floats(0.005, 0.8))
 def test_the_window_fills_any_link(bytes_per_s, rtt_s):
     """After the first round trips the link is busy, the queue is bounded and no timeout fires."""

@@ -81,7 +81,7 @@ def test_round_trip(twin: Twin, key_type: KeyType) -> None:
     again.verify()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(twins(), twins())
 def test_a_signature_belongs_to_one_record(first: Twin, second: Twin) -> None:
     """A signature of one record never verifies for another, whatever differs."""

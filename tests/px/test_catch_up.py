@@ -64,6 +64,7 @@ async def test_a_spare_line_stays_while_a_piece_trickles_in():
     reading.cancel()
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.slow
 @pytest.mark.parametrize("tcp_gets_through", [True, False])
 async def test_who_lacks_much_fetches_over_tcp_if_it_can(members, monkeypatch, tcp_gets_through):

@@ -106,6 +106,7 @@ def test_a_hostile_backup_is_restored_or_rejected_in_one_line(backup) -> None:
     assert backup.restore() == (0, "")
 
 
+@pytest.mark.ci_rows("member.json")
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["member.json", "00000004.px"])
 def test_a_backup_that_unpacks_to_much_more_than_its_size_is_rejected(backup, name) -> None:

@@ -136,7 +136,7 @@ async def test_a_non_voter_or_an_unauthenticated_client_cannot_harm_the_voters(m
         assert all(member.isprintable() for member in replica.links)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_lying_voter_causes_no_traceback(tmp_path, caplog, monkeypatch) -> None:
     """The log may be wrong afterwards. The member still serves its socket or stops with a reason, and restarts."""
     monkeypatch.setattr(Words, "apply", lambda self, number, data: None)

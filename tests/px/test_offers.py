@@ -43,6 +43,7 @@ async def test_a_cluster_is_founded_and_a_lost_majority_returns_by_itself(member
     await until(lambda: not remedies(members["a"], "no_majority"))
 
 
+@pytest.mark.release
 async def test_one_of_two_unlisted_or_removed_members_is_changed(members):
     await start(members, "abcde")
     await members.stop("de")

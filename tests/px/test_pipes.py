@@ -262,6 +262,7 @@ async def print_and_stop(members, word: str) -> list[str]:
     return path.read_text().split()
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.slow
 @pytest.mark.parametrize("output_is_deleted", [False, True])
 async def test_an_emptied_member_prints_what_its_output_file_lacks(members, output_is_deleted) -> None:

@@ -50,7 +50,7 @@ def test_lines_come_out_once_whoever_is_killed(trial: DemoCluster) -> None:
     assert same_everywhere(trial, 2002) == ["one", "two", *(f"line {n}" for n in range(2000))]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_member_with_an_empty_folder_gets_everything_again(trial: DemoCluster) -> None:
     """Without a command; and then the cluster survives the loss of another one."""
     px("send", trial.config("alpha"), "kept")
@@ -62,7 +62,7 @@ def test_a_member_with_an_empty_folder_gets_everything_again(trial: DemoCluster)
     _wait(lambda: trial.output("gamma") == ["kept", "goes on"], "the output does not go on where it was")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_read_sees_what_was_confirmed_elsewhere(trial: DemoCluster) -> None:
     """At every member, at once, although two of them heard of the message later."""
     with socket.socket(socket.AF_UNIX) as line:
@@ -74,7 +74,7 @@ def test_a_read_sees_what_was_confirmed_elsewhere(trial: DemoCluster) -> None:
             assert json.loads(answers.readline()) == {"number": number}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_voters_change_by_command(trial: DemoCluster) -> None:
     """At any member. Who is removed ends; started again, it is told so, and can be added."""
     assert px("members", trial.config("beta"), "remove", "gamma").stdout == "alpha, beta vote\n"
@@ -92,7 +92,7 @@ def test_voters_change_by_command(trial: DemoCluster) -> None:
     assert (wrong.returncode, wrong.stderr) == (2, "px: delta cannot be reached\n")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_fifo_outlives_its_writers(trial: DemoCluster) -> None:
     """Each writer comes and goes; output goes to a file, and the journal is whole afterwards."""
     trial.kill("alpha")

@@ -15,7 +15,7 @@ from tests.px.test_writer import compacted, flip
 from tests.support.waiting import until
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_backup_of_one_member_founds_a_cluster_at_another(members, capsys) -> None:
     """An old member cannot return, and a reader that had seen more is taken back."""
     members.make("abc", keep_bytes=1 << 18)
@@ -71,7 +71,7 @@ async def test_a_backup_that_is_not_whole_is_refused(members, capsys, harm: str)
     assert not members.settings("b").data.exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_two_of_three_folders_are_deleted(tmp_path) -> None:
     """No answer is given, the status says what to do, and every confirmed message comes back; then from a backup."""
     trial = DemoCluster(tmp_path, format="json")

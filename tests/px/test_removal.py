@@ -56,6 +56,7 @@ def member_with(*entries) -> Member:
     return member
 
 
+@pytest.mark.ci_rows("follower")
 @pytest.mark.slow
 @pytest.mark.parametrize("role", ["leader", "follower", "reader"])
 async def test_a_member_that_removes_itself_exits_and_stays_out_until_it_is_added(members, role) -> None:
@@ -76,7 +77,7 @@ async def test_a_member_that_removes_itself_exits_and_stays_out_until_it_is_adde
     await members.vote(voters)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_removal_outlives_trimming_an_outage_and_a_restore(members) -> None:
     await start(members, "a", "bc", keep_bytes=KEEP_BYTES)
     await members.stop("bc")
@@ -95,7 +96,7 @@ async def test_a_removal_outlives_trimming_an_outage_and_a_restore(members) -> N
     await is_rejected(members, "c", "a")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_removed_member_draws_no_empty_one_into_the_cluster_from_before_a_recovery(members) -> None:
     await start(members, "abc")
     await members.stop("c")
@@ -112,7 +113,7 @@ async def test_a_removed_member_draws_no_empty_one_into_the_cluster_from_before_
     await members.vote("ab")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_an_empty_member_catches_up_from_one_that_was_once_removed(members) -> None:
     await start(members, "ab")
     assert await px(members, "members", "a", "remove", "b") == 0
@@ -165,6 +166,7 @@ async def test_a_removal_needs_a_majority_if_changes_do_and_may_name_an_unknown_
     assert "check the spelling" in capsys.readouterr().err
 
 
+@pytest.mark.ci_rows("reader")
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["a", "d"], ids=["voter", "reader"])
 async def test_a_change_is_reported_only_once_it_is_on_disk(members, monkeypatch, capsys, name) -> None:

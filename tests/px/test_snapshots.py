@@ -40,7 +40,7 @@ async def drop_the_beginning(members, names: str) -> None:
         await members.fill(names[0], 10)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("carrier", ["tcp", "quic"])
 async def test_who_was_away_too_long_gets_a_snapshot(members, carrier: str) -> None:
     """With the application's state and the table of clients; its readers get a gap, and then everything."""
@@ -92,7 +92,7 @@ async def test_history_goes_by_age(members, monkeypatch) -> None:
     await until(lambda: not first.exists())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_copied_directory_waits_for_every_voter(members) -> None:
     """Also across a restart. The number that only it and one other member had is not given again."""
     members.make("abc")
@@ -117,7 +117,7 @@ async def test_a_copied_directory_waits_for_every_voter(members) -> None:
     await until(lambda: not origin.is_suspect(data))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_damaged_journal_votes_under_a_new_identity(members) -> None:
     """What is whole stays, and the rest comes from the others."""
     members.make("abc")

@@ -103,7 +103,7 @@ async def test_a_source_that_the_cluster_has_forgotten_goes_on(members, monkeypa
     assert await members["a"].submit(b"three") == 3
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_member_as_a_filter(tmp_path, monkeypatch) -> None:
     """Started with a relative path; the output goes on where it ended, or where it is told to."""
     Members(tmp_path / "cluster").make("a")

@@ -110,7 +110,7 @@ def test_a_start_reads_from_the_last_snapshot(tmp_path) -> None:
     assert (again.state.snapshot(35), again.acceptor.open()) == (whole.state.snapshot(35), whole.acceptor.open())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_power_loss_before_each_sync(tmp_path, monkeypatch) -> None:
     """With the end of the write that is being synced lost or zeroed: every vote that was reported durable is there."""
     folder, images, durable = tmp_path / "data", [], [0]

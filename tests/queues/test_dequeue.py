@@ -69,6 +69,7 @@ async def test_a_gateway_that_takes_no_more_leaves_the_lists_alone(tmp_path: Pat
         assert [(item.raw, item.found_since_s) for item in await queues.take(100)] == [(b"1", None), (b"2", None)]
 
 
+@pytest.mark.release
 async def test_both_lists_at_once_never_wait_for_a_move_to_give_up(tmp_path: Path, monkeypatch) -> None:
     """However takes of three connections meet, each item comes at once, once, and in the order of the outbox."""
     monkeypatch.setattr(dequeue, "WAIT_S", 3600.0)

@@ -31,6 +31,7 @@ async def queued(redis, command="x"):
     return [int(json.loads(raw)["ref"]) for raw in reversed(await redis.lrange("msgbus." + command, 0, -1))]
 
 
+@pytest.mark.release
 async def test_concurrent_janitors_keep_the_order_among_other_members(redis, monkeypatch):
     monkeypatch.setattr(janitor, "DUE_ENTRIES", 7)
     await redis.zadd(keys.LATER, {member(number): 5 for number in range(600)})
@@ -60,6 +61,7 @@ async def test_none_loses_its_turn_if_a_passed_member_leaves(redis, monkeypatch)
     assert await queued(redis) == list(range(5))
 
 
+@pytest.mark.release
 async def test_a_broken_list_and_expired_messages_hold_up_no_others(redis, caplog):
     await redis.set("msgbus.y", "no list")
     await redis.zadd(keys.LATER, {member(n, "yxx"[n % 3], 0 if n % 3 == 2 else 60): 5 for n in range(900)})

@@ -124,6 +124,7 @@ async def test_a_lease_that_nobody_announced_is_found(redis: Any) -> None:
     assert await redis.llen("msgbus.x") == 1
 
 
+@pytest.mark.release
 async def test_several_janitors_at_once_do_no_harm(redis: Any) -> None:
     """Every entry is returned once."""
     for number in range(40):

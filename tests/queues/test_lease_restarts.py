@@ -140,6 +140,7 @@ async def test_a_new_worker_lets_the_others_reconnect_before_it_takes_their_requ
         assert await passes(Janitor(redis, is_worker=True), redis, monkeypatch, [5] * 4) == [{LEASE}] * 3 + [set()]
 
 
+@pytest.mark.ci_rows("pauses_s0")
 @pytest.mark.parametrize("pauses_s", [[10] * 6, [10, 5] * 5, [35] * 4])
 async def test_a_gateway_that_is_often_late_still_recovers_requests(tmp_path, monkeypatch, pauses_s):
     async with valkey(tmp_path, port=0) as (_, redis):

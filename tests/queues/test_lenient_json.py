@@ -54,6 +54,7 @@ def test_numbers_are_texts_where_a_text_is_wanted() -> None:
         parse_request(request(ref=10**30))
 
 
+@pytest.mark.release
 @given(st.binary(min_size=1), st.integers(1, 80), st.sampled_from(["\n", "\r\n", "\n\t"]), st.booleans())
 def test_base64_of_all_writers(payload: bytes, width: int, line_end: str, for_urls: bool) -> None:
     """Lines of any length, either alphabet, with padding and without."""

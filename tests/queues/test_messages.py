@@ -60,7 +60,7 @@ def test_both_parts_of_an_error_are_filled_in(err: dict[str, Any]) -> None:
     assert error[1].endswith(err.get("message", "}"))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(
     reference=OPTIONAL_TEXTS,
     command=COMMANDS,
@@ -131,7 +131,7 @@ def test_incoming_responses_follow_the_schema(**fields: Any) -> None:
     assert list(value) == ["ver", "ref", "dat", "src", "shm", "now", "err"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @given(
     st.binary() | st.recursive(st.none() | st.integers() | st.text(), st.lists).map(lambda v: json.dumps(v).encode())
 )

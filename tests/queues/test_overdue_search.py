@@ -96,6 +96,7 @@ async def test_each_step_begins_at_the_workers_end_of_a_backlog(site):
         assert site.journal.counts == {"overdue": removed}
 
 
+@pytest.mark.ci_rows("True-60-0")
 @pytest.mark.slow
 @pytest.mark.parametrize(("keep_overdue", "search_s", "removed"), [(False, 60, 1), (True, 60, 0), (False, 0, 0)])
 async def test_a_search_precedes_the_applications(tmp_path, monkeypatch, keep_overdue, search_s, removed):

@@ -98,6 +98,7 @@ async def closing(reader):
         await reader.close()
 
 
+@pytest.mark.ci_rows("among many")
 @pytest.mark.slow
 @pytest.mark.parametrize("place", ["awaited", "among few", "among many", "outbox"])
 async def test_the_dequeuer_does_not_read_it(tmp_path, huge, place):
@@ -117,7 +118,7 @@ async def test_the_dequeuer_does_not_read_it(tmp_path, huge, place):
         assert [item.raw for item in items if item.raw != b"small"] == [shortened(huge)]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_no_other_reader_does(tmp_path, huge):
     async with setup(tmp_path) as (_, program):
         address = StoreAddress.of(program)

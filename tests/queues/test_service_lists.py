@@ -204,6 +204,7 @@ async def test_a_full_redis_keeps_dead_letters_of_other_sites_only_within_the_re
         assert int(await redis.hget(keys.DEAD_TOTALS, "dropped:memory")) == 12 - kept
 
 
+@pytest.mark.release
 async def test_the_list_of_a_working_service_takes_a_burst(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Beyond both limits on entries, but only for what the service will reach in time, and until it stops."""
     now_s = 100.0
@@ -223,6 +224,7 @@ async def test_the_list_of_a_working_service_takes_a_burst(tmp_path: Path, monke
         assert await queues.deliver([request("a", 7), request("a", 8)]) == [SHARE_USED, DeliveryResult.FULL]
 
 
+@pytest.mark.ci_rows("senders1")
 @pytest.mark.parametrize("senders", [[7], [1, 2, 3, 4, 5]])
 async def test_a_service_that_the_burst_itself_slows_down_takes_it(tmp_path, monkeypatch, senders) -> None:
     """This service gets processor time only while deliveries pause. A flood causes no further pause."""
@@ -249,6 +251,7 @@ async def test_a_service_that_the_burst_itself_slows_down_takes_it(tmp_path, mon
         assert not pauses
 
 
+@pytest.mark.release
 async def test_a_moderate_burst_may_wait_for_its_whole_lifetime(tmp_path, monkeypatch) -> None:
     """A quarter of the list stays free for other senders."""
     now_s = 100.0

@@ -60,6 +60,7 @@ def outcome(parse, raw):
         return str(error) if str(error).startswith("malformed") else "not JSON", vars(error)
 
 
+@pytest.mark.ci_rows("parse_response-required1")
 @pytest.mark.parametrize(("parse", "required"), FORMS)
 @pytest.mark.slow
 def test_both_parsers_agree(parse, required):

@@ -19,6 +19,7 @@ def destination_twin(data: bytes) -> int:
     return for_routing(data).destination.twin
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.slow
 @pytest.mark.parametrize("whole", [True, False])
 async def test_the_largest_one_crosses_with_others_before_and_behind(bed: TestBed, whole: bool) -> None:

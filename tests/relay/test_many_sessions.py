@@ -14,7 +14,7 @@ from tests.support.hosted_registry import signer
 from tests.support.relay import DOMAIN, Directory, relay
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 SESSIONS = 200
 

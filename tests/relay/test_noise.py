@@ -106,7 +106,7 @@ def test_any_frame_of_a_client(data: list[bytes], limited: bool) -> None:
     asyncio.run(play())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @settings(max_examples=150, deadline=None)
 @given(frames)
 def test_any_body_of_a_relay(data: bytes) -> None:

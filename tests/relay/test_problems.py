@@ -106,6 +106,7 @@ async def test_each_code_has_a_cause_and_a_row_in_the_docs():
     assert not re.findall(r'\bnotice\(\s*"(?!network_|partner_)\w+', of_network), "strangers would see this code"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("code", PATCHED)
 async def test_a_problem_is_in_every_output(relay, code, monkeypatch):
     await until(lambda: gauge(relay.app.admin_address), equals={})

@@ -60,6 +60,7 @@ async def take(waiting: ClientConnection, count: int) -> list[str]:
     return [(await receive(waiting)).uid for _ in range(count)]
 
 
+@pytest.mark.ci_rows("2")
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 async def test_it_starts_answers_and_stops(tmp_path: Path, number: signal.Signals, patient: dict[str, str]) -> None:
@@ -78,7 +79,7 @@ async def test_it_starts_answers_and_stops(tmp_path: Path, number: signal.Signal
     assert unusual == [["any", "twin"], ["any", "client"]], "only the warnings about an open relay"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_nothing_is_lost_across_a_restart(tmp_path: Path, registry: str, patient: dict[str, str]) -> None:
     """What waited before an orderly stop is delivered after the next start; what was read is not delivered again."""
     arguments = ("--domain", "relay.test", "--registry", registry)
@@ -103,7 +104,7 @@ async def test_nothing_is_lost_across_a_restart(tmp_path: Path, registry: str, p
     assert await relay.stop() == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_nothing_is_lost_when_it_is_killed(tmp_path: Path, registry: str, patient: dict[str, str]) -> None:
     """After SIGKILL, and a start in the same folder, what was stored is there."""
     arguments = ("--domain", "relay.test", "--registry", registry)
@@ -119,7 +120,7 @@ async def test_nothing_is_lost_when_it_is_killed(tmp_path: Path, registry: str, 
             assert await relay.stop() == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_burst_goes_through(tmp_path: Path, registry: str, patient: dict[str, str]) -> None:
     """More messages than a mailbox holds, as fast as they can be sent, to a client that reads: all arrive, in order."""
     relay = await RelayProcess.start(tmp_path / "data", "--domain", "relay.test", "--registry", registry, env=patient)

@@ -103,6 +103,7 @@ async def test_remote_clients_of_a_private_relay_need_the_token_for_metrics(tmp_
         assert (await run_here(main, *status, f"--status-token-file={file}")).code == 0
 
 
+@pytest.mark.ci_rows("flags1-401")
 @pytest.mark.slow
 @pytest.mark.parametrize(("flags", "status"), [(["--network=acme", "--public-metrics=all"], 200), ([], 401)])
 async def test_a_network_has_public_metrics_only_on_request_even_without_its_flag(tmp_path, flags, status):

@@ -170,6 +170,7 @@ async def test_fail_fast_to_a_session_that_was_told_to_go_is_not_refused(tmp_pat
         await stopping
 
 
+@pytest.mark.release
 async def test_what_is_for_another_relay_stays_its_senders(tmp_path: Path, gate: asyncio.Event) -> None:
     """It would wait in an outbox that nobody empties."""
     async with nodes(tmp_path, 2) as [stops, other]:

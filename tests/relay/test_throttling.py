@@ -18,6 +18,7 @@ def test_bursts_are_not_reported_and_overlapping_pauses_count_once(caplog):
     assert (one.total_s, caplog.messages) == (100, ["slow"] * 2)
 
 
+@pytest.mark.ci_rows("messages-rate0")
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "rate"), [("messages", Rate(200, 5)), ("bytes", Rate(20_000, 500))])
 async def test_the_status_and_the_log_name_the_setting(tmp_path, monkeypatch, caplog, capsys, name, rate):

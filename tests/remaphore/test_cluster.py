@@ -37,7 +37,7 @@ async def retried(call):
             await asyncio.sleep(0.05)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_locks_outlast_a_server_and_check_names_a_bucket_that_does_not(tmp_path, check):
     routes = [f"127.0.0.1:{server_port()}" for _ in range(3)]
     urls = ", ".join(f'"nats://{route}"' for route in routes)

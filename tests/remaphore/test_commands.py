@@ -140,7 +140,7 @@ def test_command_lines_without_a_server(run: Run, case: dict[str, Any]) -> None:
     )  # fmt: skip
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_command_lines_with_a_server(tmp_path: Path) -> None:
     """The same for command lines that reach NATS, as processes."""
     cases = [case for case in VECTORS["cli"]["cases"] if needs_server(case)]
@@ -283,6 +283,7 @@ def test_a_configuration_that_others_can_read(run: Run, tmp_path: Path, mode: in
     assert VECTORS["keys"]["alpha"]["private"][:20] not in ended.err
 
 
+@pytest.mark.ci_rows("arguments0-without0")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "without"),

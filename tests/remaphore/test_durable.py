@@ -189,6 +189,7 @@ async def test_a_waiter_for_a_lock_outlasts_a_pause_of_the_server(site, monkeypa
     assert lock.revision
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.parametrize("once", [False, True])
 async def test_a_name_alone_identifies_a_receiver(site, once):
     await site.send("1", "2")
@@ -330,6 +331,7 @@ async def test_a_named_barrier_opens_once_for_each_signal(site, monkeypatch, cap
     assert capfd.readouterr().out.split() == ["a,1", "a,2", "a,1"]
 
 
+@pytest.mark.release
 async def test_messages_wait_for_a_command_that_cannot_start(site):
     await site.send("1", "no\0argument", "2")
     site.script.chmod(0o644)
@@ -350,6 +352,7 @@ async def test_a_second_stop_does_not_wait_for_the_command(site):
     assert (ended.code, "Exec" in ended.err) == (-signal.SIGTERM, False)
 
 
+@pytest.mark.release
 async def test_sigterm_lets_the_command_finish(site):
     await site.send("1", "2")
     site.script.write_text(site.script.read_text().replace("echo", "kill $PPID; seq 100000 && echo"))

@@ -90,7 +90,7 @@ async def test_upload_and_download_word_for_word(tmp_path: Path) -> None:
         assert (tmp_path / f"{node}-files" / "bigfile").read_bytes() == b"big" * 1000
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_eight_receivers_and_one_sender(tmp_path: Path) -> None:
     """All eight get the message, by name, by wildcard and by `**`."""
     names = [f"com.host.n{n}" for n in range(8)]
@@ -435,7 +435,7 @@ async def test_a_requester_that_lost_its_connection_while_it_published_says_that
         await requester.kill()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("login", ["", "eve:wrong@"])
 async def test_a_refused_login_ends_at_once(tmp_path: Path, login: str) -> None:
     """Sender and receiver end with 3 and the reason, without the password, and without spinning."""
@@ -450,7 +450,7 @@ async def test_a_refused_login_ends_at_once(tmp_path: Path, login: str) -> None:
         assert "wrong" not in end.err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_refused_publish_and_subscribe_are_errors(tmp_path: Path) -> None:
     """What the server does not permit ends with 3; an answer that is not permitted is logged."""
     settings = """authorization: { users: [
@@ -517,7 +517,7 @@ async def a_time_limit_ends_receiver_and_command(tmp_path: Path) -> None:
     assert "ERROR: signal: killed" in ended.err
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_time_passes(tmp_path: Path) -> None:
     """Each story above that waits for time to pass, with a server of its own; they are told at once."""
     stories = (

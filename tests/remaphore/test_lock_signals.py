@@ -60,6 +60,7 @@ async def seen_by_next_holder(nodes, pids):
     return [int(word) for word in ended.out.split()]
 
 
+@pytest.mark.ci_rows("SIGTERM")
 @pytest.mark.parametrize("name", ["SIGTERM", "SIGQUIT", "SIGUSR1", "SIGALRM", "SIGRTMIN", "SIGABRT", "SIGKILL"])
 async def test_no_signal_leaves_a_process_beside_the_next_holder(nodes, hold, name):
     number, is_handled = getattr(signal, name), name not in ("SIGABRT", "SIGKILL")
@@ -69,6 +70,7 @@ async def test_no_signal_leaves_a_process_beside_the_next_holder(nodes, hold, na
     assert (await holder.end()).code == (128 + number if is_handled else -number)
 
 
+@pytest.mark.release
 async def test_a_step_that_ignores_the_signal_is_killed_before_the_release(nodes, hold):
     holder, pids = await hold(
         """sh -c 'trap "" TERM; echo $$; exec sleep 300'; true""", "--lease", "1h", "--grace", "0.1s"
@@ -79,6 +81,7 @@ async def test_a_step_that_ignores_the_signal_is_killed_before_the_release(nodes
     assert (ended.code, "killed 0.1s after" in ended.err) == (128 + signal.SIGTERM, True)
 
 
+@pytest.mark.release
 async def test_a_service_below_a_wrapper_gets_one_sigterm(hold, tmp_path):
     """The wrapper ends after the service has taken the first. SIGCONT follows where a second one would be sent."""
     (service := tmp_path / "service.py").write_text(
@@ -96,6 +99,7 @@ async def test_a_service_below_a_wrapper_gets_one_sigterm(hold, tmp_path):
     assert (ended.out.split()[-1], "--grace" in ended.err) == (b"once", False)
 
 
+@pytest.mark.release
 async def test_a_stopped_holder_loses_its_program_with_the_lease(nodes, hold):
     holder, pids = await hold(FAMILY, "--lease", "3s")
     holder.process.send_signal(signal.SIGSTOP)
@@ -107,6 +111,7 @@ async def test_a_stopped_holder_loses_its_program_with_the_lease(nodes, hold):
     assert (ended.code, "lock L is lost" in ended.err) == (3, True)
 
 
+@pytest.mark.release
 async def test_the_process_group_ends_with_a_killed_supervisor(nodes, hold):
     holder, (parent, *pids) = await hold("sleep 300 & echo $PPID $$ $!; wait", "--lease", "1h")
     os.kill(parent, signal.SIGKILL)
@@ -114,12 +119,14 @@ async def test_the_process_group_ends_with_a_killed_supervisor(nodes, hold):
     assert (await holder.end()).code == 128 + signal.SIGKILL
 
 
+@pytest.mark.release
 async def test_a_program_that_ends_by_itself_may_leave_a_daemon(nodes, hold):
     holder, pids = await hold("sleep 300 >/dev/null 2>&1 & echo $!")
     assert (await holder.end()).code == 0
     assert await seen_by_next_holder(nodes, pids) == pids
 
 
+@pytest.mark.release
 async def test_the_program_starts_as_from_a_shell(nodes, tmp_path):
     """It leads its process group, has only the standard descriptors, and no signal is blocked or newly ignored."""
     script = "kill -0 -$$ && ls /proc/$$/fd && exec grep -E 'Sig(Blk|Ign)' /proc/self/status"
@@ -132,6 +139,7 @@ async def test_the_program_starts_as_from_a_shell(nodes, tmp_path):
         assert (ended.code, "No such file" in ended.err) == (code, code == 127)
 
 
+@pytest.mark.release
 async def test_n_does_not_wait_and_t_0_does(nodes, hold, tmp_path):
     os.mkfifo(gate := tmp_path / "gate")
     holder, _ = await hold(f"echo $$; read x < {gate}")
@@ -181,6 +189,7 @@ async def terminal(nodes):
     os.close(theirs)
 
 
+@pytest.mark.release
 async def test_the_program_gets_the_terminal_and_returns_it(terminal):
     program = "read a </dev/tty; echo got $a; read b; echo got $b; exec sleep 300"
     script = f"locked '{program}'; echo code $?; read c; echo got $c"
@@ -189,11 +198,13 @@ async def test_the_program_gets_the_terminal_and_returns_it(terminal):
     assert await terminal(f"echo begin; {script}", (b"begin", b"one\n"), *steps, (b"got three", b"")) == 0
 
 
+@pytest.mark.release
 async def test_a_background_job_has_no_terminal_that_could_stop_it(terminal):
     script = "set -m; locked 'stty sane && ! true </dev/tty' & wait $!"
     assert await terminal(script) == 0
 
 
+@pytest.mark.release
 async def test_a_program_whose_script_was_stopped_waits_for_the_terminal(terminal, tmp_path):
     os.mkfifo(gate := tmp_path / "gate")
     job = f"(locked 'echo begin; read x <{gate}; read a </dev/tty; echo got $a'; true)"
@@ -202,19 +213,23 @@ async def test_a_program_whose_script_was_stopped_waits_for_the_terminal(termina
     assert await terminal(script, *steps) == 0
 
 
+@pytest.mark.release
 async def test_ctrl_c_ends_the_calling_script(terminal):
     script = "locked 'echo begin; exec sleep 300'; exit 9"
     assert await terminal(script, (b"begin", b"\x03")) == -signal.SIGINT
 
 
+@pytest.mark.release
 async def test_the_program_inherits_descriptors(terminal):
     assert await terminal("locked 'read code <&7; exit $code' 7< <(echo 42)") == 42
 
 
+@pytest.mark.release
 async def test_nohup_protects_the_program(terminal):
     assert await terminal("trap '' HUP; locked 'kill -HUP $$; exit 42'") == 42
 
 
+@pytest.mark.release
 async def test_the_exit_code_survives_an_ignored_sigchld(terminal):
     assert await terminal("trap '' CHLD; locked 'exit 42'") == 42
 

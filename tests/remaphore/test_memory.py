@@ -42,6 +42,7 @@ def alive(pid: int) -> bool:
 # --- wait -------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.release
 async def test_five_of_eight(tmp_path: Path) -> None:
     """Reports from before and after the start count, each peer once; five are enough, eight have to be known."""
     names = [f"n{n}" for n in range(8)]
@@ -78,6 +79,7 @@ async def test_five_of_eight(tmp_path: Path) -> None:
 # --- lock -------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.release
 async def test_one_holder_at_a_time(tmp_path: Path) -> None:
     """Four commands that want the same lock run one after the other, each with a larger token."""
     log = tmp_path / "log"
@@ -214,6 +216,7 @@ async def tell(story, tmp_path: Path) -> None:
             return
 
 
+@pytest.mark.release
 async def test_leases_in_trouble(tmp_path: Path) -> None:
     """Each story above, with a server of its own; they mostly wait, so they are told at once."""
     stories = (
@@ -227,6 +230,7 @@ async def test_leases_in_trouble(tmp_path: Path) -> None:
             told.create_task(tell(story, tmp_path))
 
 
+@pytest.mark.release
 async def test_signals_reach_the_command_and_free_the_lock(tmp_path: Path) -> None:
     """The command gets the signal, its end is the exit code, and the lock is free at once."""
     async with nats(tmp_path) as server:
@@ -243,6 +247,7 @@ async def test_signals_reach_the_command_and_free_the_lock(tmp_path: Path) -> No
         await asyncio.gather(one(signal.SIGTERM), one(signal.SIGINT))
 
 
+@pytest.mark.release
 async def test_a_lock_without_server_or_command(tmp_path: Path) -> None:
     """An unreachable server gives 3, a missing command 127 before anything is locked."""
     nodes = Nodes(tmp_path, f"nats://127.0.0.1:{CLOSED}", ["a"])
@@ -252,6 +257,7 @@ async def test_a_lock_without_server_or_command(tmp_path: Path) -> None:
     assert [end.code for end in ended] == [3, 127]
 
 
+@pytest.mark.release
 async def test_buckets_of_others(tmp_path: Path) -> None:
     """A bucket from a server before 2.11, or with a short limit, is changed; without the right to, senders are told."""
     logins = """authorization: { users: [
@@ -287,6 +293,7 @@ async def test_buckets_of_others(tmp_path: Path) -> None:
 # --- check ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.release
 async def test_check_reports_permissions_and_clocks(tmp_path: Path) -> None:
     """All is well, a peer tells its time, and its command does not run."""
     async with nats(tmp_path) as server:
@@ -329,6 +336,7 @@ async def test_check_finds_what_is_wrong(tmp_path: Path) -> None:
     assert "geheim" not in out + ended.err
 
 
+@pytest.mark.release
 async def test_check_without_answers(tmp_path: Path) -> None:
     """Nobody answers: a warning, no failure; no server: a failure."""
     async with nats(tmp_path) as server:
@@ -340,6 +348,7 @@ async def test_check_without_answers(tmp_path: Path) -> None:
     assert (nowhere.code, "FAIL no server was reached" in nowhere.out.decode()) == (3, True)
 
 
+@pytest.mark.release
 async def test_a_silent_server_leaves_no_empty_reason(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         nodes = Nodes(tmp_path, f"127.0.0.1:{silent.getsockname()[1]}", ["a", "b"])

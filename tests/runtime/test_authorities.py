@@ -150,6 +150,7 @@ async def test_redis_with_a_client_certificate(ping, redis_port, tls):
     await ping(f"rediss://{HOST}:{redis_port}{query(tls.ca)}&ssl_certfile={tls.certificate}&ssl_keyfile={tls.key}")
 
 
+@pytest.mark.ci_rows("own")
 @pytest.mark.skipif(redis.VERSION < (7,), reason="redis-py has these options since version 7")
 @each_client
 async def test_flags_in_a_redis_url_still_count(ping, redis_port, tls):
@@ -166,6 +167,7 @@ async def test_an_applications_own_redis_client_stays_strict(redis_port, tls):
             await client.ping()
 
 
+@pytest.mark.ci_rows("variable")
 @pytest.mark.slow
 @named_both_ways
 async def test_sentinel(redis_port, tls, ca, tmp_path):
@@ -180,6 +182,7 @@ async def test_sentinel(redis_port, tls, ca, tmp_path):
         await sentinel.stop()
 
 
+@pytest.mark.ci_rows("variable")
 @pytest.mark.slow
 @named_both_ways
 async def test_cluster(tls, ca, tmp_path):

@@ -12,7 +12,7 @@ import pytest
 _RUN = "import sys; from rmb_peer.runtime.processes.command import run_command; sys.exit(run_command({}))"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(("program", "server"), [("rmb_peer", "rmb_peer.gateway.app"), ("relay", "relay.app")])
 def test_a_start_needs_few_garbage_collections(program: str, server: str) -> None:
     code = (

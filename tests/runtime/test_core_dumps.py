@@ -19,6 +19,7 @@ print(resource.getrlimit(resource.RLIMIT_CORE) == (0, hard))
 """
 
 
+@pytest.mark.ci_rows("rmb_peer.cli")
 @pytest.mark.slow
 @pytest.mark.parametrize("module", ["rmb_peer.cli", "relay.cli", "rmb_peer.remaphore.cli"])
 def test_a_program_with_keys_leaves_no_core_dump(module: str) -> None:

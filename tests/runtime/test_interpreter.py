@@ -25,7 +25,7 @@ def test_a_worker_ignores_the_working_directory(tmp_path):
     assert not (tmp_path / "executed").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_relay_processes_ignore_the_working_directory(tmp_path, monkeypatch):
     """The parent starts as the `rmb-relay` script does: without the working directory on its path."""
     (tmp_path / "relay.py").write_text(TRAP)
@@ -40,7 +40,7 @@ async def test_relay_processes_ignore_the_working_directory(tmp_path, monkeypatc
     assert not (tmp_path / "executed").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_relay_processes_from_a_checkout(tmp_path, monkeypatch):
     """`python -m relay` in an environment that has the dependencies, but not this project."""
     venv.create(tmp_path / "venv", symlinks=True)

@@ -53,7 +53,7 @@ async def told(program: Program, heard: socket.socket) -> AsyncIterator[None]:
     await messages_up_to(heard, "STOPPING=1")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_programs_tell_systemd(heard: socket.socket, tmp_path: Path) -> None:
     """One relay, one of several processes, and a gateway."""
     env = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": HALF_A_SECOND, "RMB_MNEMONIC": new_secret()}
@@ -80,7 +80,7 @@ def test_nobody_is_told_where_nobody_listens(monkeypatch: pytest.MonkeyPatch, tm
     assert service_manager.watchdog_s() is None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_gateway_and_bridge_are_ready_without_their_relay(tmp_path):
     """At their first start. The status says what is missing, and changes when the relay starts."""
     with (
@@ -115,7 +115,7 @@ async def test_gateway_and_bridge_are_ready_without_their_relay(tmp_path):
                 await messages_up_to(of_bridge, "STATUS=twin 1: connected")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_relay_is_ready_without_its_remote_registry(heard, tmp_path):
     with socket.socket() as reserved:
         reserved.bind(("127.0.0.1", 0))

@@ -277,7 +277,7 @@ async def test_silence_told_by_the_gateway_is_no_answer(redis_url: str, redis: R
                 await client.call(7, "x", timeout_s=30)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_thousand_calls_at_one_instant(redis_url: str, redis: Redis) -> None:
     """More than a Redis client has connections. Those that nobody takes are taken back together."""
     async with Client(redis_url) as client:
@@ -379,7 +379,7 @@ print(run(ask(1)), in_child(lambda: asyncio.run(ask(2))), run(ask(3)), run(clien
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_client_works_after_a_fork(redis_url: str, redis: Redis) -> None:
     """In the child, and in the parent afterwards; closing it in the child does not touch the parent's."""
     async with scripted_gateway(redis, echo):

@@ -89,19 +89,23 @@ async def run(host, program, redis_url, redis):
     assert (process.returncode, b"Traceback" in err) == (0, False), err.decode()
 
 
+@pytest.mark.release
 async def test_a_client_works_after_a_fork_in_c(redis_url, redis):
     await run("", CLIENT + FORK_IN_C, redis_url, redis)
 
 
+@pytest.mark.release
 async def test_a_child_does_not_take_the_wakeup_of_its_parent(redis_url, redis):
     await run("gevent", CLIENT + FORK_DURING_A_CALL, redis_url, redis)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("host", ["", "gevent"])
 async def test_a_dropped_client_frees_its_descriptors(host, redis_url, redis):
     await run(host, CLIENT + DROPPED, redis_url, redis)
 
 
+@pytest.mark.ci_rows("gevent")
 @pytest.mark.parametrize("host", ["gevent", "eventlet"])
 async def test_a_service_hides_its_loop_from_greenlets_and_stops_gracefully(host, redis_url, redis):
     await run(host, SERVICE, redis_url, redis)

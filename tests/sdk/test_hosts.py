@@ -65,6 +65,7 @@ def echo(request):
     return [] if payload == b'"ignore"' else [response(request)]
 
 
+@pytest.mark.ci_rows("gevent, late")
 @pytest.mark.slow
 @pytest.mark.parametrize("host", PATCHES)
 async def test_greenlets_use_blocking_clients(host, redis_url, redis):

@@ -149,6 +149,7 @@ async def run_program(*arguments):
         assert await asyncio.wait_for(process.wait(), PATIENCE_S) == 0
 
 
+@pytest.mark.ci_rows("fork")
 @pytest.mark.parametrize("case", ["fork", "async", "no daemon", "outliving", "late", "closed", "gevent"])
 async def test_an_exit_finishes_the_running_request_and_leaves_the_others(redis_url, redis, case, capfd):
     if case == "gevent" and find_spec("gevent") is None:

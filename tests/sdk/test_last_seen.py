@@ -92,7 +92,7 @@ def test_only_a_verified_absence_is_stated() -> None:
     assert service_state(CommandList(commands, truncated=True), "other") is None
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_call_explains_a_command_without_a_service(tmp_path: Path) -> None:
     with TestNetwork(tmp_path) as network:
         redis = ("--redis", network.a.redis_url)

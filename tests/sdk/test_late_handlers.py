@@ -62,6 +62,7 @@ async def exit_code(*arguments):
     return process.returncode
 
 
+@pytest.mark.ci_rows("arguments3")
 @pytest.mark.slow
 @pytest.mark.real_start
 @pytest.mark.parametrize(
@@ -74,6 +75,7 @@ async def test_a_failed_program_ends_and_leaves_the_request_for_its_next_run(red
     assert not await redis.exists(keys.LOCAL_REPLIES, b"rmb:alive:" + lease.split(b":")[2])
 
 
+@pytest.mark.ci_rows("in_a_pool")
 @pytest.mark.slow
 @pytest.mark.real_start
 @pytest.mark.parametrize("kind", ["plain", "in_a_pool"])
@@ -109,6 +111,7 @@ assert case != "failed"
 """
 
 
+@pytest.mark.ci_rows("in_a_pool-long timeout-True")
 @pytest.mark.slow
 @pytest.mark.real_start
 @pytest.mark.parametrize(

@@ -46,7 +46,7 @@ service.run()
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_signal_for_a_child_ends_only_the_child(redis_url: str, redis: Any) -> None:
     """The standard log format shows which signal stops the service, and that it does not start again."""
     process = await asyncio.create_subprocess_exec(
@@ -87,6 +87,7 @@ service.run()
 """
 
 
+@pytest.mark.ci_rows("None")
 @pytest.mark.slow
 @pytest.mark.parametrize("interrupted", [None, "thread", "task"])
 async def test_ctrl_c_lets_a_process_pool_finish(redis_url: str, redis: Any, interrupted: str | None) -> None:
@@ -266,6 +267,7 @@ async def stopped_in_a_job(redis_url: str, redis: Any, case: str) -> AsyncIterat
             kill_group(process.pid)  # a pool's workers would hold the pipe
 
 
+@pytest.mark.ci_rows("late")
 @pytest.mark.slow
 @pytest.mark.real_start
 @pytest.mark.parametrize("case", ["main", "late"])
@@ -277,7 +279,7 @@ async def test_a_stop_gives_up_no_job_of_a_pool_and_no_timed_out_handler(redis_u
     assert process.returncode == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.real_start
 async def test_a_stop_says_how_to_end_the_wait_for_a_killed_pool(redis_url: str, redis: Any) -> None:
     async with stopped_in_a_job(redis_url, redis, "group") as process:

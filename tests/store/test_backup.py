@@ -43,7 +43,7 @@ def dump(redis: Redis) -> dict[bytes, bytes]:
     return {key: redis.dump(key) for key in redis.scan_iter(count=1000) if not key.endswith(b"format")}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_everything_comes_back(redis: Redis, tmp_path: Path) -> None:
     """Every type, expiries, and what streams remember; in another database of the same server."""
     before = fill(redis)
@@ -68,7 +68,7 @@ def test_a_store_without_scripts_that_only_read(redis: Redis, store_of_worker: s
     assert 0 < redis.pttl("relay.expires") <= 600_000
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_only_what_is_ours_is_copied(redis: Redis, tmp_path: Path) -> None:
     """A relay may share its database, and comes back beside the others' keys."""
     before = fill(redis)
@@ -80,7 +80,7 @@ def test_only_what_is_ours_is_copied(redis: Redis, tmp_path: Path) -> None:
     assert dump(redis) == before
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_nothing_is_written_while_it_is_copied(redis: Redis, store_of_worker: str, tmp_path: Path) -> None:
     """Entries that move from list to list are in one of them, not in both or none."""
     fill(redis)
@@ -127,7 +127,7 @@ def test_the_store_does_not_pause_for_longer_than_allowed(
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_store_with_something_in_it_is_left_alone(redis: Redis, tmp_path: Path) -> None:
     """So is one whose backup is of the other program."""
     before = fill(redis)
@@ -145,7 +145,7 @@ def test_an_empty_store_gives_no_backup(redis: Redis, tmp_path: Path) -> None:
         back_up(redis, ALL, tmp_path / "x", pause_s=30)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_restore_that_was_cut_off_is_done_again(redis: Redis, tmp_path: Path) -> None:
     """Until then the store cannot be backed up either."""
     before = fill(redis)

@@ -290,7 +290,7 @@ async def test_an_error_that_comes_unasked_is_told() -> None:
 FRAGMENTS = [*(bytes([kind]) for kind in b"*$:-+_#(,!=%~>|1x\xff"), b"-1", b"99", b"\r\n"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("ahead", [b"", b":1\r\n"])
 @given(noise=st.one_of(st.binary(max_size=200), st.lists(st.sampled_from(FRAGMENTS), max_size=30).map(b"".join)))
 @settings(max_examples=300, deadline=None)

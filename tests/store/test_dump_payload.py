@@ -123,7 +123,7 @@ def test_a_backup_of_valkey_restores_into_redis(source, other, tmp_path):
     assert "cmdstat_restore" not in other.info("commandstats")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_backup_of_redis_restores_into_valkey(source, other, tmp_path):
     before = content(source)
     back_up(source, ALL, tmp_path / "x", pause_s=30)
@@ -134,7 +134,7 @@ def test_a_backup_of_redis_restores_into_valkey(source, other, tmp_path):
     assert content(source) == before
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_the_embedded_server_starts_on_the_snapshot_of_an_older_one(source, other, tmp_path):
     """Redis 7.0 stands in for Valkey 9.0, which encodes the boundary sizes in the same way."""
     version = tuple(map(int, other.info()["redis_version"].split(".")[:2]))

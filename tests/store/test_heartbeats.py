@@ -95,6 +95,7 @@ async def alarms(request, disk):
     await queues.close()
 
 
+@pytest.mark.ci_rows("gateway")
 @pytest.mark.slow
 async def test_a_restart_raises_an_alarm_only_if_data_is_lost(disk, alarms):
     assert not await alarms()
@@ -144,6 +145,7 @@ async def test_relay_processes_that_share_a_redis_save_each_heartbeat(disk):
         assert not await disk.stays_idle(one.beat)
 
 
+@pytest.mark.ci_rows("expire")
 @pytest.mark.parametrize("event", ["none", "rewrite", "expire"])
 async def test_a_lease_survives_a_restart_and_then_runs_out(disk, event):
     holder, rival = (Lease(disk.redis, "work", lease_s=LONG_S) for _ in range(2))

@@ -50,7 +50,7 @@ def run(command, path, url):
         return command.main([str(path), "--redis", url]), output.getvalue()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("command", "kept"), [(gateway_restore, GATEWAY), (relay_restore, RELAY)], ids=["gateway", "relay"]
 )

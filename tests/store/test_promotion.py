@@ -50,7 +50,7 @@ async def has_seen(sentinel, *priorities):
     return sorted(one["slave-priority"] for one in listed if one["runid"]) == list(priorities)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_planned_failover_loses_nothing_and_one_replica_is_enough(tmp_path):
     async with replicated(tmp_path, 2, 3, down_after_ms=NEVER_MS) as group, AsyncExitStack() as stack:
         url, numbers = f"{group.sentinel_url}?replicas=1", itertools.count()
@@ -79,6 +79,7 @@ async def test_a_planned_failover_loses_nothing_and_one_replica_is_enough(tmp_pa
         assert not accepted - await group.primary.client.smembers("all")
 
 
+@pytest.mark.ci_rows("1--False")
 @pytest.mark.slow
 @pytest.mark.parametrize(("count", "query", "waits"), [(2, "", True), (2, "?replicas=0", False), (1, "", False)])
 async def test_by_default_a_write_waits_if_the_sentinels_know_two_replicas(tmp_path, monkeypatch, count, query, waits):
@@ -97,7 +98,7 @@ async def has_left(old):
     return not (await old.client.info("replication"))["connected_slaves"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_replica_with_priority_0_does_not_confirm_alone(tmp_path, monkeypatch, caplog):
     async with replicated(tmp_path, 2, 1, down_after_ms=NEVER_MS) as group, AsyncExitStack() as stack:
         (heir, backup), (sentinel,) = group.replicas, group.sentinels
@@ -122,7 +123,7 @@ async def test_a_replica_with_priority_0_does_not_confirm_alone(tmp_path, monkey
             assert isinstance(error, TooFewReplicas) and "1 cannot be promoted" in str(error)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_nor_does_a_replica_of_a_shard_that_never_fails_over(tmp_path, monkeypatch):
     async with cluster(tmp_path, shards=1, replicas=2) as ((primary, heir, backup), _):
         await backup.client.config_set("cluster-replica-no-failover", "yes")

@@ -48,7 +48,7 @@ async def test_too_many_clients(tmp_path):
     assert "max number of clients reached: raise" in reason
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_protected_mode(tmp_path):
     if not own_network.is_possible():
         pytest.skip("this machine gives no network namespace (unshare --net)")

@@ -184,6 +184,7 @@ async def test_a_full_server_can_be_drained_and_still_waits(scene: Scene) -> Non
         await client.call(("GET", "key"))
 
 
+@pytest.mark.ci_rows("blocking")
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["own client", "redis-py", "blocking"])
 async def test_a_full_server_without_the_marker_confirms_the_writes_of_others(scene: Scene, kind: str) -> None:
@@ -244,7 +245,7 @@ async def test_startup_warns_of_replicas_that_nobody_waits_for_and_waits_for_mis
     assert (await start).replicas == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_gateway_starts_although_the_replica_stalls_at_any_check(
     scene: Scene, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -275,6 +276,7 @@ async def test_a_gateway_starts_although_the_replica_stalls_at_any_check(
     assert stalls_at > 5
 
 
+@pytest.mark.ci_rows("3")
 @pytest.mark.slow
 @pytest.mark.parametrize("fails_at", [3, 12])
 async def test_a_relay_waits_if_the_primary_is_lost_during_its_startup(

@@ -126,7 +126,7 @@ async def test_logins_database_and_errors(tmp_path: Path) -> None:
                 assert "sentinel_password=" in str(error) and "s3cr" not in str(error)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_bad_sentinels_neither_block_nor_mislead(tmp_path: Path) -> None:
     """A dead, a frozen and a stale Sentinel come first. The stale one names a server that still is a primary."""
     old, new = (Server(tmp_path / name, []) for name in ("old", "new"))
@@ -255,7 +255,7 @@ async def test_a_proxy_that_hides_cluster_mode(tmp_path: Path) -> None:
             await connect(f"redis://{HOST}:{proxy.port}")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_tls(tmp_path: Path) -> None:
     """Certificates are verified, and TLS connections are cut too. Proxies provide TLS, which this Valkey lacks."""
     tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)

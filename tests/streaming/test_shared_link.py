@@ -67,6 +67,7 @@ def run(bytes_per_s, round_trip_s, streams, size_bytes, apart_s=0.0):
     return downloads
 
 
+@pytest.mark.ci_rows("12-1048576-0")
 @pytest.mark.slow
 @pytest.mark.parametrize(("streams", "size_bytes", "apart_s"), [(6, 10 * MIB, 0), (6, 10 * MIB, 60), (12, MIB, 0)])
 def test_each_stream_on_a_slow_link_gets_a_part_within_the_timeout(streams, size_bytes, apart_s):

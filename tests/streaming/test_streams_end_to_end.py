@@ -205,6 +205,7 @@ async def test_a_position_that_redis_has_lost_is_an_error_and_no_gap(net):
     await until_no_keys_are_left(net)
 
 
+@pytest.mark.release
 async def test_too_many_streams_are_rejected_before_they_reach_the_service(net):
     """Requests that were queued below the limit still get their streams, up to twice the limit."""
     caller, service = net.sites

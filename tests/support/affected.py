@@ -1,6 +1,7 @@
 """Prints the tests that the changes since a revision can break: `python -m tests.support.affected REVISION`.
 
 A change that no rule here knows selects everything, as does one to the code that all messages pass through.
+With `--features` after the revision, such changes select nothing: `.ci/run` takes the tests marked `release` from that.
 """
 
 import re
@@ -131,7 +132,16 @@ def _argument(found):
 
 def affected(changed):
     """Return pytest's arguments for the changed paths."""
-    found = set(filter(None, map(_argument, _named(ALWAYS).union(*map(_affected_by, changed)))))
+    return _arguments(_named(ALWAYS).union(*map(_affected_by, changed)))
+
+
+def of_features(changed):
+    """Return pytest's arguments for the changed features alone, whatever shared code has changed too."""
+    return _arguments(_named(ALWAYS).union(*map(_affected_by, changed)) - {EVERYTHING, "tests/conftest.py"})
+
+
+def _arguments(files):
+    found = set(filter(None, map(_argument, files)))
     wholes = tuple(f"{one}{separator}" for one in found for separator in ("/", "::"))
     return sorted(one for one in found if not one.startswith(wholes))
 
@@ -146,4 +156,5 @@ def changed_since(revision, root=ROOT):
 
 
 if __name__ == "__main__":
-    print(*affected(changed_since(sys.argv[1])), sep="\n")
+    select = of_features if sys.argv[2:] == ["--features"] else affected
+    print(*select(changed_since(sys.argv[1])), sep="\n")

@@ -14,7 +14,7 @@ import pytest
 PROCESSOR_S_MAX = 0.25
 SHOWN_MAX = 15
 
-_EXEMPT = ("slow", "long_simulation", "smoke")
+_EXEMPT = ("slow", "release", "long_simulation", "smoke")
 _last_s = 0.0
 
 

@@ -14,7 +14,7 @@ import pytest
 
 TESTS = Path(__file__).parents[1]
 
-ORDINARY = "smoke or not (slow or long_simulation)"
+ORDINARY = "smoke or not (slow or release or long_simulation)"
 """The selection of the ordinary run, as in pyproject.toml."""
 
 QUICK = (
@@ -24,7 +24,7 @@ QUICK = (
 )
 """What `pytest` runs if no path, name or mark is given. It takes only the `smoke` tests from other places."""
 
-_WHOLLY_SLOW = re.compile(r"^pytestmark = [^#\n]*pytest\.mark\.(slow|long_simulation)\b", re.MULTILINE)
+_WHOLLY_SLOW = re.compile(r"^pytestmark = [^#\n]*pytest\.mark\.(slow|release|long_simulation)\b", re.MULTILINE)
 
 SLOW_FIRST = (
     "direct/test_on_loopback.py",

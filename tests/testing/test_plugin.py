@@ -67,7 +67,7 @@ def test_async(rmb_network, rmb_service):
 '''
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_the_example_of_the_manual_and_more(tmp_path: Path) -> None:
     """The two code blocks of the page, put into files, pass; errors, programs and async clients work, too."""
     page = (ROOT / "docs/guides/sdk.md").read_text(encoding="utf-8")

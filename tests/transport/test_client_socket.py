@@ -381,7 +381,7 @@ async def test_a_refusal_is_told_with_status_and_body() -> None:
     assert refused.value.response.body == b"busy"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=25, deadline=None)
 @given(noise=st.binary(max_size=60))
 async def test_noise_ends_the_connection_in_order(noise: bytes) -> None:

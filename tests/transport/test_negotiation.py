@@ -142,6 +142,7 @@ def test_a_refusal_of_the_relay_itself_is_not_about_the_offer() -> None:
         assert offer.failed(InvalidStatus(Response(403, "", headers, b"")), understood=False) is gives_up
 
 
+@pytest.mark.ci_rows("403")
 @pytest.mark.parametrize("status", [400, 403, 426, 500, 501])
 def test_a_relay_of_ours_is_offered_it_again_at_once(status: int) -> None:
     """Ever later while its web server really refuses the offer; anew once it has worked. Others are spared it."""

@@ -482,6 +482,7 @@ async def test_a_ping_shows_that_the_relay_is_alive(monkeypatch: pytest.MonkeyPa
         await s.until(heard.is_set)
 
 
+@pytest.mark.release
 async def test_a_ping_gets_its_pong_over_rmb1_too() -> None:
     """There the driver sends it, not the socket."""
     async with scripted_relay() as relay, scene(relay.url) as s:

@@ -133,7 +133,7 @@ def test_the_edge_of_tickets() -> None:
             check_ticket(ticket)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("url", "warned"),
     [("ws://relay.test", True), ("wss://relay.test", False), ("ws://127.0.0.1:80", False), ("ws://localhost", False)],

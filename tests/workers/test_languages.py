@@ -23,7 +23,7 @@ from tests.workers.checks import CHECKS, failure_of
 from tests.workers.site import OTHER_USER, QUEUE, Site, kill, relay
 from tests.workers.toolchains import GO_BUILD, QUICK_JVM, QUICK_NPM
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 
 @dataclass(frozen=True)

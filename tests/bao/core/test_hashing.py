@@ -66,7 +66,7 @@ def assert_same_rows_in_a_program(**variables):
     assert bytes.fromhex(ended.stdout.decode()) == b"".join(subtree_rows(content, 2**32 - 5))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_without_a_writable_cache():
     """Root may write to any directory, so the only place that numba may try is below a device."""
     assert_same_rows_in_a_program(

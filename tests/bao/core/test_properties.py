@@ -89,6 +89,7 @@ def collected(decoder: Decoder, pieces: list[bytes], found: list[Proven | PairBl
     return None
 
 
+@pytest.mark.ci_rows("32")
 @settings(max_examples=80)
 @given(size=sizes, chunk_log=chunk_logs, places=st.lists(st.integers(0, 70_000), max_size=6))
 def test_the_encoder_takes_content_in_any_pieces(size: int, chunk_log: int, places: list[int]) -> None:
@@ -111,6 +112,7 @@ def test_the_encoder_takes_content_in_any_pieces(size: int, chunk_log: int, plac
         encoder.finish()
 
 
+@pytest.mark.ci_rows("32")
 @settings(max_examples=120)
 @given(
     size=sizes, chunk_log=chunk_logs, store_log=chunk_logs, selection=selections,
@@ -142,6 +144,7 @@ def test_any_selection_crosses(
             assert outboard[offset : offset + len(block.pairs)] == block.in_order("pre")
 
 
+@pytest.mark.ci_rows("4096")
 @settings(max_examples=150)
 @given(
     size=sizes, chunk_log=chunk_logs, selection=selections, place=st.integers(0), bit=st.integers(0, 7),
@@ -217,6 +220,7 @@ def test_a_wrong_length_never_survives(size: int, chunk_log: int, claimed: int) 
         assert not check_store(store, root).is_good
 
 
+@pytest.mark.ci_rows("32")
 @settings(max_examples=80)
 @given(
     size=sizes, chunk_log=chunk_logs, order=st.sampled_from(["pre", "post"]),
@@ -273,6 +277,7 @@ def test_damaged_storage_is_pinpointed_and_repaired(
     assert (bytes(data), bytes(pairs)) == (content, outboard)
 
 
+@pytest.mark.ci_rows("4096")
 @settings(max_examples=150)
 @given(
     noise=st.binary(max_size=3000),
@@ -351,6 +356,7 @@ def test_memory_of_the_encoder_does_not_grow() -> None:
     assert pairs_bytes(2**30, 4) / 1024 == pytest.approx(4096, abs=1)  # bytes of outboard for each MiB
 
 
+@pytest.mark.ci_rows("4096")
 def test_memory_of_the_decoder_does_not_follow_claims() -> None:
     """A header that claims 2^64 - 1 bytes costs no more than any other; one item is held at most."""
     content = pattern(65_537)

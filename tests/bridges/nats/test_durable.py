@@ -53,6 +53,7 @@ async def until_left(connection, count):
     assert left == count
 
 
+@pytest.mark.ci_rows("workqueue")
 @pytest.mark.slow
 @pytest.mark.parametrize("retention", ["workqueue", "interest"])
 async def test_messages_stay_until_the_slowest_reader_has_confirmed_them(connection, retention):

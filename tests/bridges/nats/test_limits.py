@@ -72,7 +72,7 @@ async def test_a_cursor_pulls_no_more_than_it_was_asked_for(nats):
     assert info["num_pending"] == 5
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_many_cursors_share_one_budget(nats):
     _, connection = nats
     await make_stream(connection, "S", "s")

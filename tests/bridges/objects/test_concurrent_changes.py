@@ -4,6 +4,8 @@ import asyncio
 import threading
 from urllib.parse import urlsplit
 
+import pytest
+
 from rmb_peer.bridges.objects import slots
 from rmb_peer.bridges.s3.store import CONNECTIONS
 from tests.bridges.objects import test_verifying
@@ -43,6 +45,7 @@ async def add(store, count):
     return added
 
 
+@pytest.mark.release
 async def test_deletions_fill_their_slots_and_each_keeps_its_order(pair):
     a, b = pair
     assert slots.DELETIONS + slots.LOCAL_COPIES + slots.EXPIRIES <= CONNECTIONS
@@ -63,6 +66,7 @@ async def test_deletions_fill_their_slots_and_each_keeps_its_order(pair):
     assert dict(await trashed(b.store)) == added
 
 
+@pytest.mark.release
 async def test_renames_are_copied_together_before_any_is_deleted(pair):
     a, b = pair
     added = await add(a.store, slots.LOCAL_COPIES)
@@ -80,6 +84,7 @@ async def test_renames_are_copied_together_before_any_is_deleted(pair):
     assert changes == ["PUT"] * len(added) + ["DELETE"] * len(added)
 
 
+@pytest.mark.release
 async def test_objects_can_swap_contents_on_a_server_that_ignores_the_condition_of_a_copy(pair):
     a, b = pair
     await sync(a, b)
@@ -109,6 +114,7 @@ async def test_a_deletion_that_fails_is_the_only_one_that_is_reported(pair):
     assert dict(await trashed(b.store)) == OBJECTS
 
 
+@pytest.mark.release
 async def test_entries_expire_together(pair):
     a, b = pair
     for number in range(slots.EXPIRIES):

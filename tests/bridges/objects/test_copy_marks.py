@@ -29,6 +29,7 @@ async def sidecars(store):
     return {key async for page in store.pages("into", PREFIX) for key in page}
 
 
+@pytest.mark.release
 async def test_only_copies_without_a_mark_get_sidecars_and_a_mirror_serves_all(pair):
     a, b = pair
     noise = random.Random(1).randbytes(SMALL_BYTES + 1)
@@ -48,6 +49,7 @@ async def test_only_copies_without_a_mark_get_sidecars_and_a_mirror_serves_all(p
         await becomes(c.store, "third", objects)
 
 
+@pytest.mark.ci_rows("both databases-True")
 @pytest.mark.parametrize("overwrite", [True, False])
 @pytest.mark.parametrize("lost", ["database", "both databases", "a standby's turn"])
 async def test_copies_are_recognized_without_a_record(pair, lost, overwrite):
@@ -74,6 +76,7 @@ async def test_copies_are_recognized_without_a_record(pair, lost, overwrite):
     assert [url.partition("/into/")[2] for url in written] == ["b"]
 
 
+@pytest.mark.release
 async def test_a_deletion_removes_sidecars_only_if_some_version_had_them(pair):
     a, b = pair
     await a.store.put("out", "shrunk", bytes(SMALL_BYTES + 1))
@@ -100,6 +103,7 @@ async def test_a_first_copy_does_not_look_up_other_writers_objects(pair):
     assert not [url for url in urls if "foreign" in url]
 
 
+@pytest.mark.release
 async def test_a_mark_that_another_writer_carried_over_deletes_nothing(pair):
     a, b = pair
     await sync(a, b)
@@ -112,6 +116,7 @@ async def test_a_mark_that_another_writer_carried_over_deletes_nothing(pair):
     assert await sync(a, b) == others
 
 
+@pytest.mark.release
 async def test_a_marked_copy_that_was_kept_stays_kept(pair):
     a, b = pair
     await sync(a, b)
@@ -121,6 +126,7 @@ async def test_a_marked_copy_that_was_kept_stays_kept(pair):
     assert await sync(a, b) == OBJECTS
 
 
+@pytest.mark.release
 async def test_a_marked_copy_that_a_restore_brings_back_is_kept_and_reported(pair):
     a, b = pair
     await sync(a, b)

@@ -42,6 +42,7 @@ async def same(store, here, there):
 SIZES = [0, 1, 1023, 1024, 1025, 16_383, 16_384, 16_385, 262_144, 262_145, 5 << 20, 16_777_215, 16_777_216, 16_777_217]
 
 
+@pytest.mark.release
 async def test_every_size_arrives_whole(pair):
     """At each boundary of chunks, groups, pieces and parts; some before the start, some after."""
     author, reader, out, into = pair
@@ -64,6 +65,7 @@ async def test_every_size_arrives_whole(pair):
 LARGE = 64 << 20
 
 
+@pytest.mark.release
 async def test_a_killed_subscriber_goes_on_where_it_was(pair, monkeypatch):
     """At 10, 50 and 99 %: little crosses twice, nothing is visible before its time, nothing is left over."""
     monkeypatch.setattr(parts, "PART_BYTES", 5 << 20)
@@ -143,6 +145,7 @@ async def test_wrong_bytes_are_never_stored(pair, server, tmp_path):
     assert await same(author.store, out, into)
 
 
+@pytest.mark.release
 async def test_an_author_who_goes_away_is_replaced_by_a_holder(pair, server, tmp_path):
     """Half way through."""
     author, reader, out, into = pair
@@ -179,6 +182,7 @@ async def test_the_last_of_many_versions_stays(pair):
         assert await reader.store.uploads(into, "k") == []
 
 
+@pytest.mark.release
 async def test_deletions_follow_where_they_are_wanted(pair):
     """With `repair` off, what is deleted at the target stays deleted until the author changes it."""
     author, reader, out, into = pair
@@ -201,6 +205,7 @@ async def test_deletions_follow_where_they_are_wanted(pair):
         await becomes(reader.store, into, {"a": b"2", "b": b"2"})
 
 
+@pytest.mark.release
 async def test_the_same_bytes_cross_once(pair):
     """Under several keys, small and large."""
     author, reader, out, into = pair
@@ -220,6 +225,7 @@ NAMES = [
 ]
 
 
+@pytest.mark.release
 async def test_names_stay_as_they_are(pair):
     """Each object replicates under its exact key."""
     author, reader, out, into = pair
@@ -282,6 +288,7 @@ async def test_large_objects_wait_for_a_direct_link(pair):
         await until(lambda: follower.notes.totals().held == 2)
 
 
+@pytest.mark.release
 async def test_lost_notes_are_made_again_from_the_buckets(pair):
     """A bucket that rhio, or an earlier bridge, has filled is neither hashed nor fetched again."""
     author, reader, out, into = pair
@@ -342,6 +349,7 @@ async def test_deletions_while_the_notes_were_lost_are_found(pair):
             await becomes(reader.store, into, {"b": b"1"})
 
 
+@pytest.mark.release
 async def test_an_object_in_trouble_holds_up_no_other(pair, monkeypatch):
     """One that the target refuses, and one that the author cannot read any more."""
     author, reader, out, into = pair

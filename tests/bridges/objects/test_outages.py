@@ -45,6 +45,7 @@ def reconnect(source, reader):
     reader.cut_off = set()
 
 
+@pytest.mark.ci_rows("small")
 @pytest.mark.parametrize(
     ("sizes", "between_outages"),
     [([260_000], 45_000), ([1_000_000 + n for n in range(6)], 1_500_000), ([6 << 20], 1_500_000)],
@@ -71,6 +72,7 @@ async def test_a_download_continues_where_it_stopped(store, three, sizes, betwee
     assert not list((b.folder / "fetching").glob("*"))
 
 
+@pytest.mark.ci_rows("small")
 @pytest.mark.parametrize("after", [{}, {"k": b"small"}, {"k": noise(900_000)}], ids=["deleted", "small", "replaced"])
 async def test_a_change_during_the_outage_ends_the_download(store, three, after):
     a, b, _ = three
@@ -85,6 +87,7 @@ async def test_a_change_during_the_outage_ends_the_download(store, three, after)
         await until(lambda: not list((b.folder / "fetching").glob("*")))
 
 
+@pytest.mark.release
 async def test_a_mirror_supplies_other_objects_while_an_interrupted_download_waits(store, three, monkeypatch):
     monkeypatch.setattr(subscriber, "MEDIUM_UNDER_WAY", 1)
     monkeypatch.setattr(subscriber, "RESUME_S_MAX", 0.05)
@@ -102,6 +105,7 @@ async def test_a_mirror_supplies_other_objects_while_an_interrupted_download_wai
     assert a.sent_bytes < 1.1 * (2 << 20) + 300_000
 
 
+@pytest.mark.release
 async def test_another_subscription_fetches_the_content_of_an_absent_source(store, three):
     a, b, c = three
     await store.put(a.bucket, "k", noise(1 << 20))

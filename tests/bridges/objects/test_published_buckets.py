@@ -72,6 +72,7 @@ async def piece(side, root):
     return read_bytes_answer(await side.server.contents(2, question.to_bytes()))[0]
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("is_configured", [True, False])
 async def test_a_read_only_source(store, pair, is_configured):
     a, b = pair
@@ -98,6 +99,7 @@ async def test_a_read_only_source(store, pair, is_configured):
     assert bool(writes) != is_configured
 
 
+@pytest.mark.ci_rows("XMinioAdminBucketQuotaExceeded-True")
 @pytest.mark.parametrize(("code", "is_full"), [("XMinioAdminBucketQuotaExceeded", True), ("Other", False)])
 async def test_a_source_that_fails_every_write_still_publishes(store, pair, code, is_full):
     a, b = pair
@@ -193,6 +195,7 @@ async def test_an_unreadable_object_is_reported_until_it_is_deleted(store, pair,
         await until(lambda: publisher.bucket.is_whole and not publisher.last_error)
 
 
+@pytest.mark.ci_rows("proxy")
 @pytest.mark.parametrize(
     "listing",
     [lambda: rejection(404, "NoSuchBucket"), lambda: response(404), lambda: response(200, b"<html/>"), lambda: None],
@@ -216,6 +219,7 @@ async def test_only_a_listing_proves_a_deletion(store, pair, listing):
         assert ((await ask(a))[1], publisher.listing().unreadable) == ({"k": False, "k2": True}, 0)
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("is_restarted", [False, True])
 async def test_metadata_that_changes_in_the_second_of_the_upload(store, pair, monkeypatch, is_restarted):
     monkeypatch.setattr(recent_objects, "WAIT_S", NEVER_S if is_restarted else 0)
@@ -242,6 +246,7 @@ async def test_metadata_that_changes_in_the_second_of_the_upload(store, pair, mo
         assert change.headers == (("content-type", "application/octet-stream"),)
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.parametrize("has_events", [False, True])
 async def test_a_new_key_is_announced_first_and_all_deletions_together(store, pair, monkeypatch, has_events):
     monkeypatch.setattr(listings, "REQUESTED_PAUSE_S", 0)
@@ -272,6 +277,7 @@ async def test_a_new_key_is_announced_first_and_all_deletions_together(store, pa
         assert sorted(changes[1:]) == [("old", False), ("other", False)]
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("is_full", [False, True])
 async def test_a_renamed_object_is_copied_before_it_is_deleted_unless_that_fails(store, pair, is_full, monkeypatch):
     monkeypatch.setattr("rmb_peer.bridges.core.standstills.PATIENCE_S", 0)
@@ -400,6 +406,7 @@ async def test_an_untrusted_listing_is_cut_to_its_limits():
     assert (len(listing.problems[0].key), listing.problems[0].reason) == (1024, "?[2J?")
 
 
+@pytest.mark.release
 async def test_headers_that_an_older_version_misread_are_read_again(tmp_path):
     version = Version("e", 1, 1)
     with closing(Database(tmp_path / publisher_db.FILE, publisher_db.MIGRATIONS[:2], "FULL")) as old:

@@ -39,6 +39,7 @@ def is_write(request, path):
     return url.path == path and (is_completion or (request.method == "PUT" and not url.query))
 
 
+@pytest.mark.ci_rows("1048577-write")
 @pytest.mark.parametrize(("size", "moment"), [(SMALL, "download"), (MEDIUM, "write"), (LARGE, "write")])
 async def test_without_overwrite_an_object_that_appears_during_a_transfer_stays(pair, size, moment):
     a, b = pair
@@ -68,6 +69,7 @@ async def test_without_overwrite_an_object_that_appears_during_a_transfer_stays(
     await a.store.abort("into", "new", upload)
 
 
+@pytest.mark.ci_rows("error1")
 @pytest.mark.parametrize("error", [(501, "NotImplemented"), (412, "PreconditionFailed")])
 async def test_without_overwrite_a_server_that_rejects_conditions_gets_its_objects(pair, error):
     a, b = pair
@@ -83,6 +85,7 @@ async def test_without_overwrite_a_server_that_rejects_conditions_gets_its_objec
         await becomes(b.store, "into", OBJECTS | {"a": content})
 
 
+@pytest.mark.ci_rows("error1")
 @pytest.mark.parametrize("error", [(403, "InvalidObjectState"), (403, "AccessDenied"), (400, "ObjectCorrupted")])
 async def test_an_unreadable_duplicate_does_not_hide_a_readable_object(pair, server, tmp_path, monkeypatch, error):
     monkeypatch.setattr(publisher_module, "CACHE_BYTES", 0)
@@ -110,6 +113,7 @@ async def test_an_unreadable_local_duplicate_hides_no_object_from_a_mirror_or_it
         assert read_bytes_answer(answer, piece.length) == [OBJECTS["a"]]
 
 
+@pytest.mark.ci_rows("10")
 @pytest.mark.parametrize("size", [SMALL, MEDIUM, LARGE])
 async def test_other_changes_do_not_repeat_the_download_of_a_refused_object(pair, monkeypatch, size):
     monkeypatch.setattr(failures, "RETRY_S_FIRST", NEVER_S)
@@ -185,6 +189,7 @@ async def test_rejected_keys_hold_up_no_other_key(pair, monkeypatch, code):
         assert len(rejected) == len(set(rejected))
 
 
+@pytest.mark.release
 async def test_a_probe_gets_past_rejected_keys_and_ends_the_pause(pair, monkeypatch):
     monkeypatch.setattr(failures, "RETRY_S_FIRST", 0.01)
     a, b = pair
@@ -215,6 +220,7 @@ async def test_without_overwrite_an_object_arrives_once_its_key_is_free(pair):
         assert follower.counts["left out"] == 2
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.parametrize("is_supported", [True, False])
 async def test_without_overwrite_a_deletion_names_the_version_that_was_checked(pair, is_supported):
     a, b = pair
@@ -235,6 +241,7 @@ async def test_without_overwrite_a_deletion_names_the_version_that_was_checked(p
     assert (await contents(b.store, "into")).get("a") == (b"own" if is_supported else None)
 
 
+@pytest.mark.release
 async def test_an_object_that_an_event_names_takes_turns_with_those_of_a_listing(pair, monkeypatch):
     a, _ = pair
     monkeypatch.setattr(publisher_module, "SMALL_BYTES", -1)

@@ -82,6 +82,7 @@ async def expect_kept_until_returned_or_confirmed(a, b):
         await becomes(b.store, "into", {"a": b"1"})
 
 
+@pytest.mark.ci_rows("event")
 @pytest.mark.parametrize("finder", ["listing", "event"])
 async def test_a_missing_bucket_is_remembered_across_a_restart(sites, finder):
     a, b = sites
@@ -101,6 +102,7 @@ async def test_a_missing_bucket_is_remembered_across_a_restart(sites, finder):
         await expect_kept_until_returned_or_confirmed(a, b)
 
 
+@pytest.mark.ci_rows("bucket and all data")
 @pytest.mark.parametrize("lost", ["bucket", "publisher's data", "bucket and subscriber's data", "bucket and all data"])
 async def test_a_loss_while_both_bridges_are_stopped(sites, lost):
     a, b = sites
@@ -135,6 +137,7 @@ async def test_an_event_and_a_waiting_request_pass_on_no_loss(sites):
         assert [change.key for change in bucket.changes(NETWORK, a.author, 0, 10)] == ["a"]
 
 
+@pytest.mark.release
 async def test_the_guides_restore_by_a_bridge_in_the_other_direction(sites):
     a, b = sites
     await a.store.put("out", "a", OBJECTS["a"], (("content-type", "image/png"),))
@@ -149,6 +152,7 @@ async def test_the_guides_restore_by_a_bridge_in_the_other_direction(sites):
     assert set(await sync(a, b, small_sidecars=False)) == {"a", "dir/c", "empty"}
 
 
+@pytest.mark.release
 async def test_a_deletion_before_the_loss_reaches_a_subscriber_that_was_offline(sites):
     a, b = sites
     await sync(a, b)
@@ -159,6 +163,7 @@ async def test_a_deletion_before_the_loss_reaches_a_subscriber_that_was_offline(
     assert set(await sync(a, b)) == {"a", "dir/c", "empty"}
 
 
+@pytest.mark.ci_rows("not implemented")
 @pytest.mark.parametrize("dates", ["given", "denied", "denied later", "not implemented", "omitted"])
 async def test_emptying_a_bucket_is_passed_on(sites, dates, caplog):
     a, b = sites
@@ -181,6 +186,7 @@ async def test_emptying_a_bucket_is_passed_on(sites, dates, caplog):
     assert len(warnings) == {"given": 0, "denied": 2}.get(dates, 1)
 
 
+@pytest.mark.release
 async def test_a_date_that_moves_past_the_objects_is_no_rebuild(sites):
     """AWS moves the date when a policy is edited, and some servers always give the present time."""
     a, b = sites
@@ -194,6 +200,7 @@ async def test_a_date_that_moves_past_the_objects_is_no_rebuild(sites):
     assert await sync(a, b) == {}
 
 
+@pytest.mark.release
 async def test_a_bucket_that_returns_whole_loses_nothing(sites):
     a, b = sites
     await sync(a, b)
@@ -216,6 +223,7 @@ async def go_back(side):
         await side.store.delete("out", key)
 
 
+@pytest.mark.release
 async def test_an_object_whose_date_goes_back_shows_a_restore(sites):
     a, b = sites
     await sync(a, b)
@@ -224,6 +232,7 @@ async def test_an_object_whose_date_goes_back_shows_a_restore(sites):
         await expect_kept_until_returned_or_confirmed(a, b)
 
 
+@pytest.mark.release
 async def test_a_multipart_upload_with_an_earlier_date_holds_no_deletion(sites):
     a, b = sites
     upload = await a.store.begin_upload("out", "a", ())
@@ -233,6 +242,7 @@ async def test_a_multipart_upload_with_an_earlier_date_holds_no_deletion(sites):
     assert await sync(a, b) == {"a": b"1"}
 
 
+@pytest.mark.ci_rows("versioned")
 @pytest.mark.parametrize("bucket", ["versioned", "denied"])
 async def test_a_deleted_version_holds_no_deletion(sites, bucket):
     a, _ = sites

@@ -91,6 +91,7 @@ async def test_a_running_bridge_leaves_restored_objects_until_the_source_writes(
         assert sorted(one["bytes"] for one in listed) == [1, 1, 3, 3, 9]
 
 
+@pytest.mark.release
 async def test_a_restore_hides_no_other_difference_and_each_advice_says_what_it_undoes(pair, command, capsys):
     a, b = pair
     for key in "ab":
@@ -125,6 +126,7 @@ async def test_a_repair_overwrites_a_restored_object_only_with_overwrite(pair, c
         assert sizes == ([3, 1, 3] if overwrite else [3, 1])
 
 
+@pytest.mark.release
 async def test_without_a_time_only_deleted_objects_come_back(pair, command, monkeypatch):
     monkeypatch.setattr(trash_copies, "COPY_BYTES_MAX", 5)
     store = pair[1].store
@@ -142,6 +144,7 @@ async def test_without_a_time_only_deleted_objects_come_back(pair, command, monk
     assert (code, "add --at" in text) == (1, True)
 
 
+@pytest.mark.release
 async def test_another_place_gets_the_state_at_a_time_and_loses_nothing(pair, command):
     store = pair[1].store
     for key in "ab":
@@ -159,6 +162,7 @@ async def test_another_place_gets_the_state_at_a_time_and_loses_nothing(pair, co
     assert (code, "there is no bucket absent" in text) == (1, True)
 
 
+@pytest.mark.release
 async def test_a_second_run_finds_a_copy_that_has_another_etag(pair, command, monkeypatch):
     monkeypatch.setattr(trash_copies, "COPY_BYTES_MAX", 2)
     monkeypatch.setattr(restoring, "_COMPARED_BYTES", 2)
@@ -174,6 +178,7 @@ async def test_a_second_run_finds_a_copy_that_has_another_etag(pair, command, mo
     assert (await store.head("out", "march/a"))[0].etag != original.etag
 
 
+@pytest.mark.release
 async def test_a_change_of_metadata_is_undone(pair, command):
     store = pair[1].store
     await put_in_trash(store, "a", b"same")
@@ -185,6 +190,7 @@ async def test_a_change_of_metadata_is_undone(pair, command):
     assert ("content-type", "text/csv") in (await store.head("into", "a"))[1]
 
 
+@pytest.mark.release
 async def test_the_listed_time_of_a_removal_selects_that_version(pair, command):
     store = pair[1].store
     first, second = (MARCH[1].replace(microsecond=part) for part in (1000, 2000))
@@ -205,6 +211,7 @@ async def test_a_restore_of_last_versions_names_the_earlier_ones(pair, command):
     assert "1 of these objects have earlier versions" in text
 
 
+@pytest.mark.release
 async def test_entries_from_before_a_new_prefix_and_trash_bucket_are_listed_and_erased(pair, command, tmp_path):
     store = pair[1].store
     for key in ("a", "ab", "dir/"):
@@ -251,6 +258,7 @@ async def test_trash_days_outside_a_subscription_is_rejected(command, tmp_path):
     assert (code, "[[bridge.subscribe.buckets]]" in text) == (2, True)
 
 
+@pytest.mark.release
 async def test_an_object_that_is_written_during_the_restore_stays(pair, command, monkeypatch):
     store = pair[1].store
     await put_in_trash(store, "a", b"old")
@@ -299,6 +307,7 @@ async def test_ctrl_c_says_how_far_it_got_and_leaves_no_upload(
     assert await contents(store, "out", "march/") == {f"march/{key}": b"old" for key in "abc"}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("words", "error"),
     [

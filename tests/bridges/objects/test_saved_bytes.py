@@ -50,6 +50,7 @@ async def crosses(two, follower, content):
     return a.sent_bytes - sent
 
 
+@pytest.mark.release
 async def test_only_what_has_changed_crosses(two, monkeypatch, capsys):
     """In place, appended across the end of a part, in place in a multipart object, and cut off."""
     monkeypatch.setattr(parts, "PART_BYTES", 5 << 20)
@@ -65,6 +66,7 @@ async def test_only_what_has_changed_crosses(two, monkeypatch, capsys):
     assert "reused" in capsys.readouterr().out
 
 
+@pytest.mark.release
 async def test_a_copy_that_was_altered_or_deleted_is_fetched(store, two):
     """So is one with a missing or wrong hash tree. No source is blamed, and nothing fails."""
     a, b = two
@@ -85,6 +87,7 @@ async def test_a_copy_that_was_altered_or_deleted_is_fetched(store, two):
         assert not follower.sources.wrong and not follower.counts["failed"]
 
 
+@pytest.mark.release
 async def test_contents_are_compressed_and_noise_after_zeros_floods_no_link(store, two):
     """The pieces that were sized for zeros are rejected by the publisher, and requested again in smaller ones."""
     a, b = two
@@ -106,6 +109,7 @@ async def test_contents_are_compressed_and_noise_after_zeros_floods_no_link(stor
         assert not follower.counts["failed"]
 
 
+@pytest.mark.ci_rows("older release")
 @pytest.mark.parametrize("why", ["older release", "off"])
 async def test_nothing_is_compressed_unless_both_sides_agree(two, why):
     """An older release neither sends nor reads the field that requests compression."""

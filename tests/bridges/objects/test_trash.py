@@ -49,6 +49,7 @@ async def trashed(store):
     ]
 
 
+@pytest.mark.release
 async def test_each_deleted_or_overwritten_version_is_kept(pair):
     a, b = pair
     await sync(a, b)
@@ -228,6 +229,7 @@ async def test_an_entry_that_cannot_expire_is_reported_and_keeps_no_other(pair):
     assert await names(b.store) == locked
 
 
+@pytest.mark.ci_rows("x-amz-copy-source-1")
 @pytest.mark.parametrize("size", [1, parts.PART_BYTES + 1])
 @pytest.mark.parametrize("header", ["x-amz-tagging-directive", "x-amz-copy-source"])
 async def test_a_server_without_tags_or_copies_gets_its_trash(pair, header, size):
@@ -242,6 +244,7 @@ async def test_a_server_without_tags_or_copies_gets_its_trash(pair, header, size
     assert (await b.store.head("into", *await names(b.store)))[1] == (("content-type", "text/csv"),)
 
 
+@pytest.mark.release
 async def test_an_object_without_a_length_is_kept_whole(pair):
     a, b = pair
     await sync(a, b)
@@ -255,6 +258,7 @@ async def test_an_object_without_a_length_is_kept_whole(pair):
     assert await trashed(b.store) == [("b", b"22")]
 
 
+@pytest.mark.release
 async def test_an_object_stays_if_its_entry_has_another_size(pair):
     a, b = pair
     await sync(a, b)

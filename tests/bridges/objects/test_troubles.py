@@ -45,7 +45,7 @@ async def holds(follower, count):
     await until(lambda: follower.notes.totals().held == count)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_holder_stands_in_for_an_author_who_was_never_reached(store, three):
     """Objects, new versions and deletions; when the author is back, nothing crosses again."""
     a, b, c = three
@@ -149,6 +149,7 @@ async def test_more_equal_objects_than_the_cache_holds(store, three, monkeypatch
         assert publisher.cached(blake3(bytes(10)).digest()) == bytes(10)
 
 
+@pytest.mark.ci_rows("in parts")
 @pytest.mark.parametrize("copy_bytes_max", [5 << 30, 1 << 20], ids=["at once", "in parts"])
 async def test_a_copy_is_as_good_as_what_was_fetched(store, three, monkeypatch, copy_bytes_max):
     """Nothing crosses for it, and it has its headers and its tree of hashes; also when S3 copies only parts of it."""
@@ -234,7 +235,7 @@ async def test_sidecars_that_were_not_written_before_a_kill(store, three, monkey
         await until(are_written)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_huge_object_on_its_way(store, three, monkeypatch):
     """Others go past it, it keeps off relays when the link breaks, and a small successor leaves nothing of it."""
     monkeypatch.setattr(parts, "PART_BYTES", 5 << 20)
@@ -256,6 +257,7 @@ async def test_a_huge_object_on_its_way(store, three, monkeypatch):
     assert list((b.folder / "fetching").iterdir()) == []
 
 
+@pytest.mark.release
 async def test_a_folder_that_takes_no_file(store, three):
     """The trouble is named on both sides, and ends by itself."""
     a, b, _ = three

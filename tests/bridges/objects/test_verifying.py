@@ -58,6 +58,7 @@ def problems(follower):
     return {one["key"]: one["state"] for one in of_follower("", follower)["problems"]}
 
 
+@pytest.mark.release
 async def test_a_lost_bucket_is_reported_and_filled_again(pair, monkeypatch):
     """SeaweedFS deletes a bucket object by object, and a repair in the middle of that would create it again."""
     a, b = pair
@@ -79,6 +80,7 @@ async def test_a_lost_bucket_is_reported_and_filled_again(pair, monkeypatch):
     assert await contents(b.store, "into") == OBJECTS
 
 
+@pytest.mark.release
 async def test_a_lost_object_is_an_error_until_it_is_back(pair):
     a, b = pair
     async with a.publishing("out"), b.following(a, "out", "into", prefix="p/") as follower:
@@ -102,6 +104,7 @@ async def test_without_repair_a_deleted_object_stays_deleted(pair):
     assert "a" not in await contents(b.store, "into")
 
 
+@pytest.mark.release
 async def test_a_replaced_object_is_reported_and_kept_unless_only_its_etag_differs(pair):
     a, b = pair
     async with a.publishing("out"), b.following(a, "out", "into") as follower:
@@ -114,6 +117,7 @@ async def test_a_replaced_object_is_reported_and_kept_unless_only_its_etag_diffe
         assert await contents(b.store, "into") == OBJECTS | {"a": b"x"}
 
 
+@pytest.mark.release
 async def test_identical_objects_are_adopted_and_others_fetched(pair, monkeypatch):
     """Also if they are all queued before the first listing of the local bucket."""
     a, b = pair
@@ -153,6 +157,7 @@ async def test_a_bucket_seeded_with_the_publishers_sidecars_gets_current_metadat
     assert json.loads((await b.store.read_whole("into", meta_key("a"), META_BYTES_MAX))[2])["owned"]
 
 
+@pytest.mark.ci_rows("release")
 @pytest.mark.parametrize("change", ["metadata", "options", "release", "nothing"])
 async def test_an_upload_is_resumed_only_if_it_would_begin_the_same(pair, monkeypatch, change):
     monkeypatch.setattr(parts, "PART_BYTES", 5 << 20)
@@ -178,6 +183,7 @@ async def test_an_upload_is_resumed_only_if_it_would_begin_the_same(pair, monkey
     assert await b.store.uploads("into", "large") == []
 
 
+@pytest.mark.release
 async def test_the_writes_of_a_stopped_subscription_do_not_undo_those_of_the_next(pair):
     a, b = pair
     delayed = set()
@@ -233,6 +239,7 @@ async def test_check_accepts_a_folder_marker_whose_metadata_the_server_drops(pai
         assert (await operations._check(follower.subscription, follower, False))["differences"] == []
 
 
+@pytest.mark.release
 async def test_repair_adds_the_tags_that_are_wanted_later(pair):
     a, b = pair
     await a.store.writing(WriteOptions(tags=True)).put("out", "a", b"1", ((TAGS, "x=1"),))
@@ -308,6 +315,7 @@ async def test_an_object_archived_after_its_announcement_is_left_out(pair):
         assert problems(follower) == {"b": "left out"}
 
 
+@pytest.mark.ci_rows("2")
 @pytest.mark.parametrize("limit", ["2", "50%"])
 async def test_a_mass_deletion_is_held_until_it_is_confirmed(pair, monkeypatch, caplog, limit):
     """In several responses; also after a restart."""
@@ -350,6 +358,7 @@ async def settled_status(follower):
     return of_follower("", follower)
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_deleted_copies_that_a_restore_brings_back_stay_until_confirmed(pair, restarts):
     """Even then, an object without its sidecar stays, and so does a copy kept under `deletes = false`."""
@@ -400,6 +409,7 @@ async def test_a_subscription_of_an_earlier_release_repairs_only_if_told_to(pair
     assert (await contents(b.store, "into"))["a"] == b"1"
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("restarts", [True, False])
 async def test_a_write_without_a_recorded_result_is_still_the_subscriptions_own(pair, monkeypatch, restarts):
     a, b = pair
@@ -432,6 +442,7 @@ def root_of(content):
     return subscriber._trees([content])[0][0]
 
 
+@pytest.mark.release
 async def test_after_both_databases_are_lost_only_the_subscriptions_own_objects_change(pair):
     a, b = pair
     for prefix in ("", "p/"):
@@ -452,6 +463,7 @@ async def test_after_both_databases_are_lost_only_the_subscriptions_own_objects_
         assert follower.counts["fetched"] == 1
 
 
+@pytest.mark.release
 async def test_without_repair_a_new_change_log_brings_no_deleted_object_back(pair):
     a, b = pair
     for fetched in (4, 0):
@@ -462,6 +474,7 @@ async def test_without_repair_a_new_change_log_brings_no_deleted_object_back(pai
         a.folder /= "new"
 
 
+@pytest.mark.release
 async def test_objects_that_outgrow_the_limit_or_change_too_fast_are_named(pair, monkeypatch, caplog):
     a, b = pair
 
@@ -491,6 +504,7 @@ async def edit_sidecars(side, **fields):
         await side.store.put("into", key, json.dumps(edited).encode())
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("by_earlier_release", [True, False])
 async def test_a_copy_that_was_kept_is_neither_deleted_nor_overwritten_later(pair, by_earlier_release):
     a, b = pair
@@ -508,6 +522,7 @@ async def test_a_copy_that_was_kept_is_neither_deleted_nor_overwritten_later(pai
         assert await contents(b.store, "into") == OBJECTS
 
 
+@pytest.mark.ci_rows("earlier key")
 @pytest.mark.parametrize("writer", ["earlier key", "other publisher", "standby of an earlier release"])
 async def test_whose_sidecars_prove_ownership(pair, writer):
     a, b = pair

@@ -37,6 +37,7 @@ async def empty(store):
         await store.delete("out", key)
 
 
+@pytest.mark.release
 async def test_the_deletions_of_one_listing_are_announced_together(pair, monkeypatch):
     """A subscriber applies `max-delete` whenever it reaches the end of the log."""
     a, b = pair
@@ -49,6 +50,7 @@ async def test_the_deletions_of_one_listing_are_announced_together(pair, monkeyp
         assert publisher.bucket.last == 2 * len(OBJECTS)
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("is_deleted_first", [False, True])
 async def test_the_old_backup_stays_until_the_new_one_has_arrived(pair, is_deleted_first):
     a, b = pair
@@ -106,6 +108,7 @@ async def test_the_old_backup_outlasts_an_outage_of_the_target(pair, status, cod
         await becomes(b.store, "into", {"backup": b"new"})
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("impatient")
 async def test_the_old_backup_outlasts_an_outage_of_the_publisher(pair):
     a, b = pair
@@ -126,6 +129,7 @@ async def test_the_old_backup_outlasts_an_outage_of_the_publisher(pair):
     assert await contents(b.store, "into") == OBJECTS
 
 
+@pytest.mark.ci_rows("1-10")
 @pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize(("count", "size"), [(1, 10), (1, 300_000), (30, 10)])
 async def test_a_full_target_gets_room_whatever_its_error_is(pair, count, size):
@@ -148,6 +152,7 @@ async def test_a_full_target_gets_room_whatever_its_error_is(pair, count, size):
     assert await sync(a, b) == backups
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("impatient")
 async def test_deletions_pass_an_object_without_a_link_but_wait_for_other_downloads(pair):
     a, b = pair
@@ -179,6 +184,7 @@ async def test_deletions_pass_an_object_without_a_link_but_wait_for_other_downlo
         await becomes(b.store, "into", {"backup": bytes(300_000), "dir/c": b"333", "empty": b"", "newest": b"4"})
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize("name", ["db/{}", "db/{}/dump"])
 async def test_the_newest_backup_stays_while_its_successors_lack_a_link(pair, name):
@@ -199,6 +205,7 @@ async def test_the_newest_backup_stays_while_its_successors_lack_a_link(pair, na
     assert {sunday, monday, tuesday, wednesday} & (await sync(a, b)).keys() == {wednesday}
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("impatient")
 async def test_one_run_follows_a_rename_of_everything_despite_a_percentage(pair):
     a, b = pair
@@ -210,6 +217,7 @@ async def test_one_run_follows_a_rename_of_everything_despite_a_percentage(pair)
     assert await sync(a, b, max_delete=DeleteLimit.parse("10%")) == renamed
 
 
+@pytest.mark.release
 async def test_the_marker_of_a_folder_with_objects_is_deleted(pair):
     a, b = pair
     await a.store.put("out", "dir/", b"")
@@ -233,6 +241,7 @@ async def test_a_page_is_not_the_end_of_a_log_that_grew_while_it_was_read(pair, 
     assert question.after + 2 == reply.through < reply.last
 
 
+@pytest.mark.ci_rows("True-False")
 @pytest.mark.parametrize("is_deleted", [False, True])
 @pytest.mark.parametrize("has_sidecar", [False, True])
 async def test_a_new_change_log_deletes_no_hidden_object(pair, monkeypatch, has_sidecar, is_deleted):
@@ -275,6 +284,7 @@ async def test_a_new_change_log_deletes_no_hidden_object(pair, monkeypatch, has_
         assert is_deleted or follower.counts["removed"] == 0
 
 
+@pytest.mark.ci_rows("selection0")
 @pytest.mark.parametrize("selection", [{"exclude": ("b", "dir/*", "empty")}, {"keys": ("a",)}])
 async def test_copies_outside_the_selection_stay_and_do_not_count_as_deletions(pair, selection):
     a, b = pair
@@ -283,6 +293,7 @@ async def test_copies_outside_the_selection_stay_and_do_not_count_as_deletions(p
     assert set(await sync(a, b, max_delete=DeleteLimit(1), **selection)) == {"b", "dir/c", "empty"}
 
 
+@pytest.mark.release
 async def test_an_excluded_deletion_is_shown_and_applies_within_the_limit_once_it_is_selected(pair):
     a, b = pair
     await sync(a, b)
@@ -305,6 +316,7 @@ async def move(store, key, content):
     await store.complete("into", key, upload, [await store.upload_part("into", key, upload, 1, content)])
 
 
+@pytest.mark.ci_rows("database")
 @pytest.mark.parametrize("lost", ["sidecars", "database"])
 async def test_a_copy_with_a_new_etag_is_recognized_by_its_content(pair, lost):
     a, b = pair
@@ -320,6 +332,7 @@ async def test_a_copy_with_a_new_etag_is_recognized_by_its_content(pair, lost):
     assert await sync(a, b, overwrite=False) == {"b": b"newer", "dir/c": b"own"}
 
 
+@pytest.mark.release
 async def test_a_kept_copy_with_a_new_etag_stays_kept(pair):
     a, b = pair
     await sync(a, b)
@@ -330,6 +343,7 @@ async def test_a_kept_copy_with_a_new_etag_stays_kept(pair):
     assert await sync(a, b) == OBJECTS
 
 
+@pytest.mark.release
 async def test_a_deletion_is_dropped_if_the_object_returns_while_it_is_checked(pair):
     a, b = pair
     async with a.publishing("out"), b.following(a, "out", "into") as follower:

@@ -43,6 +43,7 @@ async def server(tmp_path_factory):
         yield server
 
 
+@pytest.mark.release
 async def test_objects_keep_what_stands_beside_them(server):
     """Type, encoding and the owner's metadata; also in a copy and in an upload in parts."""
     async with s3_store(server, "beside") as store:
@@ -218,6 +219,7 @@ async def test_sidecars_are_encrypted_and_keep_the_default_storage_class(server)
     assert sent == [[b"GLACIER", b"AES256"], [None, b"AES256"], [None, None]]
 
 
+@pytest.mark.release
 async def test_a_strict_server_gets_checksums_and_quoted_etags(server):
     """As AWS with Object Lock and Cloudflare R2 demand. The real server verifies the checksum."""
     rejected = []
@@ -335,6 +337,7 @@ def write_profile(aws, access_key, secret_key):
     (aws / "credentials").write_text(f"[p]\naws_access_key_id = {access_key}\naws_secret_access_key = {secret_key}\n")
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.parametrize("is_reloaded", [True, False])
 async def test_rotated_credentials_are_read_after_a_reload_or_a_rejection(server, aws, monkeypatch, is_reloaded):
     monkeypatch.setattr(connection, "RENEW_S", 1e9 if is_reloaded else 0)
@@ -420,6 +423,7 @@ async def test_pieces_are_right_behind_one_that_was_given_up_or_broke_off(server
         await asyncio.gather(read(30), read(40), read(50))
 
 
+@pytest.mark.release
 async def test_reading_ahead_mixes_no_versions(server, requests):
     async with pieces_of(server, "mixed") as (store, read):
         await asyncio.gather(read(0), read(10))

@@ -46,6 +46,7 @@ async def run_example(text: str, path: str) -> tuple[int, str]:
     return process.returncode, out.decode()
 
 
+@pytest.mark.ci_rows("bash")
 @pytest.mark.slow
 @pytest.mark.parametrize("tool", ["rmb-peer", "redis-cli", "python", "bash"])
 async def test_each_example_gets_its_answer(tmp_path: Path, tool: str) -> None:

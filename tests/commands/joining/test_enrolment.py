@@ -17,7 +17,7 @@ from tests.support.processes import background, run_here, run_peer, start_peer
 from tests.support.relay_process import RelayProcess
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_names_relays_and_replacement(tmp_path):
     async def invitation(name, *flags):
         relay = await RelayProcess.start(tmp_path / name, "--admission", "ticket", *flags)
@@ -88,7 +88,7 @@ async def test_sites_on_relays_with_their_own_certificates_learn_the_cause(tmp_p
     assert re.search(r"registry copy +\d twins, ", status.out.decode())
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_join_warns_about_open_defaults_and_offers_a_private_redis(tmp_path, monkeypatch):
     async def invitation(name, *flags):
         relay = await RelayProcess.start(tmp_path / name, *flags)

@@ -41,6 +41,7 @@ async def logged(process, text):
     return json.loads(line)
 
 
+@pytest.mark.release
 async def test_interrupted_and_racing_starts_make_one_site(tmp_path, monkeypatch, start):
     folder, file = tmp_path / "site", tmp_path / "invitation"
     async with named_relay(tmp_path / "relay") as relay:
@@ -61,6 +62,7 @@ async def test_interrupted_and_racing_starts_make_one_site(tmp_path, monkeypatch
     assert await start(folder) == folder / "gateway.toml"  # without the invitation and the relay
 
 
+@pytest.mark.release
 async def test_a_new_identity_never_takes_the_redis_of_another(tmp_path, monkeypatch, start, capsys):
     old, new = tmp_path / "old", tmp_path / "new"
     async with named_relay(tmp_path / "relay") as relay:

@@ -33,6 +33,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 async def test_strangers_at_the_same_address_do_not_delay_a_site(tmp_path, monkeypatch):
     monkeypatch.setattr(settings, "LOOPBACK", ())
     monkeypatch.setattr(rates, "_STRANGERS_PER_MINUTE", 1)
@@ -46,6 +47,7 @@ async def test_strangers_at_the_same_address_do_not_delay_a_site(tmp_path, monke
         assert (await join(invitation, tmp_path / "a", "--name", "shop-a", "--wait", 0))["name"] == "shop-a"
 
 
+@pytest.mark.release
 async def test_join_waits_and_continues_after_a_lost_response(tmp_path, monkeypatch):
     monkeypatch.setattr(attempt, "RETRY_S", (0, 0))
     async with named_relay(tmp_path / "relay") as relay:
@@ -66,6 +68,7 @@ async def test_join_waits_and_continues_after_a_lost_response(tmp_path, monkeypa
         assert await relay.live.store.count_sites(()) == 1
 
 
+@pytest.mark.release
 async def test_a_copied_key_does_not_start_under_another_name(tmp_path, monkeypatch, start):
     original, copy = tmp_path / "a", tmp_path / "b"
     async with named_relay(tmp_path / "relay") as relay:
@@ -88,6 +91,7 @@ async def test_a_copied_key_does_not_start_under_another_name(tmp_path, monkeypa
         assert await relay.live.store.holder("shop-b")
 
 
+@pytest.mark.release
 async def test_a_site_that_was_prepared_offline_gets_its_chosen_name(tmp_path):
     async with named_relay(tmp_path / "relay") as relay:
         flags = "--offline", "--name", "shop-a", "--redis", relay.redis_url.partition("?")[0] + "?db=1"
@@ -128,6 +132,7 @@ async def test_a_site_that_a_restored_relay_has_forgotten_keeps_its_id(tmp_path,
         check_chosen_name(tmp_path / "c" / "gateway.toml", "shop-copy")
 
 
+@pytest.mark.release
 async def test_a_dropped_site_keeps_its_name_and_is_told_of_its_new_id(host, tmp_path):
     a, folder = await founded(host, tls="off"), tmp_path / "site"
     since = now()
@@ -138,6 +143,7 @@ async def test_a_dropped_site_keeps_its_name_and_is_told_of_its_new_id(host, tmp
     assert after["name"] == "shop-a" and f"was twin {before['twin']}" in after["notes"][0]
 
 
+@pytest.mark.release
 async def test_join_corrects_a_name_that_was_prepared_offline(tmp_path):
     folder = tmp_path / "a"
     async with named_relay(tmp_path / "relay") as relay:
@@ -146,6 +152,7 @@ async def test_join_corrects_a_name_that_was_prepared_offline(tmp_path):
     assert load_site(folder).name == "shop-a"
 
 
+@pytest.mark.release
 async def test_join_says_that_it_cannot_save_the_entries_of_the_site(tmp_path):
     async with named_relay(tmp_path / "relay") as relay:
         await join(invitation := await relay.invite("--names", "shop-*"), folder := tmp_path / "a", "--offline")
@@ -153,6 +160,7 @@ async def test_join_says_that_it_cannot_save_the_entries_of_the_site(tmp_path):
         assert f"cannot write {own_file(folder)}" in str((await join(invitation, folder))["notes"])
 
 
+@pytest.mark.release
 async def test_join_says_that_a_later_site_has_taken_the_name(tmp_path):
     async def plan():
         return [Site(7, signer("later").account, "shop-a")]

@@ -58,6 +58,7 @@ async def shop(host, tmp_path):
     return site
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("backup_has_site", [True, False])
 async def test_a_site_with_a_lost_working_key_follows_a_move_as_join_advises(shop, backup_has_site):
     if backup_has_site:
@@ -72,6 +73,7 @@ async def test_a_site_with_a_lost_working_key_follows_a_move_as_join_advises(sho
     assert (await shop.record()).relays == {relay.name}
 
 
+@pytest.mark.release
 async def test_a_rotation_after_a_restore_does_not_sign_a_revoked_key_again(shop):
     await shop.change()
     (revoked,) = (await shop.record()).keys
@@ -92,6 +94,7 @@ async def test_a_root_is_not_replaced_twice(shop, tmp_path):
     assert await shop.record() == replaced
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("action", ["rotate", "root"])
 async def test_a_gateway_starts_with_a_key_that_neither_redis_nor_the_relay_knows(shop, monkeypatch, action):
     monkeypatch.setattr(Gateway, "own_file", own_file(shop.folder))
@@ -103,6 +106,7 @@ async def test_a_gateway_starts_with_a_key_that_neither_redis_nor_the_relay_know
         assert running.twin.id == shop.id
 
 
+@pytest.mark.release
 async def test_the_keys_of_another_site_leave_the_file_alone(shop, tmp_path):
     await shop.change()
     saved = own_file(shop.folder).read_text()

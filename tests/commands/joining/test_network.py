@@ -66,6 +66,7 @@ async def gateway(folder):
         await task
 
 
+@pytest.mark.release
 async def test_a_new_site_gets_its_name_from_the_network_and_follows_a_rename(tmp_path):
     folder, config = tmp_path / "p", ("--config", tmp_path / "p" / "gateway.toml")
     async with named_relay(tmp_path / "relay") as relay:
@@ -102,6 +103,7 @@ async def test_a_new_site_gets_its_name_from_the_network_and_follows_a_rename(tm
                 assert code == 0, (words, out)
 
 
+@pytest.mark.release
 async def test_a_call_to_the_reused_name_of_a_removed_site_says_how_to_accept_it(tmp_path):
     async with named_relay(tmp_path / "relay") as relay:
         found, porto = await join(await relay.invite("--for", "hq"), tmp_path / "hq"), await relay.join("porto")
@@ -121,6 +123,7 @@ async def test_a_call_to_the_reused_name_of_a_removed_site_says_how_to_accept_it
             assert "rmb-peer twin accept porto" in await error()
 
 
+@pytest.mark.release
 async def test_doctor_says_how_to_replace_a_retired_relay(tmp_path):
     """Deleting a site's only `relay` would leave it with the default."""
     async with named_relay(tmp_path / "relay") as relay:
@@ -136,6 +139,7 @@ async def test_doctor_says_how_to_replace_a_retired_relay(tmp_path):
         assert "rmb-relay invite --address" in advice
 
 
+@pytest.mark.release
 async def test_a_member_joins_again_after_a_move_or_the_loss_of_its_machine(tmp_path):
     folder, flags = tmp_path / "p", ("--network", "acme", "--tls", "own")
     async with valkey(tmp_path) as (server, redis):
@@ -192,6 +196,7 @@ async def test_a_site_of_an_adopted_registry_is_upgraded(tmp_path):
             assert found["registry"] == [network_url(relay.live.network.key)]
 
 
+@pytest.mark.release
 async def test_a_site_reads_the_directory_when_it_is_online_again(tmp_path, monkeypatch):
     """It polls too rarely to learn of the removal otherwise."""
     monkeypatch.setattr(feed.NetworkFeed, "_page", lambda *_, **__: asyncio.sleep(NEVER_S))
@@ -212,6 +217,7 @@ async def test_a_site_reads_the_directory_when_it_is_online_again(tmp_path, monk
             assert faro.id in endpoint._excluded
 
 
+@pytest.mark.release
 async def test_a_direct_client_of_a_network_has_no_format_1_unless_it_asks_for_it(tmp_path):
     async with named_relay(tmp_path / "relay") as relay:
         found = await join(await relay.invite("--for", "porto"), tmp_path / "p")
@@ -220,6 +226,7 @@ async def test_a_direct_client_of_a_network_has_no_format_1_unless_it_asks_for_i
                 assert client._endpoint.who.least_format == least
 
 
+@pytest.mark.release
 async def test_a_removed_site_that_joins_again_is_told_to_use_a_new_key(tmp_path):
     async with named_relay(tmp_path / "relay") as relay:
         await join(await relay.invite("--for", "porto"), tmp_path / "old")
@@ -230,6 +237,7 @@ async def test_a_removed_site_that_joins_again_is_told_to_use_a_new_key(tmp_path
     assert code == 1 and "needs a new key" in out, out
 
 
+@pytest.mark.release
 async def test_an_existing_site_that_the_network_does_not_list_is_told_that_its_id_is_new(tmp_path):
     async with named_relay(tmp_path / "relay") as relay:
         invitation = await relay.invite("--for", "porto")

@@ -46,6 +46,7 @@ async def test_invitations_only_move_the_keys_forward(tmp_path):
     assert (saved(tmp_path, key_of(1)), saved(tmp_path, key_of(5)).recovery) == (later, None)
 
 
+@pytest.mark.release
 async def test_a_new_site_trusts_its_invitation_more_than_a_relay(tmp_path, monkeypatch):
     async def shows(text):
         code, out = await command("status", "--check", "--config", folder)
@@ -81,6 +82,7 @@ async def test_a_site_is_not_advised_to_pin_a_server_that_proves_nothing(host):
     assert relay.app.tls_pin not in str(rejected.value)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("tls", ["off", "own"])
 async def test_after_a_replacement_an_old_invitation_works_only_for_a_member(host, tmp_path, tls):
     a, folder = await founded(host, tls=tls), tmp_path / "site"

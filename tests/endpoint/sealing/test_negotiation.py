@@ -135,6 +135,7 @@ async def test_a_question_without_answer_ends_with_an_error(node, relay, monkeyp
         assert "gives no prekey: no answer" in (await a.popped("my-ret"))["err"]["message"]
 
 
+@pytest.mark.ci_rows("rmb.1")
 async def test_what_waited_for_a_lost_prekey_arrives_in_order(node, relay):
     async with node() as a:
         gone = await met_and_gone(a, node, relay)
@@ -158,6 +159,7 @@ async def test_when_both_have_lost_their_keys_the_sender_hears_of_it(node, relay
         await round_trip(a, b)
 
 
+@pytest.mark.ci_rows("rmb.2-False")
 @pytest.mark.parametrize("old_one_asks", [False, True])
 async def test_who_goes_back_to_format_1_stays_reachable_and_can_return(node, relay, old_one_asks):
     async with node() as a:
@@ -219,6 +221,7 @@ async def test_one_body_for_several_receivers_with_a_proof_for_each(node, relay,
     assert one == other
 
 
+@pytest.mark.ci_rows("rmb.1")
 async def test_format_2_does_not_overtake_what_workers_have(node, relay):
     identity = new_identity()
     async with open_workers(1, identity) as workers, node(identity=identity, workers=workers) as a, node() as b:

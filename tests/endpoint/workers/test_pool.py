@@ -85,7 +85,7 @@ async def test_workers_seal_and_open_in_order_and_fail_as_this_process_does() ->
     assert not pids(workers)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_killed_worker_loses_nothing_and_is_replaced(caplog: pytest.LogCaptureFixture) -> None:
     """Killed in the middle of its work: every result comes, once and in order; the log says so; another starts."""
     async with running(Workers(2, US)) as workers:
@@ -152,7 +152,7 @@ async def test_noise_from_a_worker_is_not_believed(noise: str, caplog: pytest.Lo
     assert any("invalid response" in reason or "no result" in reason for reason in reasons)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_noise_towards_a_worker_ends_it() -> None:
     """A worker that reads no frames or no keys says by its exit code that it could not read them."""
     for noise in (b"\xff" * 64, bytes(64), b""):
@@ -251,7 +251,7 @@ async def test_secrets_are_in_no_argument_and_no_environment(monkeypatch: pytest
         assert Path(f"/proc/{pid}/comm").read_text() == "rmb-peer-crypto\n"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_receiving_waits_at_the_limit() -> None:
     """`room` waits while as much is being opened as may, and no longer."""
     async with running(Workers(1, US)) as workers:

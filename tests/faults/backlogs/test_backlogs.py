@@ -11,6 +11,7 @@ from tests.support.waiting import PATIENCE_S
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 @pytest.mark.timeout(8 * PATIENCE_S)
 @pytest.mark.skipif(sys.platform != "linux", reason="only on Linux does px know what a pipe's reader has read")
 async def test_every_backlog_reaches_a_slow_reader_once_and_in_order(tmp_path_factory):

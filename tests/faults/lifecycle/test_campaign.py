@@ -8,7 +8,7 @@ from tests.faults.__main__ import main
 from tests.faults.lifecycle.sequences import FLEET, RECOVERY
 from tests.support.forks import only_linux
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1500), only_linux]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(1500), only_linux]
 
 
 def test_three_sequences_pass(capsys):

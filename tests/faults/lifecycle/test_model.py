@@ -97,7 +97,7 @@ def risks(actions):
             yield "the only relay starts empty"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_generator_reaches_rare_situations():
     """A campaign of 60 sequences can expect each of them."""
     reached = Counter(risk for seed in range(300) for risk in set(risks(generate(seed, 12))))

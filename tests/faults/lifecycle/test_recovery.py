@@ -12,7 +12,7 @@ from tests.faults.lifecycle.programs import forking
 from tests.faults.lifecycle.trial import Trial
 from tests.support.forks import only_linux
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1500), only_linux]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(1500), only_linux]
 
 FORGE = "forge acme-s2 acme-s1 here"
 ACTIONS = parse(

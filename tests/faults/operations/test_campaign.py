@@ -7,7 +7,7 @@ import pytest
 from tests.faults.__main__ import main
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(900)
 def test_a_short_campaign(tmp_path, capsys):
     actions = ["failover-site", "full-sender", "oversized-for-gateway"]

@@ -35,6 +35,7 @@ def violations_of(flags):
     return violations
 
 
+@pytest.mark.release
 def test_a_day_passes():
     violations = violations_of("--mishaps database --speedup 3")
     assert not any(violations.values()), json.dumps(violations, indent=1)

@@ -22,6 +22,7 @@ from tests.support.stepped.stories import eventually
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 def test_a_list_fills_a_disk_that_other_files_crowd(tmp_path_factory):
     disk, folder = tmp_path_factory.mktemp("disk"), tmp_path_factory.mktemp("story")
     run_on_small_disk(disk, 128, "tests.gateway.stories.test_disk", str(folder))

@@ -17,7 +17,7 @@ from tests.gateway.stories.steps import (
 )
 from tests.support.stepped.stories import clock, story
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @story

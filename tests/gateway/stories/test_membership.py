@@ -50,6 +50,7 @@ async def accept_one_by_one(site, code, start):
     await paste(site, second, start)
 
 
+@pytest.mark.release
 @story
 async def test_sites_and_relays_change(network):
     hq, shop, depot = await sites(network, "hq", "shop", "depot")
@@ -116,6 +117,7 @@ async def partners(network):
     return hq, depot, ours, theirs
 
 
+@pytest.mark.release
 @story
 async def test_a_partner_is_not_let_in(network):
     hq, depot, ours, theirs = await partners(network)
@@ -131,6 +133,7 @@ async def test_a_partner_is_not_let_in(network):
     await healthy(hq)
 
 
+@pytest.mark.release
 @story
 async def test_every_call_to_a_partner_fails(network):
     hq, depot, ours, theirs = await partners(network)
@@ -158,6 +161,7 @@ async def test_every_call_to_a_partner_fails(network):
     await healthy(depot)
 
 
+@pytest.mark.release
 @story
 async def test_a_registry_without_a_network_is_lost_and_replaced(network):
     server, redis = await network.store("relay")

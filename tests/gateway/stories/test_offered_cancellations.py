@@ -23,7 +23,7 @@ from tests.gateway.stories.steps import (
 from tests.integration.test_retry_later import give_back
 from tests.support.stepped.stories import eventually, story
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 @story

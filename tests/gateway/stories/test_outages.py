@@ -25,6 +25,7 @@ from tests.support.stepped.stories import clock, story
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 @story
 async def test_a_site_and_then_the_relay_are_down(network):
     hq, shop = await sites(network, "hq", "shop")
@@ -73,6 +74,7 @@ async def test_durable_messages_wait_at_their_sender_while_the_receivers_redis_m
     await healthy(hq, shop)
 
 
+@pytest.mark.release
 @story
 async def test_redis_is_set_up_badly_crashes_and_loses_data(network):
     [hq] = await sites(network, "hq")
@@ -111,6 +113,7 @@ async def test_redis_is_set_up_badly_crashes_and_loses_data(network):
     await healthy(hq)
 
 
+@pytest.mark.release
 @story
 async def test_px_is_down_and_a_list_cannot_be_written(network):
     [hq] = await sites(network, "hq")

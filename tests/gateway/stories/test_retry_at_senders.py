@@ -4,6 +4,8 @@ import asyncio
 import json
 from collections import Counter
 
+import pytest
+
 from rmb_peer.cli import main
 from rmb_peer.durable import keys as durable_keys
 from rmb_peer.durable import wire
@@ -47,6 +49,7 @@ async def ask(site, problem, *flags):
     return ended.code, {one["site"]: one for one in json.loads(ended.out)["sites"]}
 
 
+@pytest.mark.release
 @story
 async def test_one_command_repairs_three_senders(network):
     hq, depot, ours, theirs = await partners(network)
@@ -84,6 +87,7 @@ async def test_one_command_repairs_three_senders(network):
     assert not any([await site.redis.xlen(keys.DEAD) for site in (hq, shop, closed, depot)])
 
 
+@pytest.mark.release
 @story
 async def test_a_sender_resends_only_what_is_safe(network):
     hq, shop, depot = await sites(network, "hq", "shop", "depot")
@@ -136,6 +140,7 @@ def test_the_first_advice_is_the_operator_if_all_were_left():
     assert problem.remedy.startswith("ask the operator of old") and RETRY in problem.remedy
 
 
+@pytest.mark.release
 @story
 async def test_a_sender_that_gets_no_requests_polls_in_parts(network):
     hq, shop = await sites(network, "hq", "shop")

@@ -41,6 +41,7 @@ LEASE = "rmb:lease:worker:1:export"
 OTHER_LEASE = "rmb:lease:worker:2:export"
 
 
+@pytest.mark.release
 @story
 async def test_workers_are_absent_or_lose_a_request(network):
     [hq] = await sites(network, "hq")
@@ -84,6 +85,7 @@ def waking(site):
     return {(one.subject, one.code, wakes(one.code, one.severity)) for one in site.listed()}
 
 
+@pytest.mark.release
 @story
 async def test_only_a_mistyped_call_wakes_nobody(network):
     hq, shop = await sites(network, "hq", "shop")
@@ -121,6 +123,7 @@ async def test_a_stopped_worker_wakes_for_its_own_command_and_is_to_be_started(n
         assert problem.remedy.startswith("start") == (problem.subject != "exprot")
 
 
+@pytest.mark.release
 @story
 async def test_the_calls_of_a_stopped_tunnel_entry_are_listed_and_wake_nobody_a_second_time(network):
     hq, shop = await sites(network, "hq", "shop")
@@ -133,6 +136,7 @@ async def test_the_calls_of_a_stopped_tunnel_entry_are_listed_and_wake_nobody_a_
     assert {code for _, code, is_waking in waking(shop) if is_waking} == {"tunnels_not_working"}
 
 
+@pytest.mark.release
 @story
 async def test_a_proxy_to_an_unknown_site_fails_the_checks_only_while_requests_fail(network):
     (hq,) = await sites(network, "hq")
@@ -149,6 +153,7 @@ async def test_a_proxy_to_an_unknown_site_fails_the_checks_only_while_requests_f
     await healthy(hq)
 
 
+@pytest.mark.release
 @story
 async def test_the_receiver_cancels_a_mistyped_command(network):
     hq, shop = await sites(network, "hq", "shop")
@@ -164,6 +169,7 @@ async def test_the_receiver_cancels_a_mistyped_command(network):
     await healthy(shop)
 
 
+@pytest.mark.release
 @story
 async def test_no_program_hears_that_its_durable_message_is_malformed(network):
     [hq] = await sites(network, "hq")
@@ -176,6 +182,7 @@ async def test_no_program_hears_that_its_durable_message_is_malformed(network):
     await healthy(hq)
 
 
+@pytest.mark.release
 @story
 async def test_every_call_fails(network):
     hq, shop = await sites(network, "hq", "shop")
@@ -241,6 +248,7 @@ async def test_only_one_site_is_denied_its_calls(network):
     await healthy(hq)
 
 
+@pytest.mark.release
 @story
 async def test_a_destination_nears_its_quota(network):
     hq, shop = await sites(network, "hq", "shop")
@@ -255,6 +263,7 @@ async def test_a_destination_nears_its_quota(network):
     await healthy(shop)
 
 
+@pytest.mark.release
 @story
 async def test_a_program_misplaces_an_option(network):
     [hq] = await sites(network, "hq")
@@ -263,6 +272,7 @@ async def test_a_program_misplaces_an_option(network):
     assert await hq.redis.llen("msgbus.remind") == 0
 
 
+@pytest.mark.release
 @story
 async def test_a_sender_and_a_destination_reach_their_quotas(network):
     hq, shop = await sites(network, "hq", "shop")
@@ -297,6 +307,7 @@ async def take_job(site, lease=LEASE):
     assert await site.redis.blmove("msgbus.export", lease, 60, "RIGHT", "LEFT")
 
 
+@pytest.mark.release
 @story
 async def test_the_dropped_letters_of_rejected_calls_wake_nobody_and_hide_no_loss(network):
     hq, shop = await sites(network, "hq", "shop", dead_bytes=20_000)
@@ -340,6 +351,7 @@ async def test_rejected_calls_that_an_earlier_release_acknowledges_hide_no_later
     await comes(hq, "dead_letters_dropped")
 
 
+@pytest.mark.release
 @story
 async def test_dead_letters_and_unfinished_messages_fill_their_room(network):
     hq, shop = await sites(network, "hq", "shop", dead_bytes=20_000, durable_bytes_max=2**20)
@@ -360,6 +372,7 @@ async def test_dead_letters_and_unfinished_messages_fill_their_room(network):
     await healthy(hq, shop)
 
 
+@pytest.mark.release
 @story
 async def test_a_site_uses_an_embedded_redis_and_leaves_it(network):
     [hq] = await sites(network, "hq")

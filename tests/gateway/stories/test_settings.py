@@ -42,6 +42,7 @@ async def test_the_stored_status_follows_a_reload_at_once(network):
     assert not await is_rejected()
 
 
+@pytest.mark.release
 @story
 async def test_rules_are_wrong(network):
     [hq] = await sites(network, "hq")
@@ -85,6 +86,7 @@ async def test_rules_are_wrong(network):
     await healthy(hq)
 
 
+@pytest.mark.release
 @story
 async def test_topics_cannot_reach_their_sites(network):
     hq, shop = await sites(network, "hq", "shop")

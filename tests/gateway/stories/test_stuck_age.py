@@ -23,6 +23,7 @@ async def schedule(site, delay_s, count=1):
         await site.send("hq", "remind", keep=WEEK_S, one_way=one_way)
 
 
+@pytest.mark.release
 @story
 async def test_a_service_is_stuck_only_after_the_stuck_age_and_without_progress(network):
     [hq] = await sites(network, "hq")
@@ -100,6 +101,7 @@ async def test_a_failing_request_is_stuck_also_while_it_is_due_or_attempted(netw
     serving.cancel()
 
 
+@pytest.mark.release
 @story
 async def test_a_handler_is_reported_only_once_it_has_itself_taken_that_long(network):
     [hq] = await sites(network, "hq")
@@ -127,6 +129,7 @@ async def test_a_handler_is_reported_only_once_it_has_itself_taken_that_long(net
     serving.cancel()
 
 
+@pytest.mark.release
 @story
 async def test_a_busy_worker_without_a_lease_is_stuck_only_once_it_may_be_dead(network):
     waiting_requests.OVERRUN_S = 3 * STUCK_S  # a story has its own process
@@ -141,6 +144,7 @@ async def test_a_busy_worker_without_a_lease_is_stuck_only_once_it_may_be_dead(n
     await comes(hq, "service_stuck", everywhere=False)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("restarts", [False, True])
 @story
 async def test_scheduled_messages_are_stuck_only_if_their_worker_stops(network, restarts):

@@ -1,11 +1,14 @@
 """Topic messages that became dead letters at their offline author are reported until they are resent or given up."""
 
+import pytest
+
 from rmb_peer.gossip import outbox
 from rmb_peer.queues import keys
 from tests.gateway.stories.steps import comes, healthy, paste, pop, publish, restart, sites, subscribe
 from tests.support.stepped.stories import eventually, story
 
 
+@pytest.mark.release
 @story
 async def test_the_offers_select_only_the_unsent_messages_of_one_topic(network):
     def warnings():

@@ -64,7 +64,7 @@ def test_messages_behind_gaps_are_bounded_over_all_lives():
     assert node.delivered(HONEST) == [1, 2]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_lives_and_claims_do_not_evict_other_authors():
     node = Node()
     node.say(HONEST, 1, 1)

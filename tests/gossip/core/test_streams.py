@@ -49,6 +49,7 @@ class Loaded(Swarm):
         return sum(type(message.body) is Gossip for *_, message in self.log) / delivered - 1
 
 
+@pytest.mark.ci_rows("1")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_a_tree_forms_under_a_stream_and_holds_under_a_burst(seed: int) -> None:

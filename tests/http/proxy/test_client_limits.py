@@ -101,6 +101,7 @@ async def test_a_request_body_leaves_room_for_its_response(setup, monkeypatch):
     assert (status, len(body)) == (200, 200_000)
 
 
+@pytest.mark.release
 @pytest.mark.skipif(sys.platform != "linux", reason="the sizes are those of Linux")
 async def test_a_local_client_gets_small_buffers(setup):
     await setup.start()

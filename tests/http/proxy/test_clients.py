@@ -142,6 +142,7 @@ async def test_a_browser_keeps_sites_apart(setup, tmp_path):
         assert b"Cookie: theirs=1\r\n" in visits()[1]
 
 
+@pytest.mark.release
 @needs_chromium
 async def test_a_page_in_the_shared_origin_is_passive(setup, tmp_path):
     await setup.start(TOKEN)
@@ -173,6 +174,7 @@ async def test_curl_returns_a_host_cookie_in_the_path_form(setup):
     assert b"\r\nCookie: __Host-id=1\r\n" in setup.server.requests[1]
 
 
+@pytest.mark.release
 async def test_the_command_tells_a_half_close_from_a_disconnect(setup):
     """The command may run on uvloop, whose transports differ."""
     cancelled = asyncio.Event()

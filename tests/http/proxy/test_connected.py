@@ -406,6 +406,7 @@ async def test_a_caller_that_breaks_the_format_is_reset(setup):
     assert setup.server.requests == []
 
 
+@pytest.mark.release
 @needs_chromium
 async def test_a_page_opens_a_websocket_to_its_own_service_only(setup, tmp_path):
     await start(setup, await echo_server(setup))

@@ -221,6 +221,7 @@ async def test_a_request_may_wait_for_its_service(setup):
     assert (await waiting)[0] == 200
 
 
+@pytest.mark.release
 async def test_an_offline_site_gives_502_and_the_request_has_not_run(setup):
     gateway = setup.network.sites[1].gateway
     await gateway.stop()

@@ -69,6 +69,7 @@ async def test_the_timeout_of_serve_is_a_failure(setup, counted, body):
     assert counted == ["no response"]
 
 
+@pytest.mark.ci_rows("hangs-0-expected1")
 @pytest.mark.parametrize(
     ("script", "unanswered_s", "expected"), [(hangs, NEVER_S, []), (hangs, 0, ["no response"]), (Events(), 0, [None])]
 )

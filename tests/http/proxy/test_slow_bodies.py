@@ -160,6 +160,7 @@ async def test_an_upload_whose_connection_is_not_opened_is_not_said_to_have_run(
     assert status == 504 and b"may have run" not in text and "X-Should-Retry" not in headers
 
 
+@pytest.mark.release
 async def test_a_request_that_is_refused_when_it_is_repeated_may_have_run(setup):
     async def respond_once(reader, writer):
         await reader.readuntil(b"\r\n\r\n")

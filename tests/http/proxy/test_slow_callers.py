@@ -120,6 +120,7 @@ async def test_a_slow_reader_with_a_closed_window_does_not_time_out(setup, monke
     assert setup.service._connected.tasks and not setup.service._upstream.counts.errors
 
 
+@pytest.mark.ci_rows("websocket")
 @pytest.mark.parametrize("is_websocket", [False, True], ids=["download", "websocket"])
 async def test_many_stalled_clients_hold_little_memory(setup, monkeypatch, is_websocket):
     monkeypatch.setattr(limits, "PEER_BYTES", 2**19)
@@ -143,6 +144,7 @@ async def test_many_stalled_clients_hold_little_memory(setup, monkeypatch, is_we
     assert tracemalloc.get_traced_memory()[0] < count * 300_000  # both programs, and the service
 
 
+@pytest.mark.ci_rows("client")
 @pytest.mark.parametrize("side", ["client", "service"])
 async def test_a_websocket_that_is_reset_does_not_look_closed(setup, side, caplog):
     caplog.set_level(logging.INFO, get_logger("serve").name)

@@ -148,6 +148,7 @@ async def test_a_half_close_ends_pipelined_requests_and_cancels_an_incomplete_on
     assert await reader.read() == b"" and len(setup.server.requests) == 1
 
 
+@pytest.mark.ci_rows("304")
 @pytest.mark.parametrize(
     ("method", "sent", "status", "body"),
     [

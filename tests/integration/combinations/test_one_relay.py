@@ -5,6 +5,6 @@ import pytest
 from tests.integration.combinations.cells import cells_of
 from tests.integration.combinations.setups import one_relay
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 net, test_cell = cells_of(one_relay)

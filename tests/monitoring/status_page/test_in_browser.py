@@ -137,6 +137,7 @@ async def test_texts_of_strangers(tab: Tab) -> None:
         assert text.count(TRICK.replace("\u202e", "\\u{202e}")) == 9 and "\u202e" not in text
 
 
+@pytest.mark.release
 async def test_the_picture_in_the_manual(tab: Tab) -> None:
     """It shows today's page."""
     names = ("page.html", "page.css", "page.js")

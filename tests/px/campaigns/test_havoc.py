@@ -8,6 +8,7 @@ import signal
 from collections import Counter
 from contextlib import AsyncExitStack
 
+import pytest
 from redis.asyncio import Redis
 
 from rmb_peer.embedded.valkey import EmbeddedValkey
@@ -20,6 +21,7 @@ from tests.support.programs import GatewayProgram, RelayProgram, new_secret, run
 from tests.support.waiting import until
 
 
+@pytest.mark.release
 @short_and_long
 async def test_lines_from_pipes(seconds: int) -> None:
     """Three equal outputs. A member that is killed loses at most the end of its input; one that is not, nothing."""
@@ -47,6 +49,7 @@ async def test_lines_from_pipes(seconds: int) -> None:
     assert findings(outputs, sent | set(last), dict.fromkeys(last)) == []
 
 
+@pytest.mark.release
 @short_and_long
 async def test_messages_that_are_repeated_at_sockets(seconds: int) -> None:
     """Each comes out once, under the one number that all members told; reads and writes are linearizable."""

@@ -71,6 +71,7 @@ class Original:
             self._streams[to].write(json.dumps(message).encode() + b"\r")
 
 
+@pytest.mark.ci_rows("aioquic-short")
 @short_and_long
 @pytest.mark.parametrize("library", ["qh3", "aioquic"])
 async def test_it_gets_its_pongs_and_the_order_does_not_notice(seconds: int, library: str) -> None:

@@ -54,6 +54,7 @@ def network_key(relay):
     return relay.live.network.key
 
 
+@pytest.mark.release
 async def test_the_copy_follows_changes_and_outlasts_the_relay(tmp_path, monkeypatch):
     monkeypatch.setattr(exchange, "PAGE", 2)
     async with named_relay(tmp_path / "relay") as relay:
@@ -97,6 +98,7 @@ async def stored_count(folder, key):
     return len(await KnownTwins.in_folder(folder).directory_table().matching(f"* {key}"))
 
 
+@pytest.mark.release
 async def test_a_removed_site_is_told_so_when_it_checks_its_record(tmp_path):
     async with named_relay(tmp_path) as relay:
         lisbon = await relay.join("lisbon")
@@ -142,6 +144,7 @@ async def test_a_site_repairs_a_restored_relay_that_does_not_know_it(tmp_path):
             assert (await relay.request("GET", f"/twins/{lisbon.id}", key=porto.signer))[0] == 200
 
 
+@pytest.mark.release
 async def test_the_changes_come_from_the_primary_again_when_it_is_back(tmp_path, monkeypatch):
     monkeypatch.setattr(feed, "RETURN_S", 0.1)
     async with valkey(tmp_path) as (server, redis), AsyncExitStack() as stack:
@@ -162,6 +165,7 @@ async def test_the_changes_come_from_the_primary_again_when_it_is_back(tmp_path,
         assert len(gaps) >= 2
 
 
+@pytest.mark.release
 async def test_the_second_relay_serves_a_site_that_only_has_the_primary_configured(tmp_path):
     async with valkey(tmp_path) as (server, redis):
         primary = relay_on(redis, server.url, tmp_path, "--network", "acme", "--tls", "off")
@@ -213,6 +217,7 @@ async def test_a_site_refreshes_its_own_record_without_its_entries_and_its_ticke
     assert sent == [(f"/twins/{lisbon.id}", ["Authorization"])]
 
 
+@pytest.mark.release
 async def test_a_site_relies_on_the_feed_for_its_own_record(tmp_path):
     now_s = 0.0
     async with named_relay(tmp_path) as relay:
@@ -254,6 +259,7 @@ async def test_a_poll_of_the_directory_has_only_the_necessary_headers(tmp_path):
     assert set(re.findall(rb"\n([\w-]+):", wire.sent)) == {b"Host", b"User-Agent", b"Authorization"}
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("is_silent", [False, True])
 async def test_the_name_that_came_with_a_record_replaces_a_failed_lookup(tmp_path, monkeypatch, is_silent):
     async def fail(*_, **__):

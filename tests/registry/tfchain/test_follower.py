@@ -88,6 +88,7 @@ async def followed(*nodes: StandIn, **options: Any) -> AsyncIterator[Heard]:
         await follower.stop()
 
 
+@pytest.mark.release
 async def test_the_follower_shares_its_choice_of_node() -> None:
     async with stand_in_node() as first, first.mirror() as second:
         nodes = Nodes([first.url, second.url])
@@ -162,6 +163,7 @@ async def test_a_reorganised_block() -> None:
         ]  # fmt: skip
 
 
+@pytest.mark.release
 async def test_moved_pallets() -> None:
     """After a new runtime events are read with its numbers, and those of the block before with the old ones."""
     async with stand_in_node() as node, followed(node) as heard:

@@ -53,6 +53,7 @@ def _check_against_the_library(data: bytes) -> None:
         assert bytes(pk.value_object) == ours.public_key
 
 
+@pytest.mark.ci_rows("relay.example.com")
 @pytest.mark.parametrize("vector", vectors()["twins"], ids=lambda vector: vector["relay"])
 def test_the_vectors_are_what_the_metadata_says(vector: dict[str, Any]) -> None:
     """The library, led by the metadata, reads the same bytes to the same twin."""

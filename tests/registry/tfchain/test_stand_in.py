@@ -80,6 +80,7 @@ def event_names(receipt: Any) -> list[str]:
     return [f"{e.value['module_id']}.{e.value['event_id']}" for e in receipt.triggered_events]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("pair", [SR, ED], ids=["sr25519", "ed25519"])
 async def test_accept_create_update_and_read(node: StandIn, pair: Keypair) -> None:
     """Both key types go the whole way; records, events and fees are those of the specification."""
@@ -147,6 +148,7 @@ ERRORS: dict[str, tuple[list[tuple[str, dict[str, Any]]], str]] = {
 }  # fmt: skip
 
 
+@pytest.mark.release
 async def test_dispatch_errors_arrive_by_their_names(node: StandIn) -> None:
     """Each row of the table of errors (spec tfchain 3): the fee is taken, nothing changes, the name is right."""
 
@@ -184,6 +186,7 @@ def test_relay_table(relay: str, accepted: bool) -> None:
     assert relay_is_accepted(relay.encode()) is accepted
 
 
+@pytest.mark.release
 async def test_pool_refusals(node: StandIn) -> None:
     """Bad signature, used nonce, no funds, too long: refused before a block, with a node's codes."""
 
@@ -210,6 +213,7 @@ async def test_pool_refusals(node: StandIn) -> None:
     assert node.best.number == 1
 
 
+@pytest.mark.release
 async def test_a_signature_is_for_one_chain_and_one_version(node: StandIn) -> None:
     """Genesis hash and versions are part of what is signed."""
 
@@ -227,6 +231,7 @@ async def test_a_signature_is_for_one_chain_and_one_version(node: StandIn) -> No
         assert (await refused(client, "author_submitExtrinsic", raw))["code"] == 1010
 
 
+@pytest.mark.release
 async def test_batch_is_all_or_nothing(node: StandIn) -> None:
     """`Utility.batch_all` of accept and create is one extrinsic; when one part fails nothing remains."""
 
@@ -337,6 +342,7 @@ async def test_reverted_extrinsic_can_come_again(node: StandIn) -> None:
         assert [next(iter(status)) for status in statuses[1:]] == ["inBlock", "retracted", "inBlock", "finalized"]
 
 
+@pytest.mark.release
 async def test_a_nonce_from_the_future_waits_for_its_turn(node: StandIn) -> None:
     """Such an extrinsic stays in the pool until the one before it has come."""
 
@@ -392,6 +398,7 @@ async def test_held_answer(node: StandIn) -> None:
         assert json.loads(await client.recv())["id"] == "held"
 
 
+@pytest.mark.ci_rows("after")
 @pytest.mark.parametrize("when", ["before", "after", "midway"])
 async def test_dropped_connections(node: StandIn, when: Any) -> None:
     """The connection breaks at the chosen point; the library reports it, and a new connection works."""
@@ -432,6 +439,7 @@ async def test_noise_is_answered_with_errors(node: StandIn) -> None:
             assert (await refused(client, method, parameter))["code"] in (-32602, 1002)
 
 
+@pytest.mark.release
 async def test_as_a_process() -> None:
     """`python -m tests.support.chain` prints its URL, funds accounts, makes blocks on demand, and ends on SIGTERM."""
     process = await asyncio.create_subprocess_exec(

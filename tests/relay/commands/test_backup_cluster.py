@@ -118,6 +118,7 @@ async def test_a_backup_that_could_lack_keys_fails(shards, tmp_path):
     assert not (tmp_path / "x").exists()
 
 
+@pytest.mark.release
 async def test_a_network_on_a_cluster_keeps_its_removals(shards, tmp_path):
     nodes, store = shards
     where = ("--redis", nodes[0].url)
@@ -132,6 +133,7 @@ async def test_a_network_on_a_cluster_keeps_its_removals(shards, tmp_path):
     assert b"lisbon" in listed and b"porto" not in listed
 
 
+@pytest.mark.release
 async def test_commands_work_while_the_first_listed_server_is_down(shards, tmp_path):
     nodes, store = shards
     await RegistryStore(store).put(signer("a"), frozenset(), None)

@@ -24,6 +24,7 @@ pytestmark = pytest.mark.slow
 NETWORK = ("--network", "acme", "--tls", "off")
 
 
+@pytest.mark.ci_rows("before2-after2")
 @pytest.mark.parametrize(("before", "after"), [(NETWORK, NETWORK), (NETWORK, ()), ((), ()), ((), NETWORK)])
 async def test_a_new_relay_leaves_the_backup(tmp_path, before, after):
     file = tmp_path / "backup"
@@ -39,6 +40,7 @@ async def test_a_new_relay_leaves_the_backup(tmp_path, before, after):
         assert code == 1 and "was not replaced" in errors and file.read_bytes() == content
 
 
+@pytest.mark.release
 async def test_a_relay_with_new_keys_replaces_its_backup(tmp_path):
     file = str(tmp_path / "backup")
     recovery = str(tmp_path / "recovery")
@@ -57,6 +59,7 @@ async def test_a_relay_with_new_keys_replaces_its_backup(tmp_path):
             assert code == 0, errors
 
 
+@pytest.mark.release
 async def test_a_restore_replaces_a_network_that_nobody_has_joined(tmp_path):
     file = str(tmp_path / "backup")
     async with valkey(tmp_path / "data") as (server, redis):
@@ -73,6 +76,7 @@ async def test_a_restore_replaces_a_network_that_nobody_has_joined(tmp_path):
             assert await redis.mget(keys.NETWORK, keys.TLS_KEY) == before
 
 
+@pytest.mark.release
 async def test_a_service_does_not_start_on_an_empty_disk(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(installed_units, "SYSTEM_UNITS", tmp_path)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))

@@ -30,7 +30,7 @@ redis-fsync = "always"
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_relay_with_its_own_certificate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, store_of_worker: str
 ) -> None:

@@ -70,6 +70,7 @@ async def test_a_restore_undoes_no_change_and_destroys_no_network(tmp_path, monk
                 await relay.client(porto)
 
 
+@pytest.mark.release
 async def test_a_check_opens_the_keys_and_the_directory(tmp_path):
     backup = str(tmp_path / "backup")
     async with valkey(tmp_path / "data") as (server, redis):
@@ -121,6 +122,7 @@ async def test_a_restore_deletes_and_names_void_and_revoked_invitations(tmp_path
             assert (await relay.claim(signer("porto"), still_open.ticket))[0] == 201
 
 
+@pytest.mark.release
 async def test_a_backup_restores_into_a_new_directory_at_another_address(tmp_path):
     async with valkey(tmp_path / "a") as (server, redis), relay_on(redis, server.url, tmp_path, *NETWORK) as old:
         lisbon = await old.join("lisbon", "shops")

@@ -42,6 +42,7 @@ async def rejection(relay, *words):
     return errors
 
 
+@pytest.mark.release
 async def test_it_is_created_once_at_the_primary_and_reaches_relays_and_invitations(tmp_path, capsys):
     async def status(relay):
         (config := tmp_path / "relay.toml").write_text(f'redis = "{relay.redis_url}"\n')

@@ -70,6 +70,7 @@ async def acme(tmp_path, capsys):
         yield operator
 
 
+@pytest.mark.release
 async def test_sites_are_renamed_regrouped_and_removed(acme):
     assert await acme.sites() == [("lisbon", 1, []), ("porto", 2, ["shops"]), (None, 3, [])]
     assert (await acme.run("rename 3 faro")).out == "twin 3 is now faro\n"
@@ -90,6 +91,7 @@ async def test_sites_are_renamed_regrouped_and_removed(acme):
     assert (await acme.run("group list --json")).out == "[]\n"
 
 
+@pytest.mark.release
 async def test_a_mistake_changes_nothing_and_a_moved_name_hits_no_site_silently(acme):
     assert "no site named nowhere" in await acme.rejected("remove porto nowhere")
     assert "no twin 9" in await acme.rejected("group add ops lisbon 9")
@@ -157,6 +159,7 @@ async def test_twins_works_through_the_directory(acme):
         assert "rmb-relay invite" in await acme.rejected(line)
 
 
+@pytest.mark.release
 async def test_each_site_is_listed_once_across_pages(acme):
     many = range(10, 20 + directory_store.PAGE)
     await acme.writer.add(*(Site(twin, twin.to_bytes(32), f"s{twin}") for twin in many))

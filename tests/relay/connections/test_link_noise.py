@@ -45,7 +45,7 @@ class Ear:
         self.ended.append(pong.number)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @settings(max_examples=150, deadline=None)
 @given(st.lists(frames, max_size=8), st.booleans())
 def test_any_envelopes(data: list[bytes], limited: bool) -> None:

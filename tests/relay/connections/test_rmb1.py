@@ -287,7 +287,7 @@ async def test_nothing_is_lost_when_a_client_breaks_off_again_and_again(bed: Tes
 # --- slow, silent and rude clients ------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_slow_reader_costs_bounded_memory_and_loses_nothing(
     bed: TestBed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -343,7 +343,7 @@ async def test_answering_clients_stay_however_long_they_idle(tmp_path: Path) -> 
             await client.pong(ping.data)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @steady_clock()
 async def test_a_client_that_takes_nothing_is_dropped(tmp_path: Path) -> None:
     """Its TCP connection stands, but nothing drains: gone after the limit, counted as back pressure; mail stays."""
@@ -378,7 +378,7 @@ async def test_a_trickle_of_messages_does_not_keep_a_hung_client(tmp_path: Path)
         assert sessions == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @steady_clock()
 async def test_a_slow_link_is_not_a_dead_one(tmp_path: Path) -> None:
     """A client that keeps reading slowly, for several times the limit, keeps its connection."""
@@ -516,7 +516,7 @@ async def test_sessions_survive_an_outage_of_the_store(tmp_path: Path) -> None:
 # --- the end ----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @steady_clock()
 async def test_stopping_closes_sessions_in_order(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients hear 1001; what they have read is confirmed, what they have sent is stored, the rest stays."""

@@ -318,6 +318,7 @@ async def test_what_came_before_our_close_is_still_heard() -> None:
     assert late == [(Opcode.BINARY, b"late")]
 
 
+@pytest.mark.release
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=25, deadline=None)
 @given(noise=st.binary(max_size=60))
 async def test_noise_ends_the_connection_in_order(noise: bytes) -> None:

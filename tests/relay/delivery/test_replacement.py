@@ -90,7 +90,7 @@ class Turns:
         return node
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_two_gateways_take_turns(bed: TestBed) -> None:
     """Each takes over from the other while requests come in; each request is in their list once."""
     registry = MemoryRegistry()

@@ -58,6 +58,7 @@ def _prefer(relay, guest, other):
     relay.app.federation._candidates._chosen.put(guest, (twin, name))
 
 
+@pytest.mark.release
 async def test_envelopes_arrive_in_order_by_either_relay_and_errors_find_the_caller(sides):
     here, there = sides
     caller, server = here.site.id, there.site.id
@@ -82,6 +83,7 @@ async def test_envelopes_arrive_in_order_by_either_relay_and_errors_find_the_cal
             assert here.relays[1].app.network.border.rejected == {(there.key, "not_sent"): 1}
 
 
+@pytest.mark.release
 async def test_a_relay_that_is_down_is_passed_over_and_unsharing_empties_the_outbox(sides):
     here, there = sides
     caller, server = here.site.id, there.site.id

@@ -88,6 +88,7 @@ async def test_an_excluded_site_is_shut_out_at_every_process(acme, tmp_path, is_
     assert len((await acme.request("GET", "/excluded", key=faro.signer))[1]["excluded"]) == is_removed
 
 
+@pytest.mark.release
 async def test_a_signed_name_counts_only_while_the_directory_agrees(acme):
     porto, lisbon = await acme.join("porto"), await acme.join("lisbon")
     read = partial(acme.request, "GET", key=lisbon.signer)
@@ -132,6 +133,7 @@ async def test_a_site_that_a_restore_lost_returns_with_its_entry_and_no_ticket(a
     assert await acme.redis.hgetall(keys.REGISTRY_ACCOUNTS) == {heir.account.hex().encode(): b"%d" % porto.id}
 
 
+@pytest.mark.release
 async def test_a_process_repairs_a_redis_that_went_back(acme):
     porto, faro = await acme.join("porto"), await acme.join("faro")
     restore = await snapshot(acme.redis)
@@ -159,6 +161,7 @@ async def test_a_process_writes_nothing_into_the_data_of_another_network(acme):
     assert await acme.live.store.digests() == {}
 
 
+@pytest.mark.release
 async def test_a_site_that_joined_again_while_its_removal_was_lost_is_removed_again(acme):
     again = await acme.join("porto")
     await acme.live.writer.add(Removal(7, (again.signer.account,)))

@@ -282,7 +282,7 @@ async def test_a_head_that_drips(tmp_path: Path) -> None:
         assert bed.app.metrics.refusals["slow_request"] == 2
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_an_answer_that_is_not_taken(tmp_path: Path) -> None:
     """Whoever asks for much and reads nothing is cut, and its answer with it."""
     async with relay(tmp_path, Directory(), limits=LimitSettings(body_s=0.3)) as bed:

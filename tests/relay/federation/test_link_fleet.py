@@ -85,7 +85,7 @@ async def test_a_relay_that_goes_and_comes(tmp_path: Path) -> None:
             assert b.metric("relay_links_of_relays") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_speaker_and_a_real_relay(tmp_path: Path) -> None:
     """Driven directly: everything is accepted and in the mailbox, in order; a stop is told as trouble of the relay."""
     async with nodes(tmp_path, 1) as [node], calling_relay() as calling:

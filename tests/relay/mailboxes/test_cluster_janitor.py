@@ -90,6 +90,7 @@ def test_only_a_total_that_must_be_wrong_is_corrected(before, counted, after, ex
     assert correction(before, counted, after) == expected
 
 
+@pytest.mark.ci_rows("200")
 @on_servers
 @pytest.mark.parametrize("twins", [200, pytest.param(2000, marks=pytest.mark.slow)])
 async def test_a_sweep_of_one_server_is_linear_and_pipelined(store_of_worker, twins):
@@ -103,6 +104,7 @@ async def test_a_sweep_of_one_server_is_linear_and_pipelined(store_of_worker, tw
         assert twins < commands < 7.1 * twins + 10 and reads < twins / 10 + 10
 
 
+@pytest.mark.ci_rows("200")
 @on_servers
 @pytest.mark.slow
 @pytest.mark.parametrize("twins", [200, 2000])
@@ -143,7 +145,7 @@ async def test_every_process_knows_the_total_without_a_sweep(shards, monkeypatch
 
 
 @on_servers
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_shard_that_hangs_does_not_stop_the_others(shards, monkeypatch):
     nodes, store = shards
     for name in ("ROUND_S", "RETRY_S"):

@@ -232,7 +232,7 @@ async def test_full_mailboxes_that_wait_are_bounded(store: Store) -> None:
         assert len(b.janitor._urgent) == HURRIED_MAX
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_the_rounds_are_made_by_one_process(store: Store) -> None:
     """Two janitors on one store: one has the lease, both know the sums; when it ends the other one takes over."""
     async with bench(store) as b:

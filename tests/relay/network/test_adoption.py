@@ -51,6 +51,7 @@ async def whole(redis):
     return directory
 
 
+@pytest.mark.release
 async def test_ids_names_invitations_and_exclusions_stay(start, caplog):
     async with start("--admission", "ticket") as old:
         lisbon, deleted, suspended, revoked = [await old_site(old, name) for name in ("lisbon", "aa", "bb", "cc")]
@@ -86,6 +87,7 @@ async def test_only_listed_twins_stay_active(start):
         assert new.live.directory.suspended == {2}
 
 
+@pytest.mark.release
 async def test_own_tls_is_the_default_of_a_new_network_and_its_pin_stays(start):
     async with start(*ACME) as first:
         assert (await first.invite()).tls_pin == first.app.tls_pin is not None
@@ -95,6 +97,7 @@ async def test_own_tls_is_the_default_of_a_new_network_and_its_pin_stays(start):
         assert behind_proxy.app.tls_pin is None
 
 
+@pytest.mark.release
 async def test_an_interrupted_adoption_is_finished_once_by_several_processes(start, monkeypatch):
     async with start() as old:
         await old.redis.hset(keys.REGISTRY_ACCOUNTS, mapping={f"{twin:064x}": twin for twin in range(1, 601)})
@@ -141,6 +144,7 @@ async def test_an_existing_relay_keeps_its_default_port(start, monkeypatch):
         assert app.url == f"ws://127.0.0.1:{port}"
 
 
+@pytest.mark.release
 async def test_a_cluster_is_adopted_and_a_removal_applies(tmp_path):
     async with cluster(tmp_path) as (nodes, redis):
         start = partial(relay_on, redis, f"redis://127.0.0.1:{nodes[0].port}", tmp_path)

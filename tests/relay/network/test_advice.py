@@ -24,7 +24,7 @@ def test_a_site_that_no_relay_knows_is_told_to_join_again(error, is_unknown):
     assert "new invitation" not in str(list(gateway_problems(live, None)))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_the_only_relay_with_data_from_before_a_replacement_is_told_to_replace_the_key(host):
     async def problem():
         return (await PeerStates(b.redis).read()).problem

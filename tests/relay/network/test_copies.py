@@ -62,6 +62,7 @@ async def with_witness(host, role):
     return original, other.relay, lambda: known.partners.relays.get(live.network.key, known.relays)[live.relay_key].name
 
 
+@pytest.mark.release
 async def test_a_copy_does_not_start_beside_the_original(host):
     original = await host("original")
     relay = await original.found(tls="own")
@@ -73,6 +74,7 @@ async def test_a_copy_does_not_start_beside_the_original(host):
                 pass
 
 
+@pytest.mark.ci_rows("slow")
 @pytest.mark.parametrize("change", ["slow", "new TLS key"])
 async def test_an_original_that_is_hard_to_ask_is_not_taken_for_gone(host, monkeypatch, change):
     original = await host("original")
@@ -90,6 +92,7 @@ async def test_an_original_that_is_hard_to_ask_is_not_taken_for_gone(host, monke
         await copy.start()
 
 
+@pytest.mark.release
 async def test_a_process_on_the_same_redis_is_no_copy(host, monkeypatch):
     monkeypatch.setattr(rivals, "LIFE_S", 60)
     monkeypatch.setattr(own_entry, "GONE_S", 60)
@@ -101,6 +104,7 @@ async def test_a_process_on_the_same_redis_is_no_copy(host, monkeypatch):
         assert not old.app.network.peers._own.is_displaced
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("role", ["primary", "second", "partner"])
 async def test_an_original_that_was_offline_takes_its_entry_back(host, role):
     original, _, known_as = await with_witness(host, role)
@@ -118,6 +122,7 @@ async def test_an_original_that_was_offline_takes_its_entry_back(host, role):
     await readiness_becomes(relay.app, 200)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("role", ["primary", "partner"])
 async def test_a_backup_from_before_a_move_does_not_keep_the_entry(host, role):
     original, _, known_as = await with_witness(host, role)
@@ -131,6 +136,7 @@ async def test_a_backup_from_before_a_move_does_not_keep_the_entry(host, role):
     await until(known_as, equals=relay.name)
 
 
+@pytest.mark.release
 async def test_a_copy_notices_that_its_address_leads_to_the_original(host, monkeypatch):
     monkeypatch.setattr(own_entry, "OWN_ADDRESS_S", 0)
     original = await host("original")
@@ -153,6 +159,7 @@ async def back_after_a_forgotten_copy(host):
     return await original.start(), partner, known_as
 
 
+@pytest.mark.release
 async def test_a_partner_that_has_lost_the_entry_of_a_copy_returns_to_the_original(host):
     relay, _, known_as = await back_after_a_forgotten_copy(host)
     await until(known_as, equals=relay.name)
@@ -168,6 +175,7 @@ async def test_a_partner_cannot_make_a_relay_sign_without_end(host):
     assert versions[0] < versions[1] == versions[2]
 
 
+@pytest.mark.release
 async def test_a_partner_that_returns_nothing_follows_a_forced_promotion(host, monkeypatch):
     monkeypatch.setattr(routes, "is_behind", lambda *_: False)
     relay, partner, known_as = await back_after_a_forgotten_copy(host)

@@ -237,7 +237,7 @@ async def test_no_other_read_delays_a_removal(s):
     assert (await poll)[1]["entries"] == (await s.get("/network/entries?channel=all"))[1]["entries"][1:] == removal
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_the_rate_limit_lets_a_site_load_100_000_entries_in_two_minutes(s):
     for start in (1, 501):
         await s.add(*(Membership(twin, "shops") for twin in range(start, start + 500)))

@@ -80,6 +80,7 @@ async def test_forged_pages_end_the_catching_up_and_do_not_flood_the_log(host, c
     assert (await PeerStates(a.redis).read()).peers[key_of(9)].rejected == follower.PAGE
 
 
+@pytest.mark.ci_rows("True")
 @slow
 @pytest.mark.parametrize("is_running", [True, False])
 async def test_the_senders_of_what_waits_for_a_removed_site_are_told(pair, is_running):  # noqa: F811

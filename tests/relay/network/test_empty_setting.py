@@ -17,6 +17,7 @@ def empty_flags(tmp_path):
     return flags
 
 
+@pytest.mark.release
 async def test_a_relay_that_has_joined_starts_in_its_network(pair, empty_flags):  # noqa: F811
     _, second = pair
     for flag in empty_flags:

@@ -20,7 +20,7 @@ from tests.support.fleet import add_healthy_sites
 from tests.support.named_network import named_relay
 from tests.support.waiting import until
 
-pytestmark = [needs_chromium, pytest.mark.slow]
+pytestmark = [needs_chromium, pytest.mark.release]
 
 NAMES = "[...document.querySelectorAll('#listed td:first-child')].map((cell) => cell.textContent)"
 FIRST_TWO_END = "document.querySelectorAll('#listed tbody tr')[1].getBoundingClientRect().bottom"

@@ -33,6 +33,7 @@ async def rush(relays, uses):
     assert Counter(await asyncio.gather(*map(claim, range(uses + 3)))) == {201: uses, 401: 3}
 
 
+@pytest.mark.release
 async def test_sites_behind_one_address_are_limited_by_the_uses(tmp_path, monkeypatch):
     monkeypatch.setattr(service, "PASS_ON_S_MAX", PATIENCE_S)  # or a slow primary counts as unreachable
     async with (
@@ -43,6 +44,7 @@ async def test_sites_behind_one_address_are_limited_by_the_uses(tmp_path, monkey
         assert "24 of 24 uses" in (await first.command("invite", "--list"))[1]
 
 
+@pytest.mark.release
 async def test_a_site_chooses_only_a_name_that_nothing_else_has_had(tmp_path, monkeypatch):
     monkeypatch.setattr(invited_rates, "REREAD_S", 0)
     async with named_relay(tmp_path) as relay:
@@ -66,6 +68,7 @@ async def test_a_site_chooses_only_a_name_that_nothing_else_has_had(tmp_path, mo
             assert (await relay.command("invite", *words.split()))[0] == 2, words
 
 
+@pytest.mark.release
 async def test_only_a_valid_invitation_has_a_rate_limit_of_its_own(tmp_path, monkeypatch):
     monkeypatch.setattr(api, "CLAIMS_PER_MINUTE", 1)
     monkeypatch.setattr(invited_rates, "REQUESTS_PER_USE", 2)
@@ -90,6 +93,7 @@ async def test_revoking_a_pattern_ends_each_invitation_that_has_it(tmp_path):
         assert "revoked" in (await relay.claim(signer("a"), ticket))[1]["error"]
 
 
+@pytest.mark.ci_rows("rename 7 shop-b")
 @pytest.mark.parametrize("remedy", ["rename 7 shop-b", "remove 7", "remove 8"])
 async def test_status_reports_a_site_whose_name_a_later_site_has(tmp_path, capsys, remedy):
     async def plan():

@@ -20,6 +20,7 @@ async def has_alarm(relay):
     return any("rmb-relay history" in one and "replace-key" in one for one in (await page(relay)).problems)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("epoch", [1, 9])
 async def test_the_alarm_stays_until_it_is_acknowledged_or_the_key_is_replaced(host, epoch, capsys):
     a, since = await founded(host), now()
@@ -39,6 +40,7 @@ async def test_the_alarm_stays_until_it_is_acknowledged_or_the_key_is_replaced(h
     assert not await has_alarm(await a.start())
 
 
+@pytest.mark.ci_rows("emptied")
 @pytest.mark.parametrize("loss", ["restore", "emptied", "rolled back"])
 async def test_own_entries_that_return_after_a_loss_are_no_alarm(host, loss):
     relay, file = await (a := await host("a")).found(), str(a.folder / "backup")
@@ -62,6 +64,7 @@ async def test_own_entries_that_return_after_a_loss_are_no_alarm(host, loss):
     assert await has_alarm(relay)
 
 
+@pytest.mark.release
 async def test_a_promotion_is_no_alarm_at_either_primary(pair):
     a, b = pair
     await b.stop()

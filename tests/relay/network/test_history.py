@@ -53,6 +53,7 @@ def writer_of(relay, user):
     return DirectoryWriter(DirectoryStore(relay.redis), relay.live.network, relay.live.relay_key, user=user)
 
 
+@pytest.mark.release
 @slow
 async def test_it_says_who_changed_a_site_and_no_site_can_read_that(host, monkeypatch):
     monkeypatch.setenv("SUDO_USER", "the-operator")
@@ -78,6 +79,7 @@ async def test_it_says_who_changed_a_site_and_no_site_can_read_that(host, monkey
     assert served["entries"] and "the-operator" not in str(served)
 
 
+@pytest.mark.release
 @slow
 async def test_a_forged_move_does_not_change_the_author_of_a_command(host, monkeypatch):
     a = await (await host("a")).found()
@@ -88,6 +90,7 @@ async def test_a_forged_move_does_not_change_the_author_of_a_command(host, monke
     assert (await history(a, "porto"))[-1]["relay"] == a.name
 
 
+@pytest.mark.release
 @slow
 async def test_two_primaries_that_were_cut_off_keep_the_changes_of_both(pair, host):
     first, second = pair
@@ -110,6 +113,7 @@ async def test_two_primaries_that_were_cut_off_keep_the_changes_of_both(pair, ho
     assert code == 1 and "use the primary" in errors and "use the primary" in (await table(c)).empty
 
 
+@pytest.mark.release
 @slow
 async def test_it_is_bounded_and_neither_sites_nor_partners_push_out_commands(host, monkeypatch):
     for channel in KEPT:
@@ -159,6 +163,7 @@ async def test_a_change_is_logged_once_even_if_the_relay_was_stopped(host, caplo
     await until(logged, equals=["added twin 7 to @shops", "added twin 8 to @shops"])
 
 
+@pytest.mark.release
 @slow
 async def test_a_new_key_keeps_the_records_that_a_thief_has_overwritten_and_names_what_it_drops(host):
     a = await founded(host)
@@ -176,6 +181,7 @@ async def test_a_new_key_keeps_the_records_that_a_thief_has_overwritten_and_name
     assert not any(records.read_record(one, former.seed) for one in await a.relay.live.writer.history.entries())
 
 
+@pytest.mark.ci_rows("earlier-kept")
 @slow
 @pytest.mark.parametrize(("choice", "verb"), [("earlier", "kept"), ("received", "kept"), ("relays", "dropped")])
 async def test_foreign_changes_have_a_line_before_and_after_a_replacement(host, choice, verb):
@@ -201,6 +207,7 @@ async def test_the_page_recommends_a_recovery_key_and_the_history_shows_it_as_st
     assert (await texts(relay))[-1] == f"created the recovery key {key}"
 
 
+@pytest.mark.release
 @slow
 async def test_both_partners_list_a_share(tmp_path):
     async with partner_networks(tmp_path) as (acme, globex):

@@ -145,7 +145,7 @@ def page(rng, signer, *entries):
     return maybe_mutated(rng, fields)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_pages_for_a_relay(host):  # noqa: F811
     a = await (await host("a")).found()
     for rng in hostile.rounds(20):
@@ -163,7 +163,7 @@ async def test_pages_for_a_relay(host):  # noqa: F811
     assert [(await a.command(name))[0] for name in ("sites", "relays")] == [0, 0]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_pages_for_a_gateway():
     accepted = 0
     for rng in hostile.rounds(30):

@@ -42,6 +42,7 @@ async def in_step(a, b):
     await until(are_equal)
 
 
+@pytest.mark.release
 async def test_invitations_and_their_revocation_outlast_promotions(pair, host, tmp_path):
     first, second = pair
     a, b = first.relay, second.relay
@@ -86,6 +87,7 @@ async def test_a_restored_relay_waits_for_the_revocation(pair, tmp_path):
     assert [(await a.claim(signer("stranger"), one.ticket))[0] for one in (leaked, good)] == [401, 201]
 
 
+@pytest.mark.release
 async def test_ended_invitations_give_up_their_slots_and_no_site_reads_one(host, monkeypatch):
     monkeypatch.setattr(invitations, "SLOTS_KEPT", 3)
     a = await (await host("a")).found()
@@ -141,6 +143,7 @@ async def store_as_0_4_0(redis, *names):
         await redis.hset(keys.INVITATIONS, ticket_digest(name, once=False).hex(), value)
 
 
+@pytest.mark.ci_rows("all revoked")
 @pytest.mark.parametrize(
     ("stored", "has_revoked", "valid"),
     [(["kept"], True, {"kept"}), ([], True, set()), ([], False, {"kept", "leaked", "later"})],
@@ -191,6 +194,7 @@ async def test_commands_leave_the_invitations_of_a_running_0_4_0_in_place(host):
     assert [(await relay.claim(signer(name), name))[0] for name in ("kept", "leaked")] == [201, 401]
 
 
+@pytest.mark.release
 async def test_what_a_promotion_by_0_4_0_has_ended_stays_ended(pair):
     a, b = (one.relay for one in pair)
     ended = await a.invite("--for", "ended")
@@ -208,6 +212,7 @@ async def test_what_a_promotion_by_0_4_0_has_ended_stays_ended(pair):
     assert (await listed(a)).keys() == {"own", "new"}
 
 
+@pytest.mark.release
 async def test_a_removed_relay_refers_the_holders_of_its_invitations(host, tmp_path):
     a, second = await (await host("a")).found(), await host("b")
     late, for_relay = await a.invite("--for", "late", "--once"), await a.invite("--relay")

@@ -47,6 +47,7 @@ async def test_one_of_several_accounts_gets_a_single_use_invitation(acme):
     assert entry.place == Site(await acme.live.store.holder("porto"), b"").place
 
 
+@pytest.mark.release
 async def test_a_shared_invitation_gives_its_groups_to_all_and_its_name_only_to_the_first(acme):
     ticket = (await acme.invite("--for", "kiosk", "--reusable", "--group", "shops")).ticket
     first = (await acme.claim(signer("a"), ticket))[1]["id"]
@@ -66,6 +67,7 @@ async def test_a_shared_invitation_gives_its_groups_to_all_and_its_name_only_to_
         await (await client.ping())
 
 
+@pytest.mark.release
 async def test_a_name_is_given_once(acme):
     late = await acme.invite("--for", "porto", "--once")
     await acme.join("porto", "shops")
@@ -101,6 +103,7 @@ async def test_a_stranger_gets_no_id_and_its_invitation_shows_it_only_names(acme
         assert (await acme.publish(Member(twin_id, stranger), version=2))[0] == 403
 
 
+@pytest.mark.release
 async def test_a_network_is_open_only_while_its_operator_says_so(tmp_path):
     async with valkey(tmp_path) as (server, redis):
         start = partial(relay_on, redis, server.url, tmp_path)

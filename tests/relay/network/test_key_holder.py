@@ -31,6 +31,7 @@ async def post(relay, *versions):
     return (await relay.request("POST", "/network/entries", {"entries": entries}))[1]["added"]
 
 
+@pytest.mark.release
 async def test_no_posted_version_freezes_the_directory_and_the_primary_reports_each_entry(relay, caplog):
     await relay.join("porto")
     assert "network key" not in caplog.text

@@ -20,6 +20,7 @@ pytestmark = pytest.mark.slow
 OWN = (keys.IDENTITY, keys.TLS_KEY, keys.ABOUT, keys.NETWORK)
 
 
+@pytest.mark.release
 async def test_an_emptied_redis_gets_all_keys_back_with_the_directory(host, monkeypatch):
     monkeypatch.setattr(own_keys, "LOOK_S", 3600)
     first, second = await host("a"), await host("b")
@@ -35,6 +36,7 @@ async def test_an_emptied_redis_gets_all_keys_back_with_the_directory(host, monk
         assert await one.redis.mget(OWN) == before
 
 
+@pytest.mark.ci_rows("False")
 @pytest.mark.parametrize("is_emptied", [True, False])
 async def test_sites_groups_and_invitations_return_without_any_gateway(host, is_emptied):
     relay = await (await host("a")).found()
@@ -72,6 +74,7 @@ async def test_a_relay_without_a_network_keeps_its_keys_too(host, monkeypatch):
     assert await one.redis.mget(OWN) == before
 
 
+@pytest.mark.ci_rows("lost1")
 @pytest.mark.parametrize("lost", [OWN[:1], OWN[:3]])
 async def test_the_advice_for_a_primary_without_its_key_works_while_all_is_stopped(tmp_path, lost):
     async with valkey(tmp_path) as store:
@@ -90,6 +93,7 @@ async def test_the_advice_for_a_primary_without_its_key_works_while_all_is_stopp
         assert new.app.tls_pin == old.app.tls_pin
 
 
+@pytest.mark.release
 async def test_a_second_relay_without_its_key_joins_again(pair):
     first, second = pair
     await second.stop()
@@ -101,6 +105,7 @@ async def test_a_second_relay_without_its_key_joins_again(pair):
     assert set(again.live.directory.relays) == {first.relay.live.relay_key, again.live.relay_key}
 
 
+@pytest.mark.release
 async def test_a_change_is_synced_before_it_is_confirmed(host, monkeypatch):
     relay, synced = await (await host("a")).found(), [b""]
     monkeypatch.setattr(os, "fsync", lambda file: synced.append(Path(f"/dev/fd/{file}").read_bytes()))

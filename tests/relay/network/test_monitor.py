@@ -68,7 +68,7 @@ def test_a_silent_primary_is_a_problem_and_processes_do_not_add_up():
     assert total.text() == text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_running_relay_shows_its_network(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(contacts, "WRITE_S", 0.01)
     monkeypatch.setattr(monitor, "GAUGES_S", 0.01)

@@ -224,6 +224,7 @@ async def test_a_relay_that_a_thief_has_led_away_returns_with_its_messages(pair,
     assert "lacks the new signing key" in (await b.relay.command("promote", "--force"))[2]
 
 
+@pytest.mark.release
 async def test_old_data_follows_or_says_why_not_and_a_new_relay_gets_the_secret(pair, host, tmp_path):
     a, b = pair
     porto, file = await settle([a.relay, b.relay], "porto", 1), str(tmp_path / "old.backup")

@@ -157,6 +157,7 @@ async def exchange(one, other):
             await until(receiver.recv, equals=sent.SerializeToString())  # an earlier one may be delivered again
 
 
+@pytest.mark.release
 @slow
 async def test_a_relay_joins_copies_everything_and_passes_writes_on(host, caplog):
     caplog.set_level("DEBUG", "rmb")
@@ -214,6 +215,7 @@ async def test_what_an_invitation_does_not_allow(pair, host):
     assert len(a.live.directory.relays) == 2
 
 
+@pytest.mark.release
 @slow
 async def test_a_former_second_relay_joins_and_keeps_its_mailboxes(host):
     first, second = await host("a"), await host("b")
@@ -231,6 +233,7 @@ async def test_a_former_second_relay_joins_and_keeps_its_mailboxes(host):
         assert parse_envelope(await session.recv()) == sent
 
 
+@pytest.mark.release
 @slow
 async def test_promotion_and_the_return_of_the_old_primary(pair):
     first, second = pair
@@ -265,6 +268,7 @@ async def test_promotion_and_the_return_of_the_old_primary(pair):
     assert (await a.publish(porto, 3))[0] == 200 and await version_at(b, porto) == 3
 
 
+@pytest.mark.release
 @slow
 async def test_a_relay_without_the_key_is_not_promoted(host):
     a = await (await host("a")).found()
@@ -330,6 +334,7 @@ async def test_which_records_are_copied(pair):
     await until(relays_of_porto, equals=[{"a"}, {"a"}])
 
 
+@pytest.mark.release
 @slow
 @pytest.mark.parametrize("by_link", [True, False])
 async def test_relays_with_their_own_tls_forward_also_after_moving(host, monkeypatch, by_link):
@@ -371,6 +376,7 @@ async def test_a_move_waits_for_the_primary_and_cannot_be_replayed(pair):
     await until(problem, equals=None)
 
 
+@pytest.mark.release
 @slow
 async def test_a_start_does_not_move_a_relay_by_mistake(pair):
     first, second = pair
@@ -397,6 +403,7 @@ def test_a_listed_relay_may_have_a_private_address():
             places.check_address(name, private)
 
 
+@pytest.mark.release
 @slow
 async def test_a_directory_of_several_pages_is_copied(host):
     a = await (await host("a")).found()
@@ -461,6 +468,7 @@ async def test_a_removed_relay_is_left_out_and_says_so(pair, is_running):
             assert parse_envelope(await moved.recv()).source.twin == porto.id
 
 
+@pytest.mark.ci_rows("True")
 @slow
 @pytest.mark.parametrize("is_allowed", [False, True])
 async def test_a_relay_outside_the_directory_needs_a_flag(host, is_allowed):
@@ -479,6 +487,7 @@ async def test_a_relay_outside_the_directory_needs_a_flag(host, is_allowed):
             assert "a relay of the network acme" in await next_error(session)
 
 
+@pytest.mark.release
 @slow
 async def test_a_wrong_clock_is_named(pair, monkeypatch):
     a, b = (one.relay for one in pair)
@@ -489,6 +498,7 @@ async def test_a_wrong_clock_is_named(pair, monkeypatch):
     assert "its clock and this relay's differ" in (await copies(b))[a.name]
 
 
+@pytest.mark.release
 @slow
 async def test_two_processes_on_a_cluster(host, tmp_path, monkeypatch):
     tolerate_stalls(monkeypatch)
@@ -507,6 +517,7 @@ async def test_two_processes_on_a_cluster(host, tmp_path, monkeypatch):
         await until(lambda: [relay.live.is_primary for relay in (a, *started)], equals=[False, True, True])
 
 
+@pytest.mark.release
 @slow
 async def test_a_running_relay_whose_redis_is_emptied_copies_the_records_again(pair):
     a, b = (machine.relay for machine in pair)
@@ -524,6 +535,7 @@ async def test_a_running_relay_whose_redis_is_emptied_copies_the_records_again(p
     await until(lambda: version_at(a, porto))
 
 
+@pytest.mark.release
 @slow
 async def test_what_waits_for_a_failed_relay_goes_to_a_site_that_connects_here(pair, monkeypatch):
     async def sleep_without_retry(self, _):

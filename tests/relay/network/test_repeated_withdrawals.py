@@ -41,6 +41,7 @@ async def return_from_ahead(relay, *facts):
         await give_back(relay, [sign_fact(relay.live.network.signer(), fact, version)])
 
 
+@pytest.mark.release
 async def test_a_slow_clock_brings_no_right_back(acme):
     await run(acme, "group remove shops site-1")
     await run(acme, "twins suspend site-2")
@@ -55,6 +56,7 @@ async def test_a_slow_clock_brings_no_right_back(acme):
     assert not await exported(acme)
 
 
+@pytest.mark.release
 async def test_a_withdrawal_in_the_backup_yields_to_a_later_grant(acme):
     await run(acme, "group remove shops site-1")
     await run(acme, "remove site-4", 1)
@@ -65,6 +67,7 @@ async def test_a_withdrawal_in_the_backup_yields_to_a_later_grant(acme):
     assert await exported(acme) == {1, 2, 4}
 
 
+@pytest.mark.release
 async def test_a_mistyped_id_is_listed_until_it_is_resumed(acme):
     entries = await lost(acme, site(7))
     await run(acme, "remove 7", 1)
@@ -75,6 +78,7 @@ async def test_a_mistyped_id_is_listed_until_it_is_resumed(acme):
     assert not acme.live.directory.is_excluded(7)
 
 
+@pytest.mark.release
 async def test_recorded_commands_apply_to_a_later_backup_and_after_it(tmp_path):
     async with valkey(tmp_path / "data") as (server, redis):
         async with relay_on(redis, server.url, tmp_path, *NETWORK) as relay:
@@ -98,6 +102,7 @@ async def active_partners(relay):
     return [one for one in relay.live.directory.partners.known.values() if one.is_active]
 
 
+@pytest.mark.ci_rows("another network")
 @pytest.mark.parametrize("key", [GLOBEX.key, key_of(101)], ids=["same network", "another network"])
 async def test_a_partnership_that_has_replaced_the_backups_ends_only_by_its_key(acme, key):
     later = GLOBEX._replace(key=key, invitation="1" * 64)
@@ -110,6 +115,7 @@ async def test_a_partnership_that_has_replaced_the_backups_ends_only_by_its_key(
     assert not await active_partners(acme)
 
 
+@pytest.mark.ci_rows("ended too")
 @pytest.mark.parametrize("case", ["lost", "no restore", "confirmed since", "ended too"])
 async def test_a_lost_partnership_that_only_the_partner_knows_ends_only_by_its_key(tmp_path, case):
     async with partner_networks(tmp_path) as (acme, globex):
@@ -133,6 +139,7 @@ async def test_a_lost_partnership_that_only_the_partner_knows_ends_only_by_its_k
         assert not await active_partners(acme)
 
 
+@pytest.mark.release
 async def test_a_name_that_had_no_partner_in_the_backup_needs_no_key(acme):
     await run(acme, "partner end globex")
     await mark_restored(acme)
@@ -141,6 +148,7 @@ async def test_a_name_that_had_no_partner_in_the_backup_needs_no_key(acme):
     assert not await active_partners(acme)
 
 
+@pytest.mark.ci_rows("1")
 @pytest.mark.parametrize("repeats", [1, 2])
 async def test_each_repeated_end_applies_to_one_network_with_the_name(acme, repeats):
     entries = await lost(acme, later := GLOBEX._replace(key=key_of(101), invitation="1" * 64))

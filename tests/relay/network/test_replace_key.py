@@ -81,6 +81,7 @@ async def stopped(a):
     return (await open_network(a.redis)).writer
 
 
+@pytest.mark.release
 async def test_forged_entries_are_void_whatever_their_epoch_and_own_changes_stay(host):
     relay = (a := await founded(host)).relay
     porto, faro = await relay.join("porto", "shops"), await relay.join("faro")
@@ -154,6 +155,7 @@ async def test_rewriting_pushes_out_neither_a_long_held_value_nor_the_latest_own
     assert (await directory_of(a)).name_of(1) == "held"
 
 
+@pytest.mark.release
 async def test_the_operator_chooses_also_among_entries_without_notes(host, monkeypatch):
     writer, since = await stopped(a := await founded(host)), now()
     await writer.add(Site(1, key_of(1), "porto"), Removal(1, (key_of(1),)))
@@ -170,6 +172,7 @@ async def test_the_operator_chooses_also_among_entries_without_notes(host, monke
     assert (directory.name_of(1), directory.groups_of(1)) == ("porto", ["shops"])
 
 
+@pytest.mark.ci_rows("directory")
 @pytest.mark.parametrize("step", ["directory", "secrets", "description"])
 async def test_after_a_crash_the_relay_starts_with_all_old_or_all_new_keys(host, monkeypatch, step):
     async def fail(*_):
@@ -193,6 +196,7 @@ async def test_after_a_crash_the_relay_starts_with_all_old_or_all_new_keys(host,
         await relay.invite()
 
 
+@pytest.mark.release
 async def test_a_key_file_needs_a_successor_and_only_the_pinned_recovery_key_counts(host, tmp_path):
     for number, file in enumerate(files := [tmp_path / "old", tmp_path / "new"], 1):
         file.touch(0o600)
@@ -213,6 +217,7 @@ async def test_a_key_file_needs_a_successor_and_only_the_pinned_recovery_key_cou
     assert (await a.found("--key-file", new)).live.is_primary and not await a.redis.exists(keys.IDENTITY)
 
 
+@pytest.mark.release
 async def test_a_relay_that_joined_after_the_leak_does_not_drop_the_whole_network(host):
     a, b = await founded(host), await host("b")
     b.key_file = a.key_file
@@ -276,6 +281,7 @@ async def test_other_relays_and_lost_rights_have_no_default(host):
     assert good.key in directory.relays and leaked.key in directory.retired and 1 in directory.removed
 
 
+@pytest.mark.release
 async def test_a_join_has_no_default_at_a_second_relay(host):
     a = await founded(host)
     b = await host("b")
@@ -304,6 +310,7 @@ async def test_the_review_names_namesakes_dropped_sites_and_removed_relays(host)
     assert "would need a new invitation: lisbon (twin 2)" in errors
 
 
+@pytest.mark.release
 async def test_a_late_time_is_questioned_and_a_second_run_corrects_it(host):
     writer = await stopped(a := await founded(host))
     await writer.add(porto := Site(1, key_of(1), "porto"), slot_for(writer, 2, "2" * 64))

@@ -48,6 +48,7 @@ async def relays_found(relay, member, file):
     return [one.name for one in view.directory.relays.values()]
 
 
+@pytest.mark.release
 async def test_an_offline_site_is_named_is_referred_and_gets_its_messages(host, tmp_path, monkeypatch):
     monkeypatch.setattr(mailbox_migration, "SPREAD_S", 0)
     old, new = await host("old"), await host("new")
@@ -78,6 +79,7 @@ async def waiting_for(relay, member):
     return len((await relay.app.mailboxes.read(Address(member.id, None), START)).entries)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("remains", ["old", "new"])
 async def test_a_partner_and_a_relay_that_were_offline_learn_from_either_relay(host, remains):
     old, new, third, partner = [await host(name) for name in ("old", "new", "third", "partner")]
@@ -112,6 +114,7 @@ async def test_a_terminal_is_asked_and_a_removed_relay_can_be_cut_off(host, monk
         assert (relays.named(b.name), relays.sender(b.name) is not None) == (None, may_send)
 
 
+@pytest.mark.ci_rows("flags1")
 @pytest.mark.parametrize("flags", [[], ["--hand-on"]])
 async def test_a_relay_without_the_key_hands_on_only_on_request(host, flags):
     b = await (await host("b")).join(a := await (await host("a")).found(), "--without-key")
@@ -120,6 +123,7 @@ async def test_a_relay_without_the_key_hands_on_only_on_request(host, flags):
     assert (a.app.network.peers.relays.sender(b.name) is not None) == bool(flags)
 
 
+@pytest.mark.release
 async def test_a_removed_relay_sends_nothing_even_with_the_network_key(host):
     old, new = await host("old"), await host("new")
     await old.found()
@@ -141,6 +145,7 @@ async def test_a_rejected_relay_finds_its_retirement_at_once(host):
         assert retirement.to_json() in (await response.json())["entries"]
 
 
+@pytest.mark.release
 async def test_a_removed_relay_refers_to_relays_that_came_later(host, monkeypatch):
     monkeypatch.setattr("relay.network.peers.follower.CHECK_S", 0.5)
     old, new, newest = await host("old"), await host("new"), await host("newest")
@@ -152,6 +157,7 @@ async def test_a_removed_relay_refers_to_relays_that_came_later(host, monkeypatc
     assert await relays_found(old.relay, faro, None) == [newest.relay.name]
 
 
+@pytest.mark.release
 async def test_partners_that_have_both_moved_begin_again_and_accept_only_current_signed_relays(host):
     first, second = await host("a"), await host("b")
     await make_partners(await first.found(), await second.start("--network", "globex", "--tls", "off"))

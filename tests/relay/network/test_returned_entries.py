@@ -60,6 +60,7 @@ async def exported(relay):
     return (await Coverage(relay.live.store, partners).exports(GLOBEX.key, partners.shares[GLOBEX.key].values())).shared
 
 
+@pytest.mark.release
 async def test_only_an_entry_withdraws_an_export(acme):
     shares = [Share(GLOBEX.key, "shops"), Share(GLOBEX.key, "depots"), Share(GLOBEX.key, "old", False)]
     await acme.live.writer.add(GLOBEX, *shares, site(1), site(2), Membership(2, "shops", False))
@@ -112,6 +113,7 @@ async def test_an_export_that_returns_alone_is_withdrawn_without_another_change(
         await until(lambda twin=twin: not acme.live.directory.partners.is_exported(twin, GLOBEX.key))
 
 
+@pytest.mark.release
 async def test_a_withdrawal_that_seems_to_hold_wins_over_a_lost_grant(acme):
     ended = Partner(key_of(101), "initech", "", is_active=False)
     await acme.live.writer.add(GLOBEX, ended, site(1), site(2), Membership(2, "admins"), Suspension(1))
@@ -124,6 +126,7 @@ async def test_a_withdrawal_that_seems_to_hold_wins_over_a_lost_grant(acme):
     assert not await acme.live.store.receive(entries)
 
 
+@pytest.mark.ci_rows("site-")
 @pytest.mark.parametrize("prefix", ["", "site-"])
 async def test_a_site_that_the_backup_lacks_returns_without_what_was_taken(acme, prefix):
     await acme.live.writer.add(GLOBEX)

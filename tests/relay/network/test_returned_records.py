@@ -37,6 +37,7 @@ async def test_a_peer_returns_a_missed_rotation_without_the_primary(pair):
         assert await client.get(7) == await records(second.relay).get(7) == rotated
 
 
+@pytest.mark.release
 async def test_a_replaced_root_gains_nothing_lasting_at_a_lagging_relay(pair):
     first, second = pair
     shop = await settle([first.relay, second.relay], "shop", 7)
@@ -60,6 +61,7 @@ async def test_a_replaced_root_gains_nothing_lasting_at_a_lagging_relay(pair):
     assert await records(first.relay).get(7) == heir
 
 
+@pytest.mark.release
 async def test_a_peer_returns_a_missed_root_and_so_ends_the_replaced_one(pair):
     first, second = pair
     shop = await settle([first.relay, second.relay], "shop", 7)

@@ -33,6 +33,7 @@ def test_false_differs_from_no_value(tmp_path, line, flags, expected):
     assert parse_arguments(["--config", str(file), *flags]).network.safe_defaults is expected
 
 
+@pytest.mark.release
 @slow
 async def test_only_the_present_flag_counts_and_earlier_sites_are_always_asked_for_safe_values(host):
     one = await host("a")

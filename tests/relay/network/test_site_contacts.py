@@ -18,6 +18,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 async def test_clones_are_flagged_but_not_a_site_whose_line_breaks(tmp_path, caplog):
     caplog.set_level("INFO")
     async with named_relay(tmp_path) as relay, AsyncExitStack() as stack:

@@ -59,7 +59,7 @@ def test_a_site_cannot_invent_codes_without_end():
     assert len(shown) == CODES_MAX + 1 and (OTHER, "error") in shown
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_an_invited_site_reports_the_outage_of_one_relay_to_the_other(tmp_path, monkeypatch):
     sent, send = {}, ClientSocket.send_pongs
 
@@ -93,7 +93,7 @@ async def test_an_invited_site_reports_the_outage_of_one_relay_to_the_other(tmp_
     assert not SiteDirectory(file.parent, invitation, None).config.report_problems
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_series_follow_the_directory_and_are_bounded(tmp_path, monkeypatch):
     monkeypatch.setattr(contacts, "RENEW_S", 0.5)
     async with named_relay(tmp_path, *ADMIN) as relay:
@@ -112,7 +112,7 @@ async def test_series_follow_the_directory_and_are_bounded(tmp_path, monkeypatch
             assert (await get(relay.app.admin_address, headers={}))[0] == 401
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_the_problems_of_a_closed_site_stay_until_it_reports_again(tmp_path):
     async with named_relay(tmp_path, *ADMIN) as relay:
 
@@ -132,6 +132,7 @@ async def test_the_problems_of_a_closed_site_stay_until_it_reports_again(tmp_pat
         assert await metrics_with_code() == []
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.slow
 @pytest.mark.parametrize("has_token", [False, True])
 async def test_the_public_port_names_sites_only_for_the_token(tmp_path, has_token):

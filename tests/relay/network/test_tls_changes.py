@@ -95,6 +95,7 @@ async def running(config, store, trust=None):
                 await registry.close()
 
 
+@pytest.mark.release
 async def test_a_site_follows_its_only_relay_whether_it_runs_is_off_or_has_lost_its_data(machine, tmp_path):
     host = await machine("acme")
     config, name = await joined(tmp_path, await host.relay.invite("--for", "shop")), host.relay.name
@@ -115,6 +116,7 @@ async def test_a_site_follows_its_only_relay_whether_it_runs_is_off_or_has_lost_
             assert trust.pins_of(name) == []
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("tls", "is_promoted"), [("ca", False), (2, True)])
 async def test_a_site_follows_a_relay_whose_data_is_from_before_a_change(
     machine, tmp_path, monkeypatch, tls, is_promoted
@@ -152,6 +154,7 @@ async def test_a_site_follows_a_relay_whose_data_is_from_before_a_change(
         assert trust.pins_of(relay.name) == [relay.app.tls_pin]
 
 
+@pytest.mark.ci_rows("ca")
 @pytest.mark.parametrize("tls", ["own", "ca"])
 async def test_a_host_that_still_runs_does_not_list_its_former_tls_again(machine, tmp_path, monkeypatch, tls):
     async def pin_after_a_look():
@@ -177,6 +180,7 @@ async def test_a_host_that_still_runs_does_not_list_its_former_tls_again(machine
             assert await pin_after_a_look() == [pin(2)]
 
 
+@pytest.mark.release
 async def test_a_command_looks_a_name_up_at_the_relays_that_the_gateway_has_saved(machine, tmp_path):
     host = await machine("acme")
     await joined(tmp_path, await host.relay.invite("--for", "shop"))
@@ -186,6 +190,7 @@ async def test_a_command_looks_a_name_up_at_the_relays_that_the_gateway_has_save
     assert await to_thread(twin_ids, "test", ["shop"], str(tmp_path / "site")) == [await live.store.holder("shop")]
 
 
+@pytest.mark.release
 async def test_join_follows_a_change_that_is_newer_than_its_invitation(machine, tmp_path):
     host = await machine("acme")
     pinned = await host.relay.invite("--for", "shop")
@@ -198,6 +203,7 @@ async def test_join_follows_a_change_that_is_newer_than_its_invitation(machine, 
     assert (await joined(tmp_path, pinned, "--offline")).relay_pin == ("ca",)
 
 
+@pytest.mark.release
 async def test_a_pin_that_was_set_by_hand_stays_unless_a_ca_vouches_for_the_relay(machine, tmp_path):
     relay = (await machine("acme", tls="ca")).relay
     config = await joined(tmp_path, await relay.invite("--for", "shop"))
@@ -211,6 +217,7 @@ async def test_a_pin_that_was_set_by_hand_stays_unless_a_ca_vouches_for_the_rela
     assert "names the issuer" in str([finding async for finding in examine_relay(relay.url)][-1])
 
 
+@pytest.mark.release
 async def test_another_relay_of_the_network_cannot_change_a_pin(machine, tmp_path):
     host = await machine("acme")
     invitation = await host.relay.invite("--for", "shop")
@@ -229,6 +236,7 @@ def test_a_site_that_chooses_cas_follows_only_the_pins_that_it_has_configured():
     assert (trust.pins_of("near.test"), trust.pins_of("far.test")) == ([pin(2)], [])
 
 
+@pytest.mark.release
 async def test_two_partners_that_change_at_once_find_each_other(machine):
     acme, globex = await machine("acme"), await machine("globex")
     invited = await partner_command(acme.relay, "invite", "globex")
@@ -240,6 +248,7 @@ async def test_two_partners_that_change_at_once_find_each_other(machine):
         await until(lambda listed=listed: [one.tls_pin for one in listed.values()], equals=[pin(other)])
 
 
+@pytest.mark.release
 async def test_two_relays_that_change_at_once_find_each_other(machine):
     first = await machine("acme")
     invitation = await first.relay.invite("--relay")

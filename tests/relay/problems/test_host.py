@@ -26,6 +26,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 @story
 async def test_redis_rejects_writes_may_evict_and_stops(network):
     relay = await machine(network, "acme", "--network=acme")
@@ -60,6 +61,7 @@ async def test_requests_come_through_an_untrusted_proxy(network):
     await relay.is_healthy()
 
 
+@pytest.mark.release
 @story
 async def test_the_relay_with_the_registry_stops(network):
     first = await machine(network, "first", "--registry-read=all")
@@ -71,6 +73,7 @@ async def test_the_relay_with_the_registry_stops(network):
     await second.is_healthy()
 
 
+@pytest.mark.release
 def test_a_backlog_fills_a_disk_that_other_files_crowd(tmp_path):
     run_on_small_disk(tmp_path, 128, "tests.relay.problems.test_host")
 

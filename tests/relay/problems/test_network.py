@@ -31,6 +31,7 @@ async def copied(relay, site):
     await eventually(lambda: relay.now.app.network.registry.get(site.id))
 
 
+@pytest.mark.release
 @story
 async def test_relays_stop_move_and_are_replaced(network):
     first, second = await two_relays(network)
@@ -78,6 +79,7 @@ async def test_relays_stop_move_and_are_replaced(network):
     await first.is_healthy()
 
 
+@pytest.mark.release
 @story
 async def test_a_promoted_relay_has_missed_a_change(network):
     first, second = await two_relays(network)
@@ -101,6 +103,7 @@ async def test_a_promoted_relay_has_missed_a_change(network):
     await first.is_healthy()
 
 
+@pytest.mark.release
 @story
 async def test_a_site_is_removed_while_a_restore_has_lost_it(network):
     first, second = await two_relays(network)
@@ -143,6 +146,7 @@ async def test_only_a_gateway_that_stays_away_without_closing_has_vanished(netwo
         await relay.is_healthy()
 
 
+@pytest.mark.release
 @story
 async def test_an_outdated_site_is_rejected_and_named(network):
     relay = await machine(network, "acme", "--network=acme")
@@ -166,6 +170,7 @@ async def test_an_outdated_site_is_rejected_and_named(network):
     assert time.time() - rejected_s < OUTDATED_S / 2
 
 
+@pytest.mark.release
 @story
 async def test_the_keys_of_a_site_and_of_the_network_are_used_elsewhere(network):
     relay = await machine(network, "acme", "--network=acme")

@@ -20,7 +20,7 @@ from tests.support.relay_problems import machine
 from tests.support.status_token import BEARER
 from tests.support.stepped.stories import eventually, story
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 async def partners(network):

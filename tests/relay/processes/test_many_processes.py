@@ -166,6 +166,7 @@ async def test_another_relay_posts_to_the_wrong_process(relays: ManyRelays) -> N
             assert uid == "nobody"  # accepted while an older session of this twin was still believed to be there
 
 
+@pytest.mark.ci_rows("0")
 @pytest.mark.parametrize("seed", range(3))
 async def test_three_processes_append_to_one_mailbox(relays: ManyRelays, seed: int) -> None:
     """The session is on one of them: it gets everything in the mailbox's order, once, without checking."""
@@ -256,6 +257,7 @@ async def has(relays: ManyRelays, owner: str, count: int) -> bool:
     return len(await relays.waiting(owner)) == count
 
 
+@pytest.mark.release
 async def test_what_was_said_while_nobody_listened(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Lost news are found by checking, every moment."""
     async with many_relays(tmp_path, 2, 7, 9, timing=QUICK) as relays:
@@ -268,6 +270,7 @@ async def test_what_was_said_while_nobody_listened(tmp_path: Path, monkeypatch: 
                 assert await closed(receiver) == 4001
 
 
+@pytest.mark.release
 async def test_only_a_session_of_a_live_process_is_exempt_from_quotas(tmp_path: Path) -> None:
     """A sender may fill the mailbox of a session on another process, as on its own; a dead process's entry is void."""
     async with (
@@ -287,6 +290,7 @@ async def test_only_a_session_of_a_live_process_is_exempt_from_quotas(tmp_path: 
         assert refused and all(uid.startswith("5-") for uid in refused)
 
 
+@pytest.mark.release
 async def test_a_process_that_was_away(tmp_path: Path) -> None:
     """It was cut off and declared dead: its sessions move; back, it drops those that moved and serves the others."""
     async with (
@@ -317,6 +321,7 @@ async def test_a_process_that_was_away(tmp_path: Path) -> None:
             assert (await receive(newer)).uid == "m3"
 
 
+@pytest.mark.release
 async def test_a_process_that_died(tmp_path: Path) -> None:
     """Nobody cleaned up behind it: what waited for its sessions is theirs elsewhere, at once."""
     async with many_relays(tmp_path, 2, 7, 9) as relays, relays.client(1, 7) as sender:

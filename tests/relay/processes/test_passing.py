@@ -83,6 +83,7 @@ def named(prefix: str, count: int) -> list[str]:
     return [f"{prefix}{number}" for number in range(count)]
 
 
+@pytest.mark.release
 async def test_an_envelope_costs_two_publications_and_an_idle_session_nothing(relays: ManyRelays) -> None:
     """One envelope at a time is the worst case. Only the first needs the presence entry."""
     async with link_client(relays.at(0), 1) as sender, link_client(relays.at(1), 2) as receiver:
@@ -133,6 +134,7 @@ async def test_a_passed_envelope_waits_for_a_stored_one_whose_notice_is_lost(
             assert await receiver.receive_uids(2) == ["first", "second"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("to", [0, 1, 2], ids=["to the sender's process", "on its process", "to a third process"])
 async def test_the_receiver_moves(relays: ManyRelays, to: int) -> None:
     """It has acknowledged nothing, so the new connection gets everything, in order and once."""

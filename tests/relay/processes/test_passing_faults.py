@@ -56,7 +56,7 @@ async def exchange(pairs: list[Pair], prefix: str, count: int) -> None:
         assert await arrive(uids, receiver) == uids
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_on_a_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """All shards carry envelopes and the bus none. Neither a moving slot nor a frozen shard loses or reorders any."""
     silence_ticks = passing_link.SILENCE_TICKS

@@ -56,7 +56,7 @@ def workers(text: str) -> dict[str, int]:
     return {line.split('"')[1]: int(line.rpartition(" ")[2]) for line in lines}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_two_processes_are_one_relay(tmp_path: Path, registry: str) -> None:
     """Messages cross; metrics are added up; a killed process is replaced and its clients go on; SIGTERM stops all."""
     flags = ("--processes", "2", "--domain", "relay.test", "--registry", registry, "--admin-listen", "127.0.0.1:0")
@@ -97,7 +97,7 @@ async def test_two_processes_are_one_relay(tmp_path: Path, registry: str) -> Non
         assert await relay.stop() == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_dead_process_is_reported_and_returns_with_the_settings_in_effect(tmp_path: Path) -> None:
     (admitted := tmp_path / "admitted").write_text("7")
     (file := tmp_path / "relay.toml").write_text("")
@@ -142,7 +142,7 @@ async def is_lost(receiver: ClientConnection) -> bool:
     return False
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_port_that_is_taken(tmp_path: Path) -> None:
     """It is said at once, by the one that starts the others, even when the other relay shares its port."""
     relay = RelayProgram(tmp_path / "one", "--processes", "1")

@@ -525,6 +525,7 @@ field_noise = st.dictionaries(
 )
 
 
+@pytest.mark.release
 @given(
     st.sampled_from([("POST", "/twins"), ("PUT", "/twins/1")]),
     st.binary(max_size=300) | json_noise.map(lambda value: orjson.dumps(value, option=0) if _fits(value) else b"[]"),

@@ -50,6 +50,7 @@ async def b(store_of_worker):
         await listener.stop()
 
 
+@pytest.mark.ci_rows("2")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 async def test_a_page_never_ends_beyond_an_entry_or_record_that_it_omits(b, seed, monkeypatch):
@@ -127,7 +128,7 @@ async def test_an_entry_wakes_only_the_polls_of_its_channel_and_they_cost_no_com
     assert not b.feed._entries._waiting
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_change_costs_the_same_in_a_network_of_any_size(b):
     async def cost(twin):
         """Return the Redis commands and bytes for a join, a group change and a removal, and the bytes of the polls."""

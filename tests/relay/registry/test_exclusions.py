@@ -224,6 +224,7 @@ async def test_a_change_is_read_without_the_whole_set(redis):
     assert follower.current == await follower.twins()
 
 
+@pytest.mark.release
 async def test_every_relay_of_the_registry_shuts_the_twin_out(redis, redis_url, tmp_path):
     """The second relay has two processes, and one starts while the registry is down."""
     await register(redis, 1, 2, 3, 4)

@@ -93,6 +93,7 @@ async def test_polls_cost_no_command_and_a_change_costs_the_same_for_any_number(
     assert await b.commands() <= 35  # with those of the write
 
 
+@pytest.mark.ci_rows("4")
 @pytest.mark.slow
 @pytest.mark.parametrize("twins", [4, 40])
 async def test_daily_prekeys_reach_only_those_that_want_them(b, twins):
@@ -115,6 +116,7 @@ async def test_daily_prekeys_reach_only_those_that_want_them(b, twins):
     assert [one.twin.id for one in (await held).twins] == [2]
 
 
+@pytest.mark.ci_rows("1")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_no_new_version_is_missed(b, seed, monkeypatch):
@@ -156,7 +158,7 @@ async def test_held_polls_learn_of_a_reset_and_of_a_failure(b):
         await held
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_many_polls_are_held_until_their_connections_close(b, monkeypatch):
     monkeypatch.setattr(feed_module, "SWEEP_S", 0.05)
     monkeypatch.setattr("relay.registry.reads.WAIT_S_MAX", NEVER_S)

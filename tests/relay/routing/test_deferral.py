@@ -80,6 +80,7 @@ async def work_off(office: LinkClient, count: int) -> None:
         await office.settle((await office.receive())[0])
 
 
+@pytest.mark.ci_rows("1-limits1")
 @pytest.mark.slow
 @pytest.mark.parametrize(("processes", "limits"), [(1, SMALL), (1, Retention(bytes=20_000)), (2, SMALL)])
 async def test_bursts_arrive_in_order_and_delay_nobody_else(tmp_path: Path, processes: int, limits: Retention) -> None:
@@ -172,7 +173,7 @@ async def test_a_burst_keeps_waiting_when_a_measurement_times_out(
         assert office.got == uids
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_burst_waits_for_the_outbox_to_another_relay(tmp_path: Path) -> None:
     async with nodes(tmp_path, 2, entries_max=40) as [a, b]:
         a.directory.add(1, relays=(a.name,))
@@ -185,6 +186,7 @@ async def test_a_burst_waits_for_the_outbox_to_another_relay(tmp_path: Path) -> 
             assert await office.receive_uids(150) == uids
 
 
+@pytest.mark.ci_rows("1000")
 @pytest.mark.slow
 @pytest.mark.parametrize("entries_max", [40, 1000])  # the burst fills the outbox, or only its first page
 async def test_a_burst_waits_for_a_mailbox_at_another_relay_and_delays_nobody_else(
@@ -231,7 +233,7 @@ async def test_a_burst_waits_for_a_mailbox_at_another_relay_and_delays_nobody_el
             assert list(dict.fromkeys(office.got)) == uids  # the receiving gateway drops copies
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_first_burst_waits_for_the_room_of_a_partner(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         "relay.federation.settings.FederationSettings", partial(FederationSettings, entries_max=200, look_s=2)
@@ -246,6 +248,7 @@ async def test_a_first_burst_waits_for_the_room_of_a_partner(tmp_path: Path, mon
             assert await office.receive_uids(300) == uids
 
 
+@pytest.mark.ci_rows("fail-fast")
 @pytest.mark.slow
 @pytest.mark.parametrize("why", ["offline", "stalled", "fail-fast"])
 async def test_what_does_not_wait_gets_errors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, why: str) -> None:
@@ -297,7 +300,7 @@ def test_a_light_sender_passes_a_burst_and_progress_extends_the_wait() -> None:
     assert not load.admit("a", 1, 1, 2 + STALLED_S)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_an_offline_receiver_at_a_working_relay_gives_errors_to_its_senders_only(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -320,6 +323,7 @@ async def test_an_offline_receiver_at_a_working_relay_gives_errors_to_its_sender
             assert one.send(OTHER, 20) == await other.receive_uids(20)
 
 
+@pytest.mark.ci_rows("True")
 @pytest.mark.slow
 @pytest.mark.parametrize("comes_back", [True, False])
 async def test_a_burst_waits_while_its_receiver_restarts(
@@ -346,6 +350,7 @@ async def test_a_burst_waits_while_its_receiver_restarts(
             assert ["sender quota exceeded" in error for error in await one.errors()] == [True] * 100
 
 
+@pytest.mark.ci_rows("0")
 @pytest.mark.slow
 @pytest.mark.parametrize("stored", [0, 170])
 async def test_a_burst_waits_for_its_receiver_after_the_relays_restart(tmp_path: Path, stored: int) -> None:

@@ -70,6 +70,7 @@ async def health_of(url):
         await store.aclose()
 
 
+@pytest.mark.release
 async def test_the_settings_of_every_server_are_checked(nodes, tmp_path, caplog):
     async with relay_on(None, nodes[0].url, tmp_path, ADMIN) as relay:
         await assert_everywhere(relay)
@@ -85,6 +86,7 @@ async def test_the_settings_of_every_server_are_checked(nodes, tmp_path, caplog)
         await assert_everywhere(relay)
 
 
+@pytest.mark.release
 async def test_a_slot_that_stays_moving(nodes, tmp_path):
     """It is an error only if the slot has keys."""
     assert shard_of("{c}") == 1
@@ -126,6 +128,7 @@ async def test_what_a_login_may_not_read_is_unknown(nodes, monkeypatch):
     await nodes[0].client.config_set("appendonly", "yes")
 
 
+@pytest.mark.release
 async def test_a_lost_replica_or_former_primary_is_missed(tmp_path):
     async with cluster(tmp_path, replicas=2) as (nodes, _), health_of(nodes[2].url) as causes:
         for node in nodes:
@@ -147,6 +150,7 @@ async def test_a_lost_replica_or_former_primary_is_missed(tmp_path):
         await until(causes, equals=[])
 
 
+@pytest.mark.release
 async def test_a_seed_without_slots_is_skipped(tmp_path):
     """`redis-cli --cluster del-node` leaves such a server running. The next seed is a replica."""
     former = ClusterNode(tmp_path / "former", server_port(), server_port())
@@ -167,6 +171,7 @@ async def test_a_seed_without_slots_is_skipped(tmp_path):
         await former.stop()
 
 
+@pytest.mark.release
 async def test_a_relay_checks_its_sentinels(tmp_path):
     async with replicated(tmp_path / "group", 2, 2) as group:
         await group.primary.client.config_set("appendonly", "yes")

@@ -300,7 +300,7 @@ async def test_a_frozen_primary_is_left_when_its_replica_is_promoted(tmp_path: P
                 assert await contents(boxes, owner) == [b"1", b"2"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_shard_without_its_replica_is_unavailable(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,6 +25,7 @@ def short_waits(monkeypatch):
     monkeypatch.setattr(redundancy, "SETTLE_S", 0.2)
 
 
+@pytest.mark.release
 async def test_a_server_without_persistence_is_reported_until_it_has_it(tmp_path):
     async with (
         rented(tmp_path / "redis", Plan({"appendonly": "no"})) as provider,
@@ -43,6 +44,7 @@ async def test_hidden_memory_is_reported_until_it_is_stated(tmp_path):
             await assert_everywhere(relay)
 
 
+@pytest.mark.release
 async def test_an_eviction_refutes_the_stated_policy(tmp_path):
     async with (
         rented(tmp_path / "redis", HIDING) as provider,

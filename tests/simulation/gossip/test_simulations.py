@@ -10,6 +10,7 @@ from tests.simulation.gossip.steps import Bootstrap, Crash, Faults, Idle, Look, 
 from tests.simulation.gossip.story import play
 
 
+@pytest.mark.ci_rows("GossipSingle-n20-r30-4")
 @pytest.mark.parametrize(
     ("name", "seeds"),
     [
@@ -25,12 +26,13 @@ def test_nothing_is_missed_with_either_wire(name: str, seeds: int) -> None:
     assert broken(run(scenario("anchor", name, seeds=seeds))) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_nothing_is_missed_when_all_send() -> None:
     """The same for GossipAll, with fewer rounds."""
     assert broken(run(scenario("anchor", "GossipAll-n20-r30", seeds=4, steps=(Bootstrap(), Rounds(6, "all"))))) == []
 
 
+@pytest.mark.ci_rows("membership")
 @pytest.mark.parametrize("name", ["membership", "multiple-senders", "single-sender"])
 @pytest.mark.slow
 def test_what_iroh_gossip_asserts_holds_for_both_wires(name: str) -> None:
@@ -47,14 +49,14 @@ def test_same_seed_same_run_and_another_seed_another() -> None:
     assert one.rounds != other.rounds
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_ours_repairs_what_loss_takes() -> None:
     """5 % loss: nothing missed within 3 s."""
     steps = (Bootstrap(), Faults(loss=0.05), Rounds(20, deadline_s=3, pause_s=5), Look())
     assert broken(run(scenario("loss", "loss-05-n100", profiles=("ours",), seeds=1, steps=steps))) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_ours_heals_after_half_of_the_nodes_crash_silently() -> None:
     """One component, no dead neighbour, everything delivered."""
     steps = (
@@ -68,6 +70,7 @@ def test_ours_heals_after_half_of_the_nodes_crash_silently() -> None:
     assert broken(run(scenario("crash", "silent-50-n100", profiles=("ours",), seeds=1, steps=steps))) == []
 
 
+@pytest.mark.ci_rows("equal-payloads")
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["equal-payloads", "neighbors-only", "leave", "disorder", "ordered", "late-joiners"])
 def test_ours_on_rough_ground(name: str) -> None:

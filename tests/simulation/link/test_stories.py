@@ -19,7 +19,7 @@ def test_nothing_is_lost_or_doubled(seed: int) -> None:
     assert verdict.accepted > 500
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_kind_world_stores_nothing_that_it_can_forward() -> None:
     """Without faults the mailbox is hardly used, and nothing is sent twice."""
     verdict = tell(7, Conditions(cut_every_s=1e9, crash_every_s=1e9, slow_every_s=1e9))
@@ -28,7 +28,7 @@ def test_a_kind_world_stores_nothing_that_it_can_forward() -> None:
     assert verdict.forwarded > verdict.stored
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_faults_are_felt() -> None:
     """Some message was sent again and recognised, and some was forwarded from memory: the story has both."""
     verdicts = [tell(1)]
@@ -36,7 +36,7 @@ def test_the_faults_are_felt() -> None:
     assert sum(verdict.forwarded for verdict in verdicts) > 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_a_careless_relay_is_found_out() -> None:
     """The onlookers notice when newer messages can overtake older ones in a crash."""
     assert any(tell(seed, Conditions(careless=True)).out_of_order for seed in range(1, 9))

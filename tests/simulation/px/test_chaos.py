@@ -33,7 +33,7 @@ def run(seeds: range, steps: int) -> Counter:
     return seen
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("first", range(0, 60, 20))
 def test_no_invariant_breaks(first: int) -> None:
     """In runs that get somewhere."""

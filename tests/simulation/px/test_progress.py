@@ -59,6 +59,7 @@ def test_a_leader_whose_disk_fails_is_replaced(trouble: str) -> None:
         assert cluster.seconds_to_agree(other, data, ENOUGH_S) < ENOUGH_S
 
 
+@pytest.mark.ci_rows("1.5")
 @pytest.mark.slow
 @pytest.mark.parametrize("disk_s", [1.5, 5])
 def test_slow_disks_everywhere_commit_and_a_single_one_does_not_lead(disk_s: float, seed: int = 6) -> None:

@@ -74,7 +74,7 @@ def chaos(seeds: range) -> int:
     return sum(len(Chaos(seed, founded=True, rollbacks=True).run(3000).forgetful) for seed in seeds)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_no_invariant_breaks_when_journals_go_back() -> None:
     assert chaos(range(10)) > 10
 

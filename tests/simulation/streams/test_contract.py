@@ -58,6 +58,7 @@ def quiet_and_uncached():
     run.cache_clear()
 
 
+@pytest.mark.ci_rows("site-False")
 @pytest.mark.parametrize(
     "is_full", [pytest.param(False, marks=pytest.mark.slow), pytest.param(True, marks=pytest.mark.long_simulation)]
 )

@@ -44,6 +44,7 @@ def test_a_failure_reaches_pytest_whose_clock_stays_real(tmp_path_factory, capfd
     assert inspect.isbuiltin(time.monotonic)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("limit", ["REAL_S_MAX", "PROCESSOR_S_MAX"])
 def test_an_endless_story_fails(tmp_path_factory, monkeypatch, limit):
     monkeypatch.setattr(stories, limit, 0.5)

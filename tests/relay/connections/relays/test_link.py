@@ -385,7 +385,7 @@ async def _holds(bed: TestBed, count: int) -> bool:
     return len(await bed.waiting("9")) == count
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_stopping(tmp_path: Path, calling: CallingRelay) -> None:
     """What a gateway has not confirmed stays the other relay's, which hears the Close with 1001."""
     async with (

@@ -32,6 +32,7 @@ pytestmark = pytest.mark.slow
 ACME = "--network", "acme", "--tls", "off"
 
 
+@pytest.mark.release
 async def test_sites_over_the_limit_are_reported_at_either_side(tmp_path, monkeypatch):
     for module, most in ((exports, 3), (changes, 3), (imports, 2)):
         monkeypatch.setattr(module, "SHARED_MAX", most)
@@ -82,6 +83,7 @@ async def test_a_restore_brings_back_no_share_partnership_or_invitation(tmp_path
             await rejects(revoked, "revoked")
 
 
+@pytest.mark.release
 async def test_a_repeated_command_overrides_changes_that_a_restore_has_lost(tmp_path):
     backup, port = str(tmp_path / "backup"), server_port()
     async with valkey(tmp_path) as (server, redis), named_relay(tmp_path / "globex", network="globex") as globex:
@@ -112,6 +114,7 @@ async def test_a_repeated_command_overrides_changes_that_a_restore_has_lost(tmp_
         assert code == 0 and "rmb-relay partner list" in out + errors
 
 
+@pytest.mark.release
 async def test_without_the_primary_the_partners_relays_enforce_its_changes(tmp_path):
     async with named_relay(tmp_path / "acme") as acme, AsyncExitStack() as first:
         globex = await first.enter_async_context(named_relay(tmp_path / "globex", network="globex"))
@@ -139,6 +142,7 @@ async def test_without_the_primary_the_partners_relays_enforce_its_changes(tmp_p
                 assert "expired" in await error_for("ended", 2)
 
 
+@pytest.mark.release
 async def test_records_prekeys_and_envelopes_cross_to_a_cluster(tmp_path, monkeypatch):
     tolerate_stalls(monkeypatch)
     (folder := tmp_path / "cluster").mkdir()

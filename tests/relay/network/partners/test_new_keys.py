@@ -149,7 +149,7 @@ def relays_of(partner, at):
     return {key for key, one in at.live.directory.partners.relays[partner].items() if not one.is_retired}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("ends", [False, True], ids=["redirects", "ends"])
 async def test_a_replacement_undoes_what_a_stolen_relay_has_told_the_partner(tmp_path, monkeypatch, ends):
     monkeypatch.setattr(importer, "WRITES", Rate(0.001, 20))
@@ -191,7 +191,7 @@ async def test_a_replacement_undoes_what_a_stolen_relay_has_told_the_partner(tmp
             await until(lambda: all(side.may_cross(own.id, guest.id) for side, own, guest in both))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_both_replace_their_keys_and_certificates_while_the_other_is_offline(tmp_path):
     async with (
         restartable(tmp_path / "acme", "--network", "acme", "--tls", "own") as start_acme,
@@ -214,7 +214,7 @@ async def test_both_replace_their_keys_and_certificates_while_the_other_is_offli
             await share(acme, globex, Member(7, None))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_message_at_the_partners_second_relay_waits_and_an_old_backup_is_told(tmp_path):
     flags, file, backup = ("--network", "acme", "--tls", "off"), tmp_path / "recovery.key", tmp_path / "backup"
     async with (

@@ -14,6 +14,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.release
 async def test_a_shared_site_is_known_only_to_shared_sites_and_only_until_the_end(tmp_path):
     async with partner_networks(tmp_path) as (acme, globex):
         warehouse, purchasing = await acme.join("warehouse"), await globex.join("purchasing")
@@ -36,6 +37,7 @@ async def test_a_shared_site_is_known_only_to_shared_sites_and_only_until_the_en
         assert "has ended" in (await globex.request("GET", path, key=purchasing.signer))[1]["error"]
 
 
+@pytest.mark.release
 async def test_invitations_groups_pages_and_a_new_beginning(tmp_path):
     async with (
         named_relay(tmp_path / "acme", tls="own") as acme,
@@ -88,6 +90,7 @@ async def test_both_sides_learn_of_an_id_that_is_taken(tmp_path):
         assert not globex.live.directory.partners.guests
 
 
+@pytest.mark.release
 async def test_the_link_survives_a_move_and_a_promotion(tmp_path):
     async with valkey(tmp_path) as (server, redis), AsyncExitStack() as first:
         flags = "--network", "acme", "--tls", "off"

@@ -92,6 +92,7 @@ def test_retired_relays_have_a_limit_of_their_own(monkeypatch, is_retired, kept,
     assert len(imports.import_relays(Directory(map(entry, known)), PARTNER, page).additions) == added
 
 
+@pytest.mark.release
 async def test_messages_reach_a_site_in_a_reused_slot(tmp_path, monkeypatch):
     limit(monkeypatch, 1)
     monkeypatch.setattr(guest_records, "RECORDS_MAX", 3)

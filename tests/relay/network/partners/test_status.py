@@ -77,7 +77,7 @@ def test_processes_add_up_only_their_rejections():
     assert total.text() == text.replace("} 4", "} 8") != text
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_running_relay_shows_its_partner(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(monitor, "GAUGES_S", 0.05)
     async with named_relay(tmp_path / "acme", "--admin-listen", "127.0.0.1:0") as acme:

@@ -112,10 +112,12 @@ async def sign_name(relay, member, name):
     return (await relay.request("PUT", f"/twins/{member.id}/name", body, key=member.signer))[0]
 
 
+@pytest.mark.release
 async def test_sites_that_join_at_all_members_do_not_exceed_the_uses(cluster):
     await rush(await cluster.start(range(3), *NETWORK), 2)
 
 
+@pytest.mark.release
 async def test_every_member_changes_the_network_while_there_is_a_majority(cluster, monkeypatch):
     monkeypatch.setattr(log, "TAIL_BYTES_MIN", 0)  # so that a new member gets a checkpoint
     alpha, beta, gamma = await cluster.start(range(3), *NETWORK)
@@ -167,6 +169,7 @@ async def test_every_member_changes_the_network_while_there_is_a_majority(cluste
     assert (len(beta.live.directory.relays), faro.id in alpha.live.directory.removed) == (3, True)
 
 
+@pytest.mark.release
 async def test_a_relay_without_a_majority_does_not_claim_that_nothing_has_changed(cluster):
     alpha, _, _ = await cluster.start(range(3), *NETWORK)
     lisbon = await alpha.join("lisbon")
@@ -198,6 +201,7 @@ async def test_a_relay_without_a_majority_does_not_claim_that_nothing_has_change
     assert (await get(path))[0] == 200
 
 
+@pytest.mark.release
 async def test_a_recorded_command_holds_at_every_member(cluster):
     alpha, beta, gamma = await cluster.start(range(3), *NETWORK)
     resubmitted, *returned = await lost(alpha, site(1), site(2), site(3))
@@ -211,6 +215,7 @@ async def test_a_recorded_command_holds_at_every_member(cluster):
     await until(lambda: alpha.live.directory.suspended, equals={1, 2})
 
 
+@pytest.mark.release
 async def test_a_registry_in_use_is_adopted(cluster):
     alpha, beta, gamma = await cluster.start(range(3))
     members = []
@@ -249,6 +254,7 @@ async def test_readers_of_the_log_do_not_get_the_key(cluster):
             assert b"not shown" in shown
 
 
+@pytest.mark.release
 async def test_a_log_that_goes_back_gets_the_directory_again(cluster, monkeypatch):
     monkeypatch.setattr(log, "TAIL_BYTES_MIN", 0)
     with cluster_files() as cluster.configs:
@@ -271,6 +277,7 @@ async def test_a_log_that_goes_back_gets_the_directory_again(cluster, monkeypatc
         await cluster.stop(0)
 
 
+@pytest.mark.ci_rows("flags0-registry of its own")
 @pytest.mark.parametrize(("flags", "reason"), [((), "registry of its own"), (NETWORK, "cannot move to a px cluster")])
 async def test_a_standalone_relays_data_is_left_alone(cluster, flags, reason):
     server, redis = cluster.stores[0]

@@ -26,6 +26,7 @@ def _agreed(monkeypatch):
         yield
 
 
+@pytest.mark.ci_rows("test_record_and_mailbox_go_with_the_ticket")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "rule",

@@ -23,6 +23,7 @@ async def store(redis, monkeypatch):
             yield found
 
 
+@pytest.mark.ci_rows("test_a_replaced_root_can_do_nothing")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "rule",

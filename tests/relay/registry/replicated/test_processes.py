@@ -46,7 +46,7 @@ async def is_echoed(asker, service) -> bool:
     return payload(await asker.pop()) == b"hi"
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_the_registry_outlives_the_relay_that_gave_the_id(tmp_path) -> None:
     """A gateway whose first relay is killed answers a twin that registers afterwards, at a third one."""
     async with AsyncExitStack() as stack:

@@ -73,7 +73,7 @@ async def test_the_rules_are_those_of_a_hosted_registry(rule, stores, config) ->
         await rule(one)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_relays_with_other_clocks_and_limits_agree(stores) -> None:
     """What one confirms the other knows at once. Alone it answers what it knows, and never says "absent"."""
     with cluster_files(["alpha", "beta"]) as (alpha, beta):
@@ -95,6 +95,7 @@ async def test_relays_with_other_clocks_and_limits_agree(stores) -> None:
                     await call
 
 
+@pytest.mark.ci_rows("feed")
 @pytest.mark.slow
 @pytest.mark.parametrize("lost", ["store", "feed", "log"])
 async def test_what_is_lost_comes_back(lost, stores, config, monkeypatch) -> None:
@@ -113,7 +114,7 @@ async def test_what_is_lost_comes_back(lost, stores, config, monkeypatch) -> Non
         assert [await one.get(twin.id) for twin in twins] == twins
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("unseen", ["", "xyz"])
 async def test_a_log_that_goes_back_to_a_copy_is_noticed(unseen, stores, config) -> None:
     """The store's twins keep their ids, unless another relay has given these away meanwhile."""
@@ -247,7 +248,7 @@ def test_a_snapshot_is_frozen() -> None:
     assert (other.base, other.checkpoint, other.last, other.entry(3)) == (1, [b"x"], 3, b"c")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_a_relay_that_lost_everything_gets_a_snapshot(stores, monkeypatch) -> None:
     """The others have dropped the entries long ago. It numbers the changes as they do, and goes on with the ids."""
     monkeypatch.setattr(log, "TAIL_BYTES_MIN", 10_000)
