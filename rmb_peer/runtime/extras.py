@@ -6,8 +6,15 @@ import sys
 from importlib.util import find_spec
 from pathlib import Path
 
-_MODULES = {"direct": "iroh", "px": "qh3", "qr": "segno", "s3": "numba", "socks": "aiohttp_socks"}
-"""For each extra of a site or relay, a module that it brings."""
+_MODULES = {
+    "direct": "iroh",
+    "px": "qh3",
+    "qr": "segno",
+    "s3": "numba",
+    "socks": "aiohttp_socks",
+    "tracing": "opentelemetry",
+}
+"""A module that each extra brings. `embedded` brings only programs."""
 
 _TOOLS = {"uv-receipt.toml": "uv tool install", "pipx_metadata.json": "pipx install --force"}
 """The installers that manage an environment of their own, by the file that they leave in it."""
@@ -30,11 +37,16 @@ def _install_command(extra: str) -> str:
     origin = package and package.read_text("direct_url.json")  # PEP 610
     for marker, install in _TOOLS.items():
         if origin and Path(sys.prefix, marker).exists():  # the tool forgets the extras that the command does not name
-            extras = ",".join(sorted({extra, *filter(has_extra, _MODULES)}))
+            extras = ",".join(sorted({extra, *_installed_extras()}))
             return f"{install} {shlex.quote(f'rmb-peer[{extras}] @ {_source(origin)}')}"
     python = shlex.quote(sys.executable)
     install = f"{python} -m pip install --prefer-binary" if find_spec("pip") else f"uv pip install --python {python}"
     return f"{install} 'rmb-peer[{extra}]'"  # both keep the installed rmb-peer, and only add the dependencies
+
+
+def _installed_extras() -> list[str]:
+    embedded = ["embedded"] if Path(sys.prefix, "bin", "weed").exists() else []
+    return [*filter(has_extra, _MODULES), *embedded]
 
 
 def _source(origin: str) -> str:

@@ -36,7 +36,7 @@ def tool(tmp_path, monkeypatch, without_numba):
         (tmp_path / marker).touch()
         monkeypatch.syspath_prepend(tmp_path)
         monkeypatch.setattr(sys, "prefix", str(tmp_path))
-        for module in ("qh3", "segno", "aiohttp_socks"):
+        for module in ("qh3", "segno", "aiohttp_socks", "opentelemetry"):
             monkeypatch.setitem(sys.modules, module, None)
 
     return install
@@ -62,6 +62,17 @@ def test_uv_tool_keeps_the_other_extras_and_the_commit(tool):
     pytest.importorskip("iroh")
     tool("uv-receipt.toml", {"url": "https://example.org/r.git", "vcs_info": {"vcs": "git", "commit_id": "abc"}})
     assert command("s3") == ["uv", "tool", "install", "rmb-peer[direct,s3] @ git+https://example.org/r.git@abc"]
+
+
+def test_the_command_of_a_tool_names_every_installed_extra(tool, tmp_path, monkeypatch):
+    """The tool uninstalls the others."""
+    tool("uv-receipt.toml", {"url": "file:///r.whl", "archive_info": {}})
+    monkeypatch.setattr(extras, "find_spec", lambda module: module)
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/weed").touch()
+    names = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    features = sorted(name for name in names if not name.startswith(("test", "docs")))
+    assert command("px")[-1] == f"rmb-peer[{','.join(features)}] @ file:///r.whl"
 
 
 def test_pipx_installs_the_same_wheel(tool, monkeypatch):
