@@ -33,7 +33,7 @@ messages are listed with their times: by command, or by the site that has stored
 
 --json: one object per queue: name, what, entries, oldest_s, left_s (until the next deadline) and used_ratio (of a
 message's lifetime); null if unknown. If `what` is "durable", also site, twin, size_bytes, reason, has_error,
-file_bytes and file_sent_bytes.
+is_refused, file_bytes and file_sent_bytes.
 If it is "retries", also next_at_s, reason and failing_s. If it is "scheduled", also next_at_s and last_at_s;
 if "scheduled at site", these and site and twin. oldest_uid is the id of a service's oldest request, or null.
 

@@ -13,9 +13,9 @@ Call = Callable[..., Awaitable[Any]]
 _PAGE = """
 local page, rows = redis.call("SSCAN", KEYS[1], ARGV[1], "COUNT", 500), {}
 for i, name in ipairs(page[2]) do
-  local state = redis.call("HMGET", ARGV[3] .. name, "bytes", "progress", "error", "key", "shared")
+  local state = redis.call("HMGET", ARGV[3] .. name, "bytes", "progress", "refused", "error", "key", "shared")
   local oldest = redis.call("ZRANGE", ARGV[2] .. name, 0, 0)[1]
-  rows[i] = { redis.call("ZCARD", ARGV[2] .. name), state[1] or 0, oldest or "", unpack(state, 2, 5) }
+  rows[i] = { redis.call("ZCARD", ARGV[2] .. name), state[1] or 0, oldest or "", unpack(state, 2, 6) }
 end
 return { page[1], rows }
 """
@@ -55,9 +55,10 @@ class Backlog(NamedTuple):
         destination: a twin id, or a site name that was not resolved when the messages were accepted.
         oldest_s: the Unix time at which the oldest was accepted.
         error: why they wait, such as "the destination is offline"; `None` while they are being delivered. Of
-            several queues, it is that of the oldest one that has an error.
+            several queues, it is that of the oldest one that has an error, or that is refused.
         file_bytes: the size of their files, which `size_bytes` does not include.
         file_sent_bytes: how much of those files the destination has.
+        is_refused: the destination is online, and takes no messages until an operator acts.
     """
 
     destination: int | str
@@ -67,6 +68,7 @@ class Backlog(NamedTuple):
     error: str | None
     file_bytes: int = 0
     file_sent_bytes: int = 0
+    is_refused: bool = False
 
 
 class WaitingMessage(NamedTuple):
@@ -96,14 +98,14 @@ async def read_backlog(call: Call) -> list[Backlog]:
     cursor = 0
     while await call("EXISTS", keys.DESTINATIONS):
         cursor, rows = await call("EVAL", _PAGE, 1, keys.DESTINATIONS, cursor, keys.QUEUE_PREFIX, keys.STATE_PREFIX)
-        for messages, size_bytes, oldest, progress, *state in rows:
+        for messages, size_bytes, oldest, progress, refused, *state in rows:
             if oldest:
                 first = MessageId.parse(oldest)
                 error = _reason(first, *state)
                 sent_bytes = begun.sent_bytes if (begun := Progress.parse(progress)) else 0
-                found[first.destination] = Backlog(
-                    _destination(first), messages, int(size_bytes), first.accepted_s, error, file_sent_bytes=sent_bytes
-                )
+                one = Backlog(_destination(first), messages, int(size_bytes), first.accepted_s, error)
+                is_refused = bool(error) and refused == b"1"
+                found[first.destination] = one._replace(file_sent_bytes=sent_bytes, is_refused=is_refused)
         if not int(cursor):
             break
     merged: dict[int | str, Backlog] = {}
@@ -112,8 +114,9 @@ async def read_backlog(call: Call) -> list[Backlog]:
             messages = older.messages + one.messages
             size_bytes = older.size_bytes + one.size_bytes
             sent_bytes = older.file_sent_bytes + one.file_sent_bytes
-            error = older.error or one.error
-            one = older._replace(messages=messages, size_bytes=size_bytes, error=error, file_sent_bytes=sent_bytes)
+            cause = one if not older.error or one.is_refused > older.is_refused else older
+            one = older._replace(messages=messages, size_bytes=size_bytes, file_sent_bytes=sent_bytes)
+            one = one._replace(error=cause.error, is_refused=cause.is_refused)
         merged[one.destination] = one
     sizes = await call("HMGET", keys.FILE_BYTES, *merged) if merged else []
     return [one._replace(file_bytes=int(size or 0)) for one, size in zip(merged.values(), sizes, strict=True)]

@@ -40,6 +40,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.base import TakenItem
 from rmb_peer.queues.codec.messages import parse_request, parse_response
 from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.database.rollbacks import Rollbacks
 from rmb_peer.queues.dead.dead_letters import DeadLetterLimits, DeadLetterTrimmer
 from rmb_peer.queues.dead.departed import DepartedRequests
 from rmb_peer.queues.leasing.leases import parse_pause
@@ -93,7 +94,7 @@ class Site:
         queues = SimpleNamespace(
             store=self.store, call=call, capacity=new_capacity(call), dead_letters=self.trimmer,
             service_lists=self.lists,
-            rollbacks=SimpleNamespace(listeners=[]), backlog_filled_redis=bool, until_room=resolves(),
+            rollbacks=Rollbacks(self.store), backlog_filled_redis=bool, until_room=resolves(),
         )  # fmt: skip
         config = SimpleNamespace(
             durable_bytes_max=2**24,
