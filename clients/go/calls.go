@@ -84,11 +84,13 @@ func (c *Client) Send(ctx context.Context, site, command string, payload any, op
 		return Receipt{}, err
 	}
 	var responses []response
+	end := c.unconfirmed.begin(durable)
 	if options != nil && options.File != "" {
 		responses, err = c.exchangeWithFile(ctx, durable, options.File)
 	} else {
 		responses, err = c.exchange(ctx, durable)
 	}
+	end(err)
 	if err != nil {
 		return Receipt{}, err
 	}

@@ -21,7 +21,7 @@ const (
 type CancelOptions struct {
 	// Timeout limits the wait for the sites to confirm, as the context does. The default is 5 seconds.
 	Timeout time.Duration
-	// InOrder makes CancelKey cancel exactly the messages that were sent before it. A later one with the key runs.
+	// InOrder makes CancelKey also free the key, so that a later message with it runs.
 	InOrder bool
 }
 
@@ -58,6 +58,7 @@ func (c *Client) CancelKey(ctx context.Context, site, key string, options *Cance
 	if err != nil {
 		return CancelResult{}, err
 	}
+	target["refs"] = c.unconfirmed.refs(key)
 	results, err := c.cancelSent(ctx, target, options)
 	if err != nil {
 		return CancelResult{}, err
@@ -120,7 +121,7 @@ func (c cancellation) pushDirectly(ctx context.Context, target message) error {
 		return err
 	}
 	target["confirm"] = c.confirmList
-	if _, err := c.write(ctx, cancelList, []any{target.encode()}); err != nil {
+	if err := c.link.step(ctx, []string{c.confirmList}, "cancel", target.encode()).Err(); err != nil {
 		failure := unavailable(err)
 		failure.MayHaveRun = true
 		return failure

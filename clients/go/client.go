@@ -14,6 +14,8 @@ type Client struct {
 	cancel    context.CancelFunc
 	exchanges sync.RWMutex // each exchange holds a read lock, so that Close can wait for them
 	started   sync.Once
+
+	unconfirmed unconfirmed
 }
 
 // NewClient returns a client that connects at its first request. An empty URL stands for $RMB_REDIS.

@@ -65,7 +65,7 @@ func (e *RetryLater) Error() string {
 }
 
 var (
-	errOldGateway = errors.New("the gateway is too old for this library: upgrade it to 0.11.0")
+	errOldGateway = errors.New("the gateway is too old for this library: upgrade it to 0.12.0")
 	errNoGateway  = errors.New("no gateway has used this database: start the gateway, or check the URL")
 )
 

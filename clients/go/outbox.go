@@ -143,7 +143,7 @@ func (o *outbox) pushBatch(ctx context.Context, batch []*attempt) (failure *Erro
 		return nil, false
 	}
 	o.hasPushed.Store(true)
-	isRejected, err := o.write(withoutCancel{ctx}, requestList, entries)
+	isRejected, err := o.write(withoutCancel{ctx}, entries)
 	if err == nil {
 		return nil, false
 	}
@@ -153,10 +153,10 @@ func (o *outbox) pushBatch(ctx context.Context, batch []*attempt) (failure *Erro
 }
 
 // write pushes entries, and waits for the replicas.
-func (o *outbox) write(ctx context.Context, list string, entries []any) (isRejected bool, err error) {
+func (o *outbox) write(ctx context.Context, entries []any) (isRejected bool, err error) {
 	err = o.link.use(ctx, func(client *redis.Client) error {
 		pipeline := client.Pipeline()
-		push := pipeline.LPush(ctx, list, entries...)
+		push := pipeline.LPush(ctx, requestList, entries...)
 		err := o.link.server.execConfirmed(ctx, pipeline)
 		var reply redis.Error
 		isRejected = push.Val() == 0 && errors.As(err, &reply)

@@ -7,8 +7,8 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// leaseSteps are the steps that the URL's replicas must confirm.
-var leaseSteps = map[any]bool{"work": true, "watch": true, "renew": true, "finish": true, "retry": true}
+// confirmedSteps are the steps that the URL's replicas must confirm.
+var confirmedSteps = map[any]bool{"work": true, "watch": true, "renew": true, "finish": true, "retry": true, "cancel": true}
 
 // takeMode returns <take> of the step "work". If replicas confirm each response, no failover puts a started request
 // into a free slot.
@@ -20,10 +20,10 @@ func (s *server) takeMode() int {
 	return take
 }
 
-// evaluate runs a step, and waits for the replicas if it changes a lease.
+// evaluate runs a step, and waits for the replicas if it changes a lease, or cancels.
 func (s *server) evaluate(ctx context.Context, client *redis.Client, sha string, keys []string, arguments []any) (any, error) {
 	step := arguments[0]
-	if s.replicas == 0 || !leaseSteps[step] {
+	if s.replicas == 0 || !confirmedSteps[step] {
 		return client.EvalSha(ctx, sha, keys, arguments...).Result()
 	}
 	pipeline := client.Pipeline()

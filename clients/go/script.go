@@ -41,7 +41,7 @@ func (s *script) load(ctx context.Context, client *redis.Client) (string, error)
 		return "", err
 	}
 	firstLine, _, _ := strings.Cut(source, "\n")
-	if !strings.Contains(firstLine, "can watch") {
+	if !strings.Contains(firstLine, "can cancel") {
 		return "", errOldGateway
 	}
 	sha, err := client.ScriptLoad(ctx, source).Result()

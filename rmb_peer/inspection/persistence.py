@@ -23,10 +23,11 @@ def read_persistence(redis: Any) -> dict[str, bool | None]:
     except ResponseError:
         persistence = Safety.UNKNOWN
     replicated = bool(redis.hexists(keys.STATUS, REPLICAS_FIELD))
+    is_protected = replicated or redis.hget(keys.STATUS, keys.DURABLE_FIELD) == b"1"
     return {
         "append_only": None if persistence is Safety.UNKNOWN else persistence is Safety.SAFE,
         "replicated": replicated,
-        "durable_at_risk": persistence is Safety.UNSAFE and not replicated and _uses_durable(redis),
+        "durable_at_risk": persistence is Safety.UNSAFE and not is_protected and _uses_durable(redis),
     }
 
 

@@ -156,6 +156,8 @@ class ListDelivery:
                         group.notice = ""
             line.follow(position.number + 1)
             while groups:
+                if any(group.notice for group in groups):
+                    raise _PositionMismatch
                 found: list[Agreed | Gap] = []
                 with suppress(TimeoutError):
                     async with asyncio.timeout(QUIET_S):

@@ -22,6 +22,11 @@ LOOK_S = 1.0
 
 AHEAD = "ahead of the px member, which lags or went back: waiting for a majority to tell which"
 
+_WENT_BACK = (
+    "the gateway's Redis went back to a snapshot: numbers since then are delivered again, and messages that had no "
+    "receipt yet may be lost"
+)
+
 
 class OrderedLists:
     """A gateway's ordered lists: submits client messages to a px member, and delivers committed ones to Redis."""
@@ -74,6 +79,17 @@ class OrderedLists:
                     await asyncio.sleep(LOOK_S)
         finally:
             await self._store.close()
+
+    @property
+    def moved(self) -> int:
+        """A number that rises with each message that is ordered or delivered."""
+        return self._counts.total()
+
+    def note_rollback(self) -> None:
+        """Tell the lists' consumers that Redis has gone back to an unknown position."""
+        if self._socket is not None:
+            for group in self._hand_over.groups:
+                group.notice = _WENT_BACK
 
     def status(self) -> dict[str, Any] | None:
         """Return the status of the ordered lists as JSON values, or `None` if no px member is configured."""

@@ -10,7 +10,13 @@ import orjson
 
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.queues import keys
-from rmb_peer.queues.codec.cancel_messages import CancelResult, cancel_json, parse_cancellation, read_confirmation
+from rmb_peer.queues.codec.cancel_messages import (
+    CAN_CANCEL,
+    CancelResult,
+    cancel_json,
+    parse_cancellation,
+    read_confirmation,
+)
 from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX, is_key
 from rmb_peer.queues.codec.messages import MalformedMessage
 from rmb_peer.queues.codec.program_side import ordered_cancellation_json
@@ -34,12 +40,18 @@ NOT_TAKEN = (
     "the cancellation stays queued"
 )
 
+_FIRST_LINE_BYTES = 200
 _POP_S_MIN = 0.01  # BRPOP takes a shorter timeout for none
 _LATE_S = LIFETIME_S_MAX + 60
 
 
 def checked_cancellation(
-    uid: str | None, key: str | None, sites: Sequence[int | str], command: str | None, confirm: str | None = None
+    uid: str | None,
+    key: str | None,
+    sites: Sequence[int | str],
+    command: str | None,
+    confirm: str | None = None,
+    references: Sequence[str] = (),
 ) -> bytes:
     """Return the entry for the arguments of `Client.cancel`. Raises `ValueError` if they are invalid."""
     if (uid is None) == (key is None):
@@ -48,7 +60,7 @@ def checked_cancellation(
         raise ValueError(f"a key is a string of 1 to {KEY_BYTES_MAX} bytes")
     if key is not None and (not sites or isinstance(sites, str) or command is not None):
         raise ValueError('a key needs a list of sites, such as sites=["lisbon"], and no command')
-    entry = cancel_json(uid=uid, key=key, confirm=confirm, sites=sites, command=command)
+    entry = cancel_json(uid=uid, key=key, confirm=confirm, sites=sites, command=command, references=references)
     try:
         parse_cancellation(entry)
     except MalformedMessage as error:
@@ -73,21 +85,24 @@ async def cancel_request(
     timeout_s: float,
     *,
     key: str | None = None,
+    references: Sequence[str] = (),
 ) -> list[CancelResult]:
     """Cancel a request and return one result per destination; see `Client.cancel`.
 
-    `url` and `address` name the gateway's Redis.
+    `url` and `address` name the gateway's Redis. For `references`, see `Cancellation`.
     """
     check_timeout(timeout_s)
     confirm = REPLY_LIST_PREFIX + uuid.uuid4().hex
-    entry = checked_cancellation(uid, key, sites, command, confirm)
+    entry = checked_cancellation(uid, key, sites, command, confirm, references)
     progress = _Progress()
     async with _confirmations(url, address, timeout_s) as redis:
         end_s = time.monotonic() + timeout_s
         await call_despite_full(call_of(redis), "LPUSH", keys.CANCELLATIONS, entry)  # it frees memory
         await _collect(redis, confirm, progress, end_s)
+        features = await redis.call(("GETRANGE", keys.WORKER_SCRIPT, 0, _FIRST_LINE_BYTES)) if references else b""
     results = progress.results(uid, timeout_s)
-    if key is not None and any(result.outcome == "invalid" for result in results):
+    ignores_references = features and CAN_CANCEL.encode() not in features
+    if ignores_references or (key is not None and any(result.outcome == "invalid" for result in results)):
         raise GatewayError(TOO_OLD, code=NOT_SUPPORTED)
     return results
 

@@ -29,10 +29,11 @@ class Safety(Enum):
 
 
 class StatedMemory(NamedTuple):
-    """The settings `redis-maxmemory` and `redis-maxmemory-policy`; `None` if one is not set."""
+    """The settings `redis-maxmemory` and `redis-maxmemory-policy`, `None` if one is not set, and `redis-durable`."""
 
     limit_bytes: int | None = None
     policy: str | None = None
+    is_durable: bool = False
 
 
 NOTHING_STATED = StatedMemory()
@@ -81,6 +82,26 @@ class ServerFacts(NamedTuple):
     def persistence(self) -> Safety:
         """Whether the server writes each change to an append-only file."""
         return {None: Safety.UNKNOWN, 0: Safety.UNSAFE}.get(self.number("aof_enabled"), Safety.SAFE)
+
+    @property
+    def why_unsafe(self) -> str | None:
+        """Return "observation: advice" if the server is no place for a durable message.
+
+        A primary keeps its replication backlog for an hour after its last replica has left (`repl-backlog-ttl`).
+        """
+        if self.limit_bytes != 0 and self.policy is None:
+            return "hides its eviction policy: choose noeviction at your provider, and set `redis-maxmemory-policy`"
+        if self.limit_bytes != 0 and (self.policy or "").startswith("allkeys"):
+            return "may evict any key when it is full: set its `maxmemory-policy` to `noeviction`"
+        has_replica = self.number("connected_slaves") or self.number("repl_backlog_active")
+        if self.persistence is Safety.SAFE or has_replica or self.stated.is_durable:
+            return None
+        if self.persistence is Safety.UNKNOWN:
+            return "hides whether it keeps its data in a crash: if your provider promises that, set `redis-durable`"
+        return (
+            "has neither an append-only file nor a replica, so a crash would lose the message: set `appendonly yes` "
+            "there, or `redis-durable` if it keeps its data in another way"
+        )
 
     @property
     def as_reported(self) -> "ServerFacts":

@@ -38,6 +38,9 @@ BEHAVIOURS = (
     superseding.last_word_for_a_key_wins,
     superseding.fake_lets_the_last_word_win,
     superseding.cancellation_keeps_its_place_among_unawaited_sends,
+    superseding.plain_cancellation_reaches_an_unawaited_send,
+    superseding.plain_cancellation_reaches_a_send_that_timed_out,
+    superseding.plain_cancellation_works_on_a_full_redis,
     superseding.older_gateway_gives_the_advice_to_upgrade,
     superseding.cancellation_in_order_stays_queued_once,
     # files

@@ -101,7 +101,7 @@ async def copy_of_a_file_stays_only_while_a_gateway_may_take_it(bench):
         assert request["one_way"] == {"file": True}
         assert (out / request["file"]).stat().st_mode & 0o777 == 0o644
         await redis.lpush(request["ret"], local_error(request["ref"], 400, NO_FILES))
-        await expect_error(await bench.outcome(), 501, "upgrade it to 0.11.0")
+        await expect_error(await bench.outcome(), 501, "upgrade it to 0.12.0")
 
         with (huge := bench.new_path()).open("wb") as sparse:
             sparse.truncate(2**43)

@@ -1,6 +1,7 @@
 """Behaviours of superseding a message and of cancelling in order, with gateways and with the library's fake."""
 
 import json
+import signal
 
 import pytest
 
@@ -10,7 +11,7 @@ from rmb_peer.queues.codec.messages import local_error
 from tests.clients.calling import failure, time_in
 from tests.clients.moving import cancel_one, send_keyed, wait_for_deliveries
 from tests.clients.own_redis import own_redis
-from tests.support.waiting import until
+from tests.support.waiting import FACTOR, until
 
 NO_SUPERSEDING = (
     'malformed request: as an object, `one_way` must have "not_before", "replace" or both, and no other key'
@@ -109,6 +110,54 @@ async def cancellation_keeps_its_place_among_unawaited_sends(bench):
     assert result["outcome"] in IN_TIME
     await wait_for_deliveries(bench)
     assert await cancel_one(bench, key="unawaited", in_order=True) == (later["uid"], "removed")
+
+
+async def plain_cancellation_reaches_an_unawaited_send(bench):
+    if bench.language.name not in ("node", "python"):
+        pytest.skip("a send returns only with its receipt")
+    steps = [{"op": "send", "json": 1, "not_before": time_in(3600).isoformat()}, {"op": "cancel"}]
+    for key in ("plain-1", "plain-2", "plain-3"):
+        _, cancelled = (await bench.ask("unawaited", key=key, keep=7200, steps=steps))["outcomes"]
+        assert cancelled["results"][0]["outcome"] in IN_TIME
+    await _expect_none_waiting(bench, "plain-")
+
+
+async def plain_cancellation_reaches_a_send_that_timed_out(bench):
+    """The gateway is paused, and then finds both in its lists."""
+    await bench.round_trip()
+    bench.lisbon.gateway.process.send_signal(signal.SIGSTOP)
+    try:
+        options = {"key": "timed-out", "keep": 7200, "not_before": time_in(3600).isoformat()}
+        assert failure(await bench.ask("send", json=1, timeout=FACTOR, **options))[1]
+        await bench.ask("cancel", key="timed-out", timeout=FACTOR)
+    finally:
+        bench.lisbon.gateway.process.send_signal(signal.SIGCONT)
+    await _expect_none_waiting(bench, "timed-out")
+
+
+async def plain_cancellation_works_on_a_full_redis(bench):
+    uid = await send_keyed(bench, 1, "full", 3600)
+    await wait_for_deliveries(bench)
+    redis = bench.lisbon.redis
+    limit = (await redis.config_get("maxmemory"))["maxmemory"]
+    await redis.config_set("maxmemory", 1000)
+    try:
+        assert await cancel_one(bench, key="full") == (uid, "removed")
+    finally:
+        await redis.config_set("maxmemory", limit)
+    await bench.round_trip()
+
+
+async def _expect_none_waiting(bench, key):
+    """A later message shows that the gateway has got that far."""
+    await send_keyed(bench, 1, f"after {key}", 3600)
+    await wait_for_deliveries(bench)
+    await cancel_one(bench, key=f"after {key}")
+
+    async def waiting():
+        return [one for one in await bench.porto.redis.zrange(keys.LATER, 0, -1) if key.encode() in one]
+
+    await until(waiting, equals=[])
 
 
 async def older_gateway_gives_the_advice_to_upgrade(bench):

@@ -52,6 +52,10 @@ class Part:
         self._may_start = asyncio.Lock()
         self._process: asyncio.subprocess.Process | None = None
 
+    def take_from(self, programs: Path) -> None:
+        """Run the program of that name in another directory."""
+        self._words = (str(programs / Path(self._words[0]).name), *self._words[1:])
+
     async def supervise(self) -> None:
         """Run until cancelled; then it is stopped in order, or killed if it does not."""
         try:

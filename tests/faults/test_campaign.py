@@ -6,6 +6,7 @@ import pytest
 
 from tests.faults.campaign import Plan, run
 from tests.faults.failover import FailoverPlan, run_failovers
+from tests.faults.versions import run_versions
 
 
 @pytest.mark.slow
@@ -37,3 +38,11 @@ async def test_failovers_lose_messages_only_without_redis_replicas(tmp_path: Pat
         assert report.events["gateway takeovers"] > 0
     else:
         assert not report.verdict.good
+
+
+@pytest.mark.release
+@pytest.mark.timeout(1200)
+async def test_no_cancelled_version_runs_after_a_stopped_relay_or_an_old_disk(tmp_path: Path) -> None:
+    findings = await run_versions(tmp_path, seed=1)
+    assert findings.violations == {}
+    assert len(findings.ended) >= 32 and len(findings.ran) >= 16

@@ -100,7 +100,7 @@ async def test_a_hold_stops_only_scheduled_messages_and_ends_by_itself(redis, mo
     await lease_upkeep.await_workers(redis, is_embedded=True)
     assert await Janitor(redis).sweep() == await redis.llen("msgbus.y") == 2
     await redis.expire(keys.SCHEDULE_HOLD, keys.SCHEDULE_HOLD_KEPT_S - keys.SCHEDULE_HOLD_S)
-    await Janitor(redis, is_worker=True).sweep()
+    await Janitor(redis).sweep()
     assert await queued(redis) == list(range(5))
 
 
@@ -118,8 +118,7 @@ async def test_a_start_with_nothing_due_holds_nothing(redis):
     assert not await redis.exists(keys.SCHEDULE_HOLD)
 
 
-@pytest.mark.parametrize(("hold_s", "released"), [(10**6, 0), (0, 1)])
-async def test_a_worker_that_reaches_a_new_redis_first_waits_for_the_gateway(redis, monkeypatch, hold_s, released):
-    monkeypatch.setattr(keys, "SCHEDULE_HOLD_S", hold_s)
-    await redis.zadd(keys.LATER, {member(1): 5})
-    assert await Janitor(redis, is_worker=True).sweep() == released
+async def test_a_worker_releases_retries_but_no_scheduled_message(redis):
+    await redis.zadd(keys.LATER, {member(1): 5, b"01:1:y" + request("given back"): 6})
+    assert await Janitor(redis, is_worker=True).sweep() == await redis.llen("msgbus.y") == 1
+    assert await redis.zrange(keys.LATER, 0, -1) == [member(1)]

@@ -54,3 +54,28 @@ async def test_evictions_count_again_after_a_restart_has_reset_their_counter():
 
     reader = FactReader(StatedMemory(5, "noeviction"))
     assert [(await reader.read(call)).eviction for _ in range(3)] == [SAFE, SAFE, UNSAFE]
+
+
+KEPT = {"maxmemory": 0, "aof_enabled": 1}
+STOCK = KEPT | {"aof_enabled": 0, "connected_slaves": 0, "repl_backlog_active": 0}
+
+
+@pytest.mark.parametrize(
+    ("info", "stated", "named"),
+    [
+        (KEPT, NOTHING_STATED, None),
+        (STOCK, NOTHING_STATED, "`appendonly yes`"),
+        (STOCK, StatedMemory(is_durable=True), None),
+        (STOCK | {"connected_slaves": 1}, NOTHING_STATED, None),
+        (STOCK | {"repl_backlog_active": 1}, NOTHING_STATED, None),
+        ({"maxmemory": 0}, NOTHING_STATED, "`redis-durable`"),
+        ({"aof_enabled": 1}, NOTHING_STATED, "`redis-maxmemory-policy`"),
+        ({"aof_enabled": 1}, StatedMemory(policy="allkeys-lru"), "`noeviction`"),
+        ({}, StatedMemory(policy="noeviction", is_durable=True), None),
+        (KEPT | {"maxmemory_policy": "allkeys-lru"}, NOTHING_STATED, None),
+        (KEPT | {"maxmemory": 1000, "maxmemory_policy": "allkeys-lru"}, StatedMemory(is_durable=True), "`noeviction`"),
+    ],
+)
+def test_a_server_that_could_lose_durable_messages_names_its_setting(info, stated, named):
+    why = ServerFacts(info, stated).why_unsafe
+    assert named in why if named else why is None

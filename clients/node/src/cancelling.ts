@@ -18,7 +18,7 @@ export interface CancelOptions {
 }
 
 export interface CancelKeyOptions extends CancelOptions {
-  /** Cancel exactly the messages that this client has sent before, awaited or not. A later one with the key runs. */
+  /** Also free the key, so that a later message with it runs, even if you do not await this cancellation. */
   inOrder?: boolean;
 }
 
@@ -62,9 +62,10 @@ export class Cancellation {
     this.#deadline = performance.now() + 1000 * inRange("timeoutSeconds", timeoutSeconds, 0.001, 86_400);
   }
 
-  async run(target: Target): Promise<CancelResult[]> {
+  /** `refs` names the client's messages with the target's key that have no receipt. */
+  async run(target: Target, refs: string[] = []): Promise<CancelResult[]> {
     await this.#waitForGateway();
-    await this.#push(JSON.stringify({ ...target, confirm: this.#confirm }));
+    await this.#push(JSON.stringify({ ...target, refs, confirm: this.#confirm }));
     return this.#results("uid" in target ? target.uid : null);
   }
 
@@ -94,7 +95,7 @@ export class Cancellation {
 
   async #push(entry: string): Promise<void> {
     try {
-      await Promise.all([this.connection.command("lpush", CANCELLATIONS, entry), this.connection.confirm()]);
+      await this.connection.step("cancel", [this.#confirm], entry);
     } catch (error) {
       throw unavailable(error, true);
     }

@@ -17,7 +17,7 @@ const BRIEF_MS = 2000;
 const CONFIRM_MS = 2000;
 const TAKE = 1;
 const TAKE_UNSTARTED = 2;
-const LEASE_STEPS = ["work", "watch", "renew", "finish", "retry"];
+const CONFIRMED_STEPS = ["work", "watch", "renew", "finish", "retry", "cancel"];
 
 export class Connection {
   #redis?: Redis;
@@ -74,7 +74,7 @@ export class Connection {
 
   #evaluate<T>(sha: string, name: string, keys: string[], words: Word[]): Promise<T> {
     const result = this.command<T>("evalsha", sha, keys.length, ...keys, name, ...words);
-    if (!this.gateway.replicas || !LEASE_STEPS.includes(name)) return result;
+    if (!this.gateway.replicas || !CONFIRMED_STEPS.includes(name)) return result;
     // WAIT covers only what precedes this connection's last write, and these two steps write nothing if repeated.
     const write = ["finish", "retry"].includes(name) && this.command("evalsha", sha, 1, keys[0], "renew", this.leaseSeconds);
     return Promise.all([result, write, this.confirm()]).then(() => result);
@@ -84,7 +84,7 @@ export class Connection {
     const script = await this.command<Buffer | null>("get", "rmb:worker-script");
     if (!script) throw new Error("no gateway has used this database");
     const [firstLine] = script.toString().split("\n", 1);
-    if (!firstLine.includes("can watch")) throw gatewayTooOld();
+    if (!firstLine.includes("can cancel")) throw gatewayTooOld();
     const sha = await this.command<Buffer>("script", "load", script);
     this.gateway.scriptSha = sha.toString();
     return this.gateway.scriptSha;

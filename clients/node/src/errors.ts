@@ -17,7 +17,7 @@ export class RmbError extends Error {
 export const LACKS_FEATURE = /^malformed (request: (as an object, `one_way` must have|`json` is missing)|cancellation: give the request's `uid`, or its `ref` and `ret`$)/;
 
 export function gatewayTooOld(): RmbError {
-  return new RmbError(501, "the gateway is too old for this library: upgrade it to 0.11.0");
+  return new RmbError(501, "the gateway is too old for this library: upgrade it to 0.12.0");
 }
 
 /** A handler throws this to give its caller a code and a message. Relays can read the message in format 1. */

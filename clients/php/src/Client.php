@@ -16,17 +16,20 @@ use RmbPeer\Internal\FileCopy;
 use RmbPeer\Internal\OldGateway;
 use RmbPeer\Internal\RedisUrl;
 use RmbPeer\Internal\Socket;
+use RmbPeer\Internal\Unconfirmed;
 use SensitiveParameter;
 
 /** Calls commands at other sites. A payload is a `Payload`, or any value for `json_encode`. Times are in seconds. */
 final class Client implements Superseder
 {
     private readonly Connection $connection;
+    private readonly Unconfirmed $unconfirmed;
 
     /** The URL is from `rmb-peer app add`, by default in RMB_REDIS. The first call connects. */
     public function __construct(#[SensitiveParameter] ?string $url = null)
     {
         $this->connection = new Connection(new RedisUrl($url));
+        $this->unconfirmed = new Unconfirmed();
     }
 
     /**
@@ -132,7 +135,7 @@ final class Client implements Superseder
         $fields += array_filter(['traceparent' => $traceparent]);
         $exchange = new Exchange($this->connection, $timeout);
         $responses = $file === null
-            ? $exchange->run([$site], $fields, $payload)
+            ? $this->sendThrough($exchange, $site, $fields, $payload)
             : $this->sendWithFile(new FileCopy($file, $exchange->outDirectory()), $site, $fields, $payload, $timeout);
         foreach ($responses as $response) {
             $error = Entry::error($response);
@@ -162,12 +165,13 @@ final class Client implements Superseder
     /**
      * Cancel the messages to a site that have this key and no outcome yet.
      *
-     * @param bool $inOrder cancel exactly the messages that were sent before. A later one with the key runs
+     * @param bool $inOrder also free the key, so that a later message with it runs
      * @throws RmbError
      */
     public function cancelKey(string $site, string $key, float $timeout = 5, bool $inOrder = false): CancelResult
     {
-        return (new Exchange($this->connection, $timeout))->cancel(Cancellation::ofKey($site, $key, $inOrder))[0];
+        $cancellation = Cancellation::ofKey($site, $key, $inOrder);
+        return (new Exchange($this->connection, $timeout))->cancel($cancellation, $this->unconfirmed->refs($key))[0];
     }
 
     /**
@@ -186,12 +190,23 @@ final class Client implements Superseder
         $this->connection->close();
     }
 
+    private function sendThrough(Exchange $exchange, string $site, array $fields, mixed $payload): array
+    {
+        try {
+            return $exchange->run([$site], $fields, $payload);
+        } finally {
+            foreach (isset($fields['key']) ? $exchange->openRefs() : [] as $ref) {
+                $this->unconfirmed->add($fields['key'], $ref);
+            }
+        }
+    }
+
     /** Delete the copy in the end, unless a gateway may still take it. */
     private function sendWithFile(FileCopy $copy, string $site, array $fields, mixed $payload, float $timeout): array
     {
         $exchange = new Exchange($this->connection, $timeout + $copy->checkSeconds);
         try {
-            return $exchange->run([$site], $fields + ['file' => $copy->name], $payload);
+            return $this->sendThrough($exchange, $site, $fields + ['file' => $copy->name], $payload);
         } finally {
             if (!$exchange->mayBeTaken) {
                 $copy->delete();

@@ -1,5 +1,6 @@
 """The sender's memory of the new uid that each retry of a dead letter has got. A program knows only the first uid."""
 
+import re
 from typing import NamedTuple
 
 from rmb_peer.durable import keys
@@ -10,6 +11,21 @@ from rmb_peer.durable.endings import Ending, ending_named
 from rmb_peer.queues.codec.cancel_messages import acceptance_json
 
 RETRIES_MAX = 20_000
+
+_RETRIED = re.compile(rb'\{"retried":true,(?:"former_uid":"([\w-]{1,256})","former_ending":"([\w-]{0,32})",)?')
+"""How `dead_index.lua` marks a retried letter."""
+
+
+class FormerAttempt(NamedTuple):
+    """The uid and ending of the dead letter that a request retries. They are empty if the letter had none."""
+
+    uid: str
+    ending: str
+
+
+def former_attempt(raw: bytes) -> FormerAttempt | None:
+    """Return what an entry of the input list retries; `None` for a new request."""
+    return FormerAttempt(*map(bytes.decode, found.groups(b""))) if (found := _RETRIED.match(raw)) else None
 
 
 class Attempt(NamedTuple):

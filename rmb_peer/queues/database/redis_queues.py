@@ -409,6 +409,7 @@ class RedisQueues(LocalQueues):
             status = {**status, REPLICAS_FIELD: str(replicas)}
         else:
             await self._retrying.call(("HDEL", keys.STATUS, REPLICAS_FIELD))
+        status = {**status, keys.DURABLE_FIELD: str(int(self.capacity.stated.is_durable))}
         await self._write_lasting("HSET", keys.STATUS, *(part for pair in status.items() for part in pair))
 
     async def closed_commands(self) -> str:

@@ -4,7 +4,8 @@
 -- ARGV: "clock": returns the value for a request's `now`
 --       "read", SHA-1 of the oldest entry, count: removes that many entries; returns the next ones, the oldest first
 --       "uid", the `ref` of a call: returns its uid; "" if that is unknown; 0 while the gateway has yet to say
-local QUERIES_MAX, QUERY_S = 100, 10
+--       "cancel", an entry for `msgbus.system.cancel` whose `confirm` is the key: pushes it once; returns 1
+local QUERIES_MAX, QUERY_S, PUSHED_S = 100, 10, 60
 local READ_MAX, READ_BYTES_MAX = 64, 1048576
 local REPLACED = "NOSCRIPT the gateway has replaced rmb:worker-script: load it again"
 
@@ -29,6 +30,15 @@ if ARGV[1] == "uid" and #KEYS == 1 and #ARGV == 2 then
   if redis.pcall("SET", confirm .. ".asked", 1, "EX", QUERY_S).err then return "" end
   redis.call("LPUSH", keys.CANCELLATIONS, cjson.encode({ ret = KEYS[1], ref = ARGV[2], confirm = confirm, dry_run = true }))
   return 0
+end
+
+if ARGV[1] == "cancel" and #KEYS == 1 and #ARGV == 2 then
+  if is_replaced() then return redis.error_reply(REPLACED) end
+  local pushed = KEYS[1] .. ".pushed"
+  local is_repeat = redis.call("DEL", pushed) == 1 -- after a first write, Redis runs a script even if it is out of memory
+  if not is_repeat then redis.call("LPUSH", keys.CANCELLATIONS, ARGV[2]) end
+  redis.call("SET", pushed, 1, "EX", PUSHED_S)
+  return 1
 end
 
 if ARGV[1] == "read" then

@@ -14,7 +14,8 @@ if ARGV[3] == "remove" then
 end
 -- Reads from new to old, but counts from the oldest entry. LPUSH then shifts nothing, and dequeuing only repeats entries.
 local entries, unread, bytes_left = {}, tonumber(ARGV[4]), tonumber(ARGV[6])
-local length = redis.call("LLEN", list)
+local length = redis.pcall("LLEN", list)
+if type(length) ~= "number" then return { 0, {} } end -- applications can write the key
 if unread < 0 or unread > length then unread = length end
 while unread > 0 and #entries < tonumber(ARGV[5]) and bytes_left > 0 do
   local entry = redis.call("LINDEX", list, length - unread)

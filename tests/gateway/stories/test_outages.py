@@ -105,9 +105,9 @@ async def test_redis_is_set_up_badly_crashes_and_loses_data(network):
     clock().servers_ahead_s = 0
     await healthy(hq)
 
-    await hq.redis.config_set("appendonly", "no")
     await hq.send("hq", "order", keep=WEEK_S, one_way=True)
     await serve(hq, "order")
+    await hq.redis.config_set("appendonly", "no")
     problem = await comes(hq, "disk_not_persistent")
     await hq.redis.execute_command(*offered(problem.remedy, "CONFIG SET"))
     await healthy(hq)

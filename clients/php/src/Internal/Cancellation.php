@@ -38,11 +38,11 @@ final class Cancellation
     }
 
     /** Return the fields to push. `$list` gets the confirmations. */
-    public function entry(string $list): array
+    public function entry(string $list, array $refs): array
     {
         return $this->inOrder
             ? ['dst' => $this->target['dst'], 'cancel' => $this->target['key'], 'confirm' => $list, 'ret' => $list]
-            : $this->target + ['confirm' => $list];
+            : $this->target + ['refs' => $refs, 'confirm' => $list];
     }
 
     /** Take a confirmation, or the error of a rejected request. */

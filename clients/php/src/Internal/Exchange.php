@@ -53,7 +53,8 @@ final class Exchange
                 $address = ['ref' => $ref, 'dst' => $destination, 'ret' => $this->replies->key];
                 $this->open[$ref] = Entry::encode($fields + $timing + $address, $payload);
             }
-        } while (!$this->push(self::REQUESTS, array_values($this->open)));
+            $entries = array_values($this->open);
+        } while (!$this->push(fn () => $this->connection->command('LPUSH', self::REQUESTS, ...$entries)));
         if ($this->waitsForReport) {
             $this->endIn($this->deadline->secondsLeft() + self::REPORT_SECONDS_MAX);
         }
@@ -63,6 +64,12 @@ final class Exchange
         } finally {
             $this->replies->delete();
         }
+    }
+
+    /** @return list<string> the `ref` of each request without a response that a gateway may still take */
+    public function openRefs(): array
+    {
+        return $this->mayBeTaken ? array_keys($this->open) : [];
     }
 
     /** Return the directory in which the gateway takes files. */
@@ -88,14 +95,19 @@ final class Exchange
         }
     }
 
-    /** @return list<CancelResult> one for each site */
-    public function cancel(Cancellation $cancellation): array
+    /**
+     * @param list<string> $refs the client's messages with that key that have no receipt
+     * @return list<CancelResult> one for each site
+     */
+    public function cancel(Cancellation $cancellation, array $refs = []): array
     {
-        $entry = Entry::json($cancellation->entry($this->replies->key));
-        $list = $cancellation->inOrder ? self::REQUESTS : self::CANCELLATIONS;
+        $entry = Entry::json($cancellation->entry($this->replies->key, $refs));
+        $push = $cancellation->inOrder
+            ? fn () => $this->connection->command('LPUSH', self::REQUESTS, $entry)
+            : fn () => $this->connection->step($this->replies->key, 'cancel', $entry);
         do {
             $this->waitForGateway();
-        } while (!$this->push($list, [$entry]));
+        } while (!$this->push($push));
         try {
             $this->waitForReplicas();
             while (!$cancellation->isComplete() && !$this->deadline->hasPassed()) {
@@ -129,11 +141,11 @@ final class Exchange
     }
 
     /** Return false if Redis has rejected the push during a failover, and there is time to try again. */
-    private function push(string $list, array $entries): bool
+    private function push(Closure $write): bool
     {
         try {
             $this->mayBeTaken = true;
-            $this->connection->command('LPUSH', $list, ...$entries);
+            $write();
             return true;
         } catch (RedisFailure $failure) {
             $this->mayBeTaken = $failure->reply === null;

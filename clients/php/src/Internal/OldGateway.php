@@ -20,7 +20,7 @@ final class OldGateway
 
     public static function error(): RmbError
     {
-        $message = 'the gateway is too old for this library: upgrade it to 0.11.0';
+        $message = 'the gateway is too old for this library: upgrade it to 0.12.0';
         return new RmbError(RmbError::GATEWAY_TOO_OLD, $message, mayHaveRun: false);
     }
 }

@@ -10,7 +10,7 @@ import org.json.JSONObject;
 
 /** The state of one request, from its creation to its last response. No I/O. */
 final class Call {
-  final String ref = UUID.randomUUID().toString();
+  final String ref;
   final JSONObject request;
   final Payload payload;
   final boolean isDurable;
@@ -29,11 +29,16 @@ final class Call {
 
   private Call(
       JSONObject request, Payload payload, Duration timeout, boolean isDurable, int expected) {
+    ref = request.has("ref") ? request.getString("ref") : newRef();
     this.request = request.put("ref", ref);
     this.payload = payload;
     this.isDurable = isDurable;
     this.expected = expected;
     deadlineNanos = System.nanoTime() + timeout.toNanos();
+  }
+
+  static String newRef() {
+    return UUID.randomUUID().toString();
   }
 
   /** A request without a payload or responses. It is complete when Redis has it. */

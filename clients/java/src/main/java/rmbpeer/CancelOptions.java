@@ -19,7 +19,7 @@ public final class CancelOptions {
     return new CancelOptions(timeout, inOrder);
   }
 
-  /** Cancels exactly the messages that were sent before. A later one with the key runs. */
+  /** Also frees the key, so that a later message with it runs. */
   public CancelOptions withInOrder(boolean inOrder) {
     return new CancelOptions(timeout, inOrder);
   }

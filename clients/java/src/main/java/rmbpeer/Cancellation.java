@@ -21,7 +21,7 @@ final class Cancellation {
   private static final String SILENT =
       "the site has not responded in time; an offline site gets the cancellation when it returns";
 
-  /** Has {@code uid}, or {@code key} and {@code dst}. */
+  /** Has {@code uid}, or {@code key}, {@code dst} and {@code refs}. */
   final JSONObject target;
   final CancelOptions options;
   /** One result for each site, or an RmbException. */
@@ -70,8 +70,7 @@ final class Cancellation {
     try {
       script.step(link, List.of(confirmList), "clock"); // this also replaces a dead connection
       isPushed = true;
-      link.once(Command.LPUSH, LIST, target.put("confirm", confirmList));
-      link.awaitReplicas();
+      script.step(link, List.of(confirmList), "cancel", target.put("confirm", confirmList));
     } catch (JedisException error) {
       if (isPushed || isLate()) {
         String message = "cannot use the gateway's Redis; is it running? " + error.getMessage();

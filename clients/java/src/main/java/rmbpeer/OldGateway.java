@@ -16,7 +16,7 @@ final class OldGateway {
   }
 
   static RmbException error() {
-    String message = "the gateway is too old for this library: upgrade it to 0.11.0";
+    String message = "the gateway is too old for this library: upgrade it to 0.12.0";
     return new RmbException(RmbException.GATEWAY_TOO_OLD, message, false);
   }
 }

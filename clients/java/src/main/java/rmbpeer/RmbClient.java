@@ -35,6 +35,7 @@ public final class RmbClient implements AutoCloseable {
 
   private final Set<Call> open = ConcurrentHashMap.newKeySet();
   private final Set<Cancellation> cancellations = ConcurrentHashMap.newKeySet();
+  private final Unconfirmed unconfirmed = new Unconfirmed();
   // Runs the application's callbacks, which may block. Idle threads end by themselves.
   private final Executor callbacks =
       new ThreadPoolExecutor(
@@ -138,9 +139,7 @@ public final class RmbClient implements AutoCloseable {
 
   /** Sends a durable one-way message to a site or group. Returns once the gateway has stored it. */
   public Receipt send(String site, String command, Object payload, SendOptions options) {
-    var responses = options.file == null
-        ? await(start(site, command, payload, options.fields(), options.timeout, 0))
-        : sendWithFile(site, command, Payload.of(payload), options);
+    var responses = sendRemembered(site, command, payload, options);
     for (var response : responses) {
       RmbException error = Outcome.from(response).error();
       if (error != null && OldGateway.lacksFeature(error.getMessage())) {
@@ -182,6 +181,7 @@ public final class RmbClient implements AutoCloseable {
     }
     Object nameOrId = site.matches("\\d{1,10}") ? Long.valueOf(site) : site;
     var target = new JSONObject().put("key", key).put("dst", List.of(nameOrId));
+    target.put("refs", unconfirmed.refs(key));
     return cancelSent(target, options).get(0);
   }
 
@@ -197,13 +197,32 @@ public final class RmbClient implements AutoCloseable {
   }
 
   /** Deletes the copy in the end, unless a gateway may still take it. */
+  private List<JSONObject> sendRemembered(
+      String site, String command, Object payload, SendOptions options) {
+    String ref = Call.newRef();
+    JSONObject fields = options.fields().put("ref", ref);
+    String key = fields.optString("key", null);
+    boolean isOpen = false;
+    unconfirmed.begin(key, ref);
+    try {
+      return options.file == null
+          ? await(start(site, command, payload, fields, options.timeout, 0))
+          : sendWithFile(site, command, Payload.of(payload), fields, options);
+    } catch (RmbException error) {
+      isOpen = error.mayHaveRun();
+      throw error;
+    } finally {
+      unconfirmed.end(key, ref, isOpen);
+    }
+  }
+
   private List<JSONObject> sendWithFile(
-      String site, String command, Payload payload, SendOptions options) {
+      String site, String command, Payload payload, JSONObject fields, SendOptions options) {
     long checkSeconds = FileCopy.sizeOf(options.file) / CHECKED_BYTES_PER_SECOND;
     FileCopy copy = transport.handOver(options.file, requirePositive(options.timeout));
     boolean isOpen = false;
     try {
-      JSONObject fields = options.fields().put("file", copy.path().getFileName().toString());
+      fields.put("file", copy.path().getFileName().toString());
       Duration timeout = options.timeout.plusSeconds(checkSeconds);
       return await(start(site, command, payload, fields, timeout, 0));
     } catch (RmbException error) {

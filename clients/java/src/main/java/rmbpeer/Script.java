@@ -16,8 +16,8 @@ import redis.clients.jedis.exceptions.JedisNoScriptException;
 
 /** The script that the gateway provides. Each of its steps is safe to repeat. */
 final class Script {
-  private static final Set<String> LEASE_STEPS =
-      Set.of("work", "watch", "renew", "finish", "retry");
+  private static final Set<String> CONFIRMED_STEPS =
+      Set.of("work", "watch", "renew", "finish", "retry", "cancel");
 
   private final long leaseSeconds;
   private volatile Object loadedSha;
@@ -69,7 +69,7 @@ final class Script {
     words.addAll(List.of(arguments));
     Object result = link.run(Command.EVALSHA, words.toArray());
     Object step = arguments[0];
-    if (link.replicas > 0 && LEASE_STEPS.contains(step)) {
+    if (link.replicas > 0 && CONFIRMED_STEPS.contains(step)) {
       // WAIT covers only what precedes this connection's last write, and a repeat of these is none.
       if (step.equals("finish") || step.equals("retry")) {
         link.once(Command.EVALSHA, sha, 1, keys.get(0), "renew", leaseSeconds);
@@ -85,7 +85,7 @@ final class Script {
       throw new JedisException("no gateway has started on this Redis database");
     }
     String firstLine = new String(source, UTF_8).split("\n", 2)[0];
-    if (!firstLine.contains("can watch")) {
+    if (!firstLine.contains("can cancel")) {
       throw OldGateway.error();
     }
     Object sha = link.run(Command.SCRIPT, "LOAD", source);
