@@ -35,6 +35,7 @@ FOR_SITES = {
     "rmb_peer/protocol/errors.py": {"legacy-twins"},
     "rmb_peer/registry/relay_hosted.py": {"relay-ticket-file"},
     "rmb_peer/runtime/network/relay_trust.py": {"ca-file", "relay-pin"},
+    "rmb_peer/store/facts.py": {"redis-durable"},
 }
 """A gateway's settings in the relay's modules, in messages for a site. So are those in a constant `_SITE_ADVICE`."""
 

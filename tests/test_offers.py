@@ -108,12 +108,13 @@ OF_REDIS = {"CLUSTER FORGET", "SENTINEL RESET", "valkey-cli --cluster"}
 _HAS_PROBLEMS = re.compile(r"\b(Problem|notice)\(|def \w*problems\(|\b_?ADVICE =")
 _OTHER_TEXTS = (
     "rmb_peer/commands/",
+    "rmb_peer/gateway/cancellation/forgotten_cancellations.py",
     "rmb_peer/http/",
     "rmb_peer/registry/tfchain/registry.py",
     "relay/commands/",
     "relay/settings/",
 )
-"""Modules whose commands are in errors or help texts."""
+"""Modules whose commands are in errors, log lines or help texts."""
 
 _COMMAND = re.compile(
     r"(?:rmb-peer|rmb-relay|(?:redis|valkey)-cli|(?:(?<=`)|(?<=: )|(?<=run ))px)"

@@ -14,7 +14,7 @@ IN_USE_S = 7 * 24 * 3600
 
 
 def read_persistence(redis: Any) -> dict[str, bool | None]:
-    """Return `append_only` (`None` if Redis does not say), `replicated` and `durable_at_risk`, with a blocking client.
+    """Return `append_only` (`None` if Redis does not say), `replicated`, `stated_durable` and `durable_at_risk`.
 
     Required replicas count as persistence, because some managed services offer nothing else.
     """
@@ -23,10 +23,12 @@ def read_persistence(redis: Any) -> dict[str, bool | None]:
     except ResponseError:
         persistence = Safety.UNKNOWN
     replicated = bool(redis.hexists(keys.STATUS, REPLICAS_FIELD))
-    is_protected = replicated or redis.hget(keys.STATUS, keys.DURABLE_FIELD) == b"1"
+    is_stated = redis.hget(keys.STATUS, keys.DURABLE_FIELD) == b"1"
+    is_protected = replicated or is_stated
     return {
         "append_only": None if persistence is Safety.UNKNOWN else persistence is Safety.SAFE,
         "replicated": replicated,
+        "stated_durable": is_stated,
         "durable_at_risk": persistence is Safety.UNSAFE and not is_protected and _uses_durable(redis),
     }
 
@@ -37,10 +39,11 @@ def persistence_text(persistence: dict[str, bool | None]) -> str:
         return "unknown: Redis does not report it"
     if persistence["append_only"]:
         return "append-only file"
-    effect = (
-        "only replicas protect durable messages" if persistence["replicated"] else "durable messages are not durable"
-    )
-    return f"no append-only file, so {effect}"
+    if persistence.get("stated_durable"):
+        return "no append-only file, but `redis-durable` is set"
+    if persistence["replicated"]:
+        return "no append-only file, so only replicas protect durable messages"
+    return "no append-only file, so durable messages are not durable, and without a replica they are refused"
 
 
 def _uses_durable(redis: Any) -> bool:

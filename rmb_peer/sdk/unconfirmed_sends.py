@@ -1,8 +1,9 @@
 """A client's messages that have a key and no receipt. A cancellation by that key names them, or it could miss them."""
 
+import asyncio
 import threading
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from rmb_peer.queues.codec.cancel_messages import REFERENCES_MAX
@@ -49,3 +50,17 @@ class UnconfirmedSends:
         references.pop(reference, None)
         if not references:
             self._by_key.pop(key, None)
+
+
+def has_unstarted_task(function: Callable[..., object], *, unless_within: Callable[..., object]) -> bool:
+    """Return whether a task was made of a call of `function`, and has not begun: its creator has not yielded since.
+
+    If the current task is a call of `unless_within`, all earlier tasks have begun, and the others are later.
+    """
+
+    def is_call(task: asyncio.Task[object] | None, of: Callable[..., object]) -> bool:
+        return task is not None and getattr(task.get_coro(), "cr_code", None) is of.__code__
+
+    if is_call(asyncio.current_task(), unless_within):
+        return False
+    return any(is_call(one, function) and not getattr(one.get_coro(), "cr_await", None) for one in asyncio.all_tasks())

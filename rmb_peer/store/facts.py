@@ -100,7 +100,7 @@ class ServerFacts(NamedTuple):
             return "hides whether it keeps its data in a crash: if your provider promises that, set `redis-durable`"
         return (
             "has neither an append-only file nor a replica, so a crash would lose the message: set `appendonly yes` "
-            "there, or `redis-durable` if it keeps its data in another way"
+            "there, or restart with `redis-durable` if it keeps its data in another way"
         )
 
     @property

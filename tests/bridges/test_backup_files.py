@@ -78,7 +78,7 @@ def test_a_bridge_beside_a_gateway(data: Path, tmp_path: Path, store_of_worker: 
         assert "the bridge's files were not restored" in capsys.readouterr().out
         redis.flushall()
         assert restore.main(flags) == 0
-        assert sorted(redis.keys()) == [b"answers", b"rmb:durable:lost", b"rmb:format"]
+        assert sorted(redis.keys()) == [b"answers", b"rmb:durable:lost", b"rmb:format", b"rmb:progress"]
     assert_restored(data)
 
 

@@ -47,6 +47,20 @@ async def test_it_keeps_its_place_among_unawaited_sends(redis_url, redis, waits)
     assert [one.get("cancel") or one["key"] for one in pushed] == expected
 
 
+@pytest.mark.parametrize("in_order", [False, True])
+async def test_it_follows_a_send_whose_task_has_not_begun(redis_url, redis, in_order):
+    async with Client(redis_url) as client:
+        sending = asyncio.create_task(client.send("lisbon", "remind", key="k"))
+        await client.cancel(key="k", sites=["lisbon"], in_order=in_order, timeout_s=0.05)
+        await until_slowly(lambda: redis.llen(keys.LOCAL_REQUESTS), equals=1 + in_order)
+        sent = json.loads(await redis.rpop(keys.LOCAL_REQUESTS))
+        cancellation = json.loads(await redis.rpop(keys.LOCAL_REQUESTS if in_order else keys.CANCELLATIONS))
+        sending.cancel()
+        await asyncio.wait([sending])
+    assert sent["key"] == "k"
+    assert cancellation["cancel" if in_order else "refs"] == ("k" if in_order else [sent["ref"]])
+
+
 @pytest.mark.parametrize("step", [1, -1])
 async def test_it_waits_for_the_outcome_at_each_site(redis_url, redis, step):
     unknown, removed = CancelResult(None, 8, "unknown"), CancelResult("u", 7, "removed")

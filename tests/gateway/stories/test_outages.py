@@ -66,7 +66,7 @@ async def test_durable_messages_wait_at_their_sender_while_the_receivers_redis_m
     await shop.redis.config_set("maxmemory", "1gb", "maxmemory-policy", "allkeys-lru")
     assert "allkeys-lru" in (await comes(shop, "store_unsuitable", everywhere=False)).cause
     await hq.send("shop", "order", keep=900, one_way=True)
-    assert "may evict" in (await comes(hq, "durable_stuck", everywhere=False)).cause
+    assert "maxmemory-policy noeviction" in (await comes(hq, "durable_stuck", everywhere=False)).cause
     assert not await shop.redis.exists(keys.command_list("order"))
     await call(hq, "shop", shop)
     await shop.redis.config_set("maxmemory-policy", "noeviction")

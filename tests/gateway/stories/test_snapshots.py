@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import time
 
 import pytest
 
@@ -23,10 +22,12 @@ pytestmark = pytest.mark.slow
 WITNESSED_S = 15
 
 
-async def go_back(site, copy, **settings):
+async def go_back(site, copy, meanwhile=None, **settings):
     await asyncio.sleep(WITNESSED_S)
     await site.stop()
     await put_back(site.redis, copy)
+    if meanwhile:
+        await meanwhile()
     await site.start(**settings)
 
 
@@ -60,11 +61,28 @@ async def test_a_sender_supersedes_a_lost_version_even_before_it_has_a_relay(net
     await network.primary.stop()
     await go_back(office, copy)
     await asyncio.sleep(5)
-    await send(office, "last", 9000, "visit", supersede=True, now=int(time.time()))
+    await send(office, "last", 9000, "visit", supersede=True)
     await eventually(lambda: office.redis.llen("last"), equals=1)
     await network.primary.start()
     await comes(office, "data_rolled_back", everywhere=False)
     await eventually(lambda: texts(clinic.redis.zrange(keys.LATER, 0, -1)), equals=["last"])
+
+
+@story
+async def test_an_application_that_starts_before_its_gateway_supersedes_lost_versions(network):
+    """Some of its requests are accepted before the relay's response, and some after."""
+    office, clinic = await sites(network, "office", "clinic")
+    copy, visits = await snapshot(office.redis), [f"visit {number}" for number in range(3)]
+    for visit in visits:
+        await schedule(office, f"lost {visit}", 9000, visit, supersede=True)
+
+    async def amend():
+        for visit in visits:
+            await send(office, "last", 9000, visit, supersede=True)
+        await asyncio.sleep(2)
+
+    await go_back(office, copy, amend)
+    await eventually(lambda: texts(clinic.redis.zrange(keys.LATER, 0, -1)), equals=["last"] * len(visits))
 
 
 @story
