@@ -77,12 +77,12 @@ services:
   # Each gateway has a database of its own: the lists of the Redis API have the same names everywhere.
   peer-a:
     <<: *image
-    command: [rmb-peer, --redis, "redis://valkey:6379/1", --http, "0.0.0.0:8080", --log-format, json]
+    command: [rmb-peer, --redis, "redis://valkey:6379/1", --http, "0.0.0.0:8080", --log-format, json, --files, /files]
     environment:
       RMB_CONFIG: /data
       RMB_INVITATION_FILE: /invitations/peer-a
       RMB_MNEMONIC: ${RMB_MNEMONIC_A:-}
-    volumes: ["peer-a:/data", "invitations:/invitations:ro"]
+    volumes: ["peer-a:/data", "files-a:/files", "invitations:/invitations:ro"]
     depends_on: &invited
       invite: {condition: service_completed_successfully}
     healthcheck: &ready
@@ -91,18 +91,19 @@ services:
 
   peer-b:
     <<: *image
-    command: [rmb-peer, --redis, "redis://valkey:6379/2", --http, "0.0.0.0:8080", --log-format, json]
+    command: [rmb-peer, --redis, "redis://valkey:6379/2", --http, "0.0.0.0:8080", --log-format, json, --files, /files]
     environment:
       RMB_CONFIG: /data
       RMB_INVITATION_FILE: /invitations/peer-b
       RMB_MNEMONIC: ${RMB_MNEMONIC_B:-}
-    volumes: ["peer-b:/data", "invitations:/invitations:ro"]
+    volumes: ["peer-b:/data", "files-b:/files", "invitations:/invitations:ro"]
     depends_on: *invited
     healthcheck: *ready
 
   echo:
     <<: *image
     command: [rmb-peer, serve, echo, --redis, "redis://valkey:6379/2", --, cat]
+    volumes: ["files-b:/files"]
     depends_on:
       peer-b: {condition: service_healthy}
 
@@ -112,6 +113,7 @@ services:
     profiles: [ask]
     restart: "no"
     command: [rmb-peer, call, peer-b, echo, '"hello"', --timeout, "20", --redis, "redis://valkey:6379/1"]
+    volumes: ["files-a:/files"]
     depends_on:
       peer-a: {condition: service_healthy}
       echo: {condition: service_started}
@@ -189,6 +191,8 @@ configs:
         - {name: rmb, type: file, options: {path: /etc/rmb}}
 
 volumes:
+  files-a:
+  files-b:
   invitations:
   nats:
   peer-a:

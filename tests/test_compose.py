@@ -53,7 +53,14 @@ def test_the_sites_application_has_another_image_and_user_and_only_a_login():
     app = EXAMPLES["site/app"]
     assert (ROOT / "examples/compose/site" / app["build"] / "worker.py").exists()
     assert (app["user"], app["cap_drop"], list(app["environment"])) == ("1000:1000", ["ALL"], ["RMB_REDIS"])
-    assert not {"volumes", "volumes_from", "env_file"} & set(app)
+    assert not {"volumes_from", "env_file"} & set(app)
+    assert app["volumes"] == ["files:/files"]
+
+
+def test_the_sites_application_shares_the_files_of_its_gateway():
+    app, gateway, image = EXAMPLES["site/app"], EXAMPLES["site/gateway"], (ROOT / "Dockerfile").read_text()
+    assert "--files=/files" in gateway["command"] and "files:/files" in gateway["volumes"]
+    assert f"groupadd --gid {app['group_add'][0]} rmb" in image and "-g rmb -m 2750 /files" in image
 
 
 def test_the_commands_of_the_invitation_script_exist():

@@ -612,6 +612,13 @@ def test_valkey_gets_a_password_that_cannot_change_unless_it_has_one():
     assert secrets(PASSWORD) == secrets({"args": ["--requirepass", "mine"]}) == []
 
 
+def test_containers_beside_the_gateway_share_its_files_and_nothing_else():
+    gateway, own = pod_of("gateway", VALUES["a service beside its gateway"])["spec"]["containers"]
+    (mount,) = own["volumeMounts"]
+    assert mount in gateway["volumeMounts"] and mount["subPath"] == "files"
+    assert ("--files", mount["mountPath"]) in pairwise(gateway["args"])
+
+
 def test_containers_beside_the_gateway_reach_its_redis():
     args = pod_of("gateway", {"gateway": GATEWAY})["spec"]["containers"][0]["args"]
     assert ("--redis", "embedded:6379") in pairwise(args)

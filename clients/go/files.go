@@ -47,7 +47,7 @@ func (c *Client) handOver(ctx context.Context, r *request, path string) (string,
 	}
 	ctx, release := endAfter(ctx, c.open, 0)
 	defer release()
-	source, size, err := openRegular(path)
+	source, before, err := openRegular(path)
 	if err != nil {
 		return "", err
 	}
@@ -56,30 +56,34 @@ func (c *Client) handOver(ctx context.Context, r *request, path string) (string,
 	if err != nil {
 		return "", err
 	}
-	began := time.Now()
+	began, size := time.Now(), before.Size()
 	copyPath := filepath.Join(directory, r.ref)
 	if err := copyFile(ctx, source, copyPath, size); err != nil {
 		os.Remove(copyPath)
 		return "", copyFailure(err, directory)
+	}
+	if after, err := source.Stat(); err != nil || after.Size() != size || !after.ModTime().Equal(before.ModTime()) {
+		os.Remove(copyPath)
+		return "", invalid(path + " has changed while it was copied: finish the file first, or send a copy of it")
 	}
 	r.fields["file"] = r.ref
 	r.expires = r.expires.Add(time.Since(began) + time.Duration(size/checkedBytesPerSecond)*time.Second)
 	return copyPath, nil
 }
 
-func openRegular(path string) (*os.File, int64, error) {
+func openRegular(path string) (*os.File, os.FileInfo, error) {
 	status, err := os.Stat(path) // to open a pipe would block
 	if err != nil {
-		return nil, 0, unreadable(err)
+		return nil, nil, unreadable(err)
 	}
 	if !status.Mode().IsRegular() {
-		return nil, 0, invalid(path + " is not a regular file: write its content to one, or pack it into an archive")
+		return nil, nil, invalid(path + " is not a regular file: write its content to one, or pack it into an archive")
 	}
 	file, err := os.Open(path)
 	if err != nil {
-		return nil, 0, unreadable(err)
+		return nil, nil, unreadable(err)
 	}
-	return file, status.Size(), nil
+	return file, status, nil
 }
 
 // outDirectory returns the directory in which the gateway takes files. It waits for a restarting gateway.

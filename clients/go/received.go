@@ -5,7 +5,7 @@ import (
 	"os"
 )
 
-const unusableFileText = "the worker cannot read the file (%v): give the worker the group of the gateway's directory `files`, mount that at the same path in a container, and retry the dead letter at the sender"
+const unusableFileText = "the worker cannot read the file (%v): retry the dead letter at the sender. If all files fail, first give the worker the group of the gateway's directory `files`, and mount that at the same path in a container"
 
 // receivedFile is the file of a request. Its Path is empty if there is none.
 type receivedFile struct {

@@ -14,6 +14,7 @@ from rmb_peer.bridges.state.backup_files import own_record, saved_record, snapsh
 from rmb_peer.bridges.state.positions import LEASE_KEY
 from rmb_peer.commands.shared.command_line import add_redis_flag, make_parser
 from rmb_peer.commands.shared.message_files import left_out
+from rmb_peer.durable.keys import FILES_USED
 from rmb_peer.embedded.backup_commands import EXIT_OK, add_backup_flags, back_up_command, reporting_errors
 from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.gateway.identity.database_owner import owner_in
@@ -75,6 +76,7 @@ GATEWAY = BackupScope(
         CONNECTION_ADVERT,
         CONNECTION_TRUST,
         INSTANCE,
+        FILES_USED,
         *lease_keys(STANDBY),
         *lease_keys(LEASE_KEY),
     ),

@@ -1,6 +1,6 @@
 -- Finds the files that no message, retry or dead letter needs (`files/sweeping.py`), and keeps the data format right.
 -- It sees all of Redis at one moment, so no message can slip from one place to another. `keys.py` describes the keys.
--- ARGV: the number of fields to examine and a cursor of HSCAN; or "", then the names of fields
+-- ARGV: the number of fields to examine and a cursor of HSCAN, or "" twice; then the names of further fields
 -- Returns: nil if there are no files; else the next cursor, or "" while dead letters are unread, then fields and paths
 local DURABLE = "rmb:durable:"
 local FILES, USES, READ = DURABLE .. "files", DURABLE .. "file-uses", DURABLE .. "file-letters-read"
@@ -93,14 +93,12 @@ end
 
 if not read_letters() then return { "" } end
 local cursor, fields = "0", {}
-if ARGV[1] ~= "" then
-  cursor, fields = unpack(redis.call("HSCAN", FILES, ARGV[2], "COUNT", ARGV[1]))
-else
-  for i = 2, #ARGV do fields[2 * i - 3], fields[2 * i - 2] = ARGV[i], redis.call("HGET", FILES, ARGV[i]) end
-end
-local found = { cursor }
+if ARGV[1] ~= "" then cursor, fields = unpack(redis.call("HSCAN", FILES, ARGV[2], "COUNT", ARGV[1])) end
+for i = 3, #ARGV do fields[#fields + 1], fields[#fields + 2] = ARGV[i], redis.call("HGET", FILES, ARGV[i]) end
+local found, seen = { cursor }, {}
 for i = 1, #fields, 2 do
   local name, path = fields[i], fields[i + 1]
-  if path and not is_needed(name, path) then found[#found + 1], found[#found + 2] = name, path end
+  if path and not seen[name] and not is_needed(name, path) then found[#found + 1], found[#found + 2] = name, path end
+  seen[name] = true
 end
 return found

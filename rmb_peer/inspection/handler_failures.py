@@ -138,7 +138,7 @@ def handler_problems(facts: Sequence[Mapping[str, Any]]) -> Iterator[Problem]:
             sentences = [f"remove the cause, then resend them with {retry}"]
             sentences += [f"For the messages that were left, {operator}"] * bool(left)
         if any(sender["asked"] for sender in one["senders"]):
-            sentences.append("A site that is offline answers when it returns")
+            sentences.append("The gateway keeps asking, also a closed site")
         sentences.append(f"To leave them to their senders, run `rmb-peer dead acknowledge --only handler {selection}`")
         yield Problem("handler_failed", Severity.WARNING, cause, ". ".join(sentences))
 

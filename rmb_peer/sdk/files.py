@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import TypeVar
 
 from rmb_peer.queues import keys
-from rmb_peer.runtime.files.disk_room import file_bytes_max, room_bytes
+from rmb_peer.runtime.files.disk_room import FULL, check_quota, file_bytes_max, room_bytes, room_inodes
+from rmb_peer.runtime.files.writers import has_writer, is_written_here, stays_open
 from rmb_peer.sdk.durable import NOT_SUPPORTED, DurableMessage
 from rmb_peer.sdk.errors import TOO_LARGE, GatewayError, StoreUnavailable
 from rmb_peer.sdk.gateway_wait import wait_for_start
@@ -32,6 +33,7 @@ PAYLOAD_BYTES_MAX = 64 * 1024
 
 _FIRST_START_S = 3.0  # a new gateway names its directory just after its Redis has started
 _STEP_BYTES = 4 * 2**20
+_CHECKED_BYTES_MAX = 256 * 2**20
 _FORBIDDEN = 403
 _NO_ROOM = 429
 _NEVER_FITS = 507
@@ -41,10 +43,16 @@ _NO_FILES = (
     "With your own Redis, or as root in a home directory, also set `files`"
 )
 _NO_RIGHT = f"this Redis user may not read {keys.FILES_OUT}: upgrade the gateway to 0.11.0, or allow the user that key"
+_IF_MISSING = "see in `rmb-peer status` whether its disk is missing. Otherwise "
+_FINISH = "finish the file first, or send a copy of it"
 _NO_ACCESS = (
     "set the gateway's `files` to a directory with this user's group and mode 2750, and restart the gateway. "
     "A container must mount it at the same path"
 )
+
+
+class Unfinished(ValueError):
+    """A file is still being written."""
 
 
 async def out_directory(redis: StoreClient, url: str, timeout_s: float) -> Path:
@@ -77,7 +85,7 @@ async def handed_over(message: DurableMessage, directory: Path) -> AsyncIterator
 
     Raises:
         GatewayError: the directory cannot be used or has no room, or the payload is too large.
-        ValueError: the file cannot be read.
+        ValueError: the file cannot be read, or is still being written.
     """
     assert message.file is not None
     if len(message._call.payload.data) > PAYLOAD_BYTES_MAX:
@@ -101,9 +109,10 @@ async def _copy(source: Path, copy: Path, on_copied: Callable[[int], None] | Non
                 if on_copied is not None:
                     on_copied(count)
         except OSError as error:
-            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            if error.errno in FULL:
                 raise _no_room(copy.parent) from None
-            raise _not_sent(_FORBIDDEN, f"cannot write to {copy.parent} ({error.strerror}): {_NO_ACCESS}") from None
+            advice = f"{_IF_MISSING * (error.errno == errno.ENOENT)}{_NO_ACCESS}"
+            raise _not_sent(_FORBIDDEN, f"cannot write to {copy.parent} ({error.strerror}): {advice}") from None
     return size_bytes
 
 
@@ -125,6 +134,8 @@ def size_of(file: Path) -> int:
 def _steps(source: Path, copy: Path) -> Generator[int, None, None]:
     left_bytes = size_of(source)
     _check_room(copy.parent, left_bytes)
+    if left_bytes > _STEP_BYTES:
+        check_quota(copy.parent, min(left_bytes, _CHECKED_BYTES_MAX))
     with closing(_chunks(source)) as chunks, copy.open("xb") as target:
         os.fchmod(target.fileno(), 0o644)  # the gateway may be another user; the directory keeps the rest out
         for chunk in chunks:
@@ -137,8 +148,15 @@ def _steps(source: Path, copy: Path) -> Generator[int, None, None]:
 def _chunks(source: Path) -> Generator[bytes, None, None]:
     try:
         with source.open("rb") as file:
+            descriptor, before = file.fileno(), os.fstat(file.fileno())
+            is_suspect = has_writer(descriptor) and not is_written_here(descriptor)
+            if is_suspect and stays_open(descriptor, source.resolve().parent):
+                raise Unfinished(f"another program has {source} open for writing: {_FINISH}")
             while chunk := file.read(_STEP_BYTES):
                 yield chunk
+                after = os.fstat(descriptor)
+                if (after.st_size, after.st_mtime_ns) != (before.st_size, before.st_mtime_ns):
+                    raise Unfinished(f"{source} has changed while it was copied: {_FINISH}")
     except OSError as error:
         raise _unreadable(source, error) from None
 
@@ -173,7 +191,8 @@ def _unreadable(file: Path, error: OSError) -> ValueError:
 
 
 def _no_room(directory: Path) -> GatewayError:
-    return _not_sent(_NO_ROOM, f"the disk of {directory} has no room for the file: free some, or send it again later")
+    lack = "room" if room_inodes(directory) > 0 else "inodes"
+    return _not_sent(_NO_ROOM, f"the disk of {directory} has no {lack} for the file: free some, or send it again later")
 
 
 def _not_sent(code: int, reason: str) -> GatewayError:

@@ -5,8 +5,8 @@ from pathlib import Path
 
 _NO_FILE = 415
 _ADVICE = (
-    "give the worker the group of the gateway's directory `files`, mount that at the same path in a container, "
-    "and retry the dead letter at the sender"
+    "retry the dead letter at the sender. If all files fail, first give the worker the group"
+    " of the gateway's directory `files`, and mount that at the same path in a container"
 )
 
 

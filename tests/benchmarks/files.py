@@ -5,7 +5,8 @@
 
 `large` sends files of one size, and then of ten times that. `small` compares the processor time of all processes for
 files and for messages of 100 kB. `mobile` compares a file with plain TCP on an emulated link, and `thin` times small
-messages beside a file on another; both need root. The exit code is 1 if a figure exceeds its limit.
+messages beside a file on another; `rsync` times sets of files beside an rsync daemon, which neither encrypts nor syncs.
+These three need root. The exit code is 1 if a figure exceeds its limit.
 """
 
 import argparse
@@ -13,6 +14,8 @@ import asyncio
 import base64
 import json
 import os
+import shutil
+import subprocess
 import sys
 import tempfile
 import time
@@ -26,8 +29,9 @@ from tests.benchmarks.helper import BenchmarkFailed
 from tests.benchmarks.machine import cpu_s, peak_resident_bytes, resident_bytes
 from tests.benchmarks.readme_network import CALLER, RECEIVER, ReadmeNetwork
 from tests.benchmarks.wan.link import obstacle
-from tests.benchmarks.wan.profiles import PROFILES
+from tests.benchmarks.wan.profiles import PROFILES, Profile
 from tests.benchmarks.wan.requests import tcp_s
+from tests.benchmarks.wan.sites import Sites as WanSites
 from tests.benchmarks.wan.sites import two_sites
 
 LIMITS = {"growth_mib": 32, "ten_times_ratio": 11, "small_files_ratio": 2, "mobile_ratio": 1.15}
@@ -37,6 +41,12 @@ MOBILE_BYTES = 30 * MB
 COMMAND = "bench.file"
 ROUNDS = 3
 WAIT_S = 600
+
+RSYNC_PORT = 8873
+RSYNC_ROWS = {
+    Profile("far", 200, 100, 0): {"40_of_300kb": (40, 300_000), "16_of_1mb_with_keys": (16, MB)},
+    Profile("near", 0, 10_000, 0): {"400_of_5kb": (400, 5000), "300_of_100kb": (300, 100_000), "200mb": (1, 200 * MB)},
+}
 
 Figures = dict[str, float]
 
@@ -178,6 +188,46 @@ def thin(folder: Path) -> Figures:
     return {"thin_idle_s": idle_s, "thin_median_s": median(beside_s), "thin_longest_s": max(beside_s)}
 
 
+def beside_rsync(folder: Path) -> Figures:
+    """Send each set of files by rsync and as messages, until the last is in its service's list."""
+    figures = {}
+    for profile, rows in RSYNC_ROWS.items():
+        (home := folder / profile.name).mkdir()
+        with two_sites(home, profile, WAIT_S) as sites:
+            sites.start_named_network()
+            (target := home / "rsync").mkdir()
+            (settings := home / "rsyncd.conf").write_text(f"[in]\npath={target}\nread only=no\nuid=0\ngid=0\n")
+            sites.a.enter()
+            words = ["rsync", "--daemon", "--no-detach", f"--port={RSYNC_PORT}", f"--config={settings}"]
+            with subprocess.Popen(words, stdin=subprocess.DEVNULL) as daemon:
+                try:
+                    sites.a.wait_for_port(RSYNC_PORT)
+                    _both_s(sites, "first", 1, 1)
+                    for name, row in rows.items():
+                        rounds = [_both_s(sites, f"{name}-{number}", *row) for number in range(ROUNDS)]
+                        label = f"{profile.name}_{name}"
+                        figures[f"{label}_rsync_s"], figures[f"{label}_s"] = map(median, zip(*rounds, strict=True))
+                finally:
+                    daemon.terminate()
+    return figures
+
+
+def _both_s(sites: WanSites, label: str, count: int, size_bytes: int) -> tuple[float, float]:
+    caller, receiver = sites.b.redis(), sites.a.redis()
+    out = caller.get(keys.FILES_OUT)
+    names = [write(out, f"{label}-{number}", size_bytes) for number in range(count)]
+    sites.b.enter()
+    began_s = time.monotonic()
+    subprocess.run(["rsync", "-r", out + b"/", f"rsync://{sites.a.address}:{RSYNC_PORT}/in"], check=True)
+    rsync_s = time.monotonic() - began_s
+    entries = [request(sites.a.name, file=name, **{"key": name} if "keys" in label else {}) for name in names]
+    began_s = time.monotonic()
+    caller.lpush(keys.LOCAL_REQUESTS, *entries)
+    if not all(receiver.brpop(keys.command_list(COMMAND), WAIT_S) for _ in names):
+        raise BenchmarkFailed("a file has not arrived")
+    return rsync_s, time.monotonic() - began_s
+
+
 def main() -> int:
     """Run as the arguments say, and print the figures as JSON."""
     parts = {
@@ -185,6 +235,7 @@ def main() -> int:
         "small": lambda folder: asyncio.run(small(folder, flags.count)),
         "mobile": mobile,
         "thin": thin,
+        "rsync": beside_rsync,
     }
     parser = argparse.ArgumentParser(
         prog="python -m tests.benchmarks.files",
@@ -197,8 +248,9 @@ def main() -> int:
     flags = parser.parse_args()
     figures: Figures = {}
     for name in [flags.part] if flags.part else parts:
-        if name in ("mobile", "thin") and obstacle():
-            print(f"{name} is skipped: {obstacle()}", file=sys.stderr)
+        lacks = "install rsync" if name == "rsync" and not shutil.which("rsync") else None
+        if name in ("mobile", "thin", "rsync") and (why := obstacle() or lacks):
+            print(f"{name} is skipped: {why}", file=sys.stderr)
             continue
         with tempfile.TemporaryDirectory(prefix="rmb-bench-") as folder:
             figures |= parts[name](Path(folder))

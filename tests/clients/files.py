@@ -1,6 +1,7 @@
 """Behaviours of a durable message with a file: with gateways, with a test as the gateway, and with the fake."""
 
 import json
+import threading
 from pathlib import Path
 
 import pytest
@@ -108,6 +109,9 @@ async def copy_of_a_file_stays_only_while_a_gateway_may_take_it(bench):
         await expect_error(await bench.ask("send", json=1, file=str(huge)), 507, "a larger disk")
         huge.unlink()
 
+        await expect_error(await _send_growing_file(bench, out), 400, "finish the file first, or send a copy")
+        await redis.delete(keys.LOCAL_REQUESTS)
+
         bench.begin("send", json=1, file=file, timeout=2)
         request = await take()
         assert failure(await bench.outcome()) == (408, True)
@@ -117,6 +121,31 @@ async def copy_of_a_file_stays_only_while_a_gateway_may_take_it(bench):
         await redis.execute_command("ACL", "SETUSER", "default", "resetkeys", "~rmb-call.*", "~rmb:[^f]*", "~msgbus.*")
         await expect_error(await bench.ask("send", json=1, file=file), 403, keys.FILES_OUT)
         await bench.close()
+
+
+async def _send_growing_file(bench, out):
+    """Return the first outcome other than a timeout, which shows that no write has met the copy."""
+
+    def append():
+        while not is_done.wait(0.0005):
+            scan.write(b"x")
+
+    async def attempt():
+        if failure(outcome := await bench.ask("send", json=1, file=str(path), timeout=1))[0] != 408:
+            return outcome
+        for copy in out.iterdir():
+            copy.unlink()
+        return None
+
+    is_done, path = threading.Event(), bench.new_path()
+    with path.open("ab", buffering=0) as scan:
+        scan.truncate(2**25)
+        (scanner := threading.Thread(target=append)).start()
+        try:
+            return await until(attempt)
+        finally:
+            is_done.set()
+            scanner.join()
 
 
 async def cancellation_does_not_overtake_the_copy_of_a_file(bench):

@@ -356,7 +356,9 @@ def test_root_keeps_no_files_in_a_users_directory(home):
     assert files_folder(SimpleNamespace(**settings, files=None)) is None
     with pytest.raises(UnusableFolder, match="run the gateway as that user"):
         files_folder(SimpleNamespace(**settings, files=home / "files"))
-    assert files_folder(SimpleNamespace(**settings, files=Path("own/files"))).out.is_dir()
+    own = files_folder(SimpleNamespace(**settings, files=Path("own/files")))
+    own.create()
+    assert own.out.is_dir()
 
 
 @needs_root

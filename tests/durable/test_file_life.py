@@ -5,6 +5,7 @@ import errno
 import json
 import os
 import shutil
+import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,7 +22,7 @@ from rmb_peer.durable.base import MessageId, Outcome
 from rmb_peer.durable.files import folder, problems, sweeping, troubles
 from rmb_peer.durable.files.taking import take_first
 from rmb_peer.durable.local_messages import durable_uid
-from rmb_peer.gateway.sending.file_lane import check_directory
+from rmb_peer.gateway.sending.file_lane import check_directory, prepare_directory
 from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.inspection.dead_stream import DeadStream
 from rmb_peer.protocol.ids import request_uid
@@ -113,7 +114,7 @@ async def test_a_groups_file_and_the_raised_format_last_until_its_last_member_ha
     assert await lab.kept() == 0
     assert not await lab.sweeper.sweep()
     await check_format(lab.redis, FORMAT, "Redis", newest=COMPACT_FORMAT)
-    assert not await lab.redis.keys(keys.PREFIX + "file*")
+    assert await lab.redis.keys(keys.PREFIX + "file*") == [keys.FILES_USED.encode()]
 
 
 async def test_a_dead_letter_keeps_its_file_until_it_is_purged(lab: Keeper) -> None:
@@ -183,7 +184,7 @@ async def test_a_cancelled_handler_keeps_its_file_until_it_ends(lab: Keeper) -> 
 
 
 async def test_a_file_stays_if_its_message_is_stored_during_the_sync(lab: Keeper) -> None:
-    async with lab.files.shown(7, message(uid=UID), Ack()):
+    async with lab.files.shown(7, [message(uid=UID)], Ack()):
         pass
     lab.during_sync = lab.receive_file
     assert await lab.kept() == 1
@@ -253,6 +254,34 @@ async def test_a_broken_directory_is_repaired_or_reported(lab: Keeper) -> None:
     lab.folder.root.mkdir()
     await watch.check()
     assert not list(watch.problems())
+
+
+@pytest.mark.parametrize("was_used", [False, True])
+async def test_a_directory_that_has_had_files_is_created_only_on_request(lab: Keeper, was_used: bool) -> None:
+    if was_used:
+        await lab.finish(await lab.send_file())
+    await lab.sweeper.sweep()
+    shutil.rmtree(lab.folder.root)
+    store, restarted = RetryingStore(lab.site.client), folder.Folder(lab.folder.root)
+    await prepare_directory(restarted, store)
+    watch = problems.FileProblems(restarted, store)
+    assert (restarted.root.exists(), len(list(watch.problems()))) == (not was_used, was_used)
+    for problem in watch.problems():
+        await asyncio.to_thread(subprocess.run, ["sh", "-c", problem.remedy.split("`")[1]], check=True)
+    await watch.check()
+    assert (restarted.held.is_dir(), list(watch.problems())) == (True, [])
+
+
+async def test_a_file_is_deleted_when_its_message_ends_however_many_wait(lab: Keeper, monkeypatch) -> None:
+    await lab.redis.hset(keys.FILES, mapping={f"9 {number}": f"in/{number}" for number in range(1000)})
+    lab.folder.busy.update(lab.folder.received / str(number) for number in range(1000))
+    monkeypatch.setattr(sweeping, "SWEEP_COUNT", 1)
+    monkeypatch.setattr(lab.site.local, "files", lab.folder)
+    uid = await lab.send_file()
+    assert await lab.kept() == 1
+    await lab.conclude()
+    await lab.site.local.pushes(7, [Message(uid=uid, kind=Message.FINISHED)], True)
+    assert await lab.kept() == 0
 
 
 async def test_an_error_of_the_disk_is_reported_while_it_lasts(lab: Keeper, monkeypatch) -> None:

@@ -20,7 +20,7 @@ KEPT, STREAMED, SLOW, UNSERVED = "faults.kept", "faults.streamed", "faults.slow"
 FILED = "faults.filed"
 """The command of the messages with a file, which this module serves too."""
 
-FILE_SIZES = (0, 1, 5000, 100_000, 1_000_000, 5_000_000)
+FILE_SIZES = (0, 1, *[5000] * 14, 100_000, 100_000, 1_000_000, 5_000_000)
 
 STEP_S = 0.1
 KEEP_S = 86400
@@ -51,6 +51,11 @@ def part_of(key: str, number: int) -> bytes:
 def file_of(key: str) -> bytes:
     chance = Random(f"{key} file")
     return chance.randbytes(chance.choice(FILE_SIZES))
+
+
+def _is_kept(path: Path) -> bool:
+    """A cancelled message's file stays for an hour. The name of any other in `parts` ends later, with its `keep`."""
+    return path.parent.name == "parts" and time.time() < int(path.name.rpartition("-")[2]) <= time.time() + 3600
 
 
 def filed_key(request: dict[str, Any]) -> str:
@@ -98,10 +103,11 @@ class ExtensionSite:
         await self._exchange(dict.fromkeys(self._stream_lists, _ALL))
 
     async def left_over(self) -> dict[str, int]:
-        """Cancelled requests that are still in the service's list, each with what identifies it; and all files."""
+        """Cancelled requests that are still in the service's list, each with what identifies it; and the files."""
         waiting = map(json.loads, await until_done(lambda: self._redis.lrange(f"msgbus.{UNSERVED}", 0, -1)))
         requests = [f"msgbus.{UNSERVED} {fields | {'dat': key_of(fields['dat'])}}" for fields in waiting]
-        return dict.fromkeys([*requests, *map(str, self._files.glob("*/*") if self._files else ())], 1)
+        files = [str(one) for one in (self._files.glob("*/*") if self._files else ()) if not _is_kept(one)]
+        return dict.fromkeys([*requests, *files], 1)
 
     async def close(self) -> None:
         await self._redis.aclose()
@@ -116,7 +122,8 @@ class ExtensionSite:
             self._send_durable(DURABLE, KEPT, *chance.choice(_DURABLE_KINDS))
         if self._files and (self._files / "out").exists() and chance.random() < 0.1:
             if chance.random() < 0.8:
-                self._send_durable(FILE, FILED, *chance.choice(_DURABLE_KINDS[:2]))
+                for _ in range(chance.choice((1, 1, 8))):
+                    self._send_durable(FILE, FILED, *chance.choice(_DURABLE_KINDS[:2]))
             else:  # only `left_over` judges it
                 self._cancelled_files.add(key := self._new_key(FILE))
                 self._send(Sent(FILE, key), UNSERVED, {"one_way": True, "keep": KEEP_S, "receipt": "accepted"})

@@ -219,6 +219,7 @@ async def running_node(
             journal=journal,
             uid_key=await queues.uid_key(),
             is_entry_down=rules.tunnels.is_down,
+            files=None,
             known=KnownCommands(queues, rules.access.names) if config.known_commands_only else None,
             groups=rules.destinations(names),
         )

@@ -106,7 +106,7 @@ class Site:
         )
         registry = OfflineRegistry()
         names, journal = Names(registry, {"hub": HUB}), Journal()
-        self.local = local_side(config, endpoint, queues, names, registry, journal)
+        self.local = local_side(config, endpoint, queues, names, registry, journal, None)
         self.local.outcomes.still_owed = resolves(set())
         self.durable = DurableMessages(
             config, endpoint, queues, None, names, registry, journal, lambda *_: True, None,

@@ -1,5 +1,5 @@
 // Hands the file of a durable message over to the gateway, as a copy in the directory that the gateway names.
-import { createReadStream, promises as fs, statSync } from "node:fs";
+import { promises as fs, statSync } from "node:fs";
 import { dirname } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Connection } from "./connection.js";
@@ -75,16 +75,30 @@ export async function copyFile(source: string, copy: string, size: number, check
 }
 
 async function* chunksOf(source: string): AsyncGenerator<Buffer> {
+  let file, before, after;
   try {
-    yield* createReadStream(source, { highWaterMark: STEP_BYTES });
+    file = await fs.open(source);
+    before = await file.stat();
+    for (const buffer = Buffer.allocUnsafe(STEP_BYTES); ;) { // the caller writes a chunk before it takes the next
+      const { bytesRead } = await file.read(buffer, 0, STEP_BYTES);
+      if (!bytesRead) break;
+      yield buffer.subarray(0, bytesRead);
+    }
+    after = await file.stat();
   } catch (error) {
     throw unreadable(error);
+  } finally {
+    await file?.close();
+  }
+  if (after.size !== before.size || after.mtimeMs !== before.mtimeMs) {
+    throw new RmbError(400, `${source} has changed while it was copied: finish the file first, or send a copy of it`);
   }
 }
 
 /** Rejects what the gateway would reject, before the copy takes the room that Redis needs. */
 async function checkRoom(directory: string, size: number): Promise<void> {
   const { bsize, blocks, bavail } = await fs.statfs(directory);
+  if (!blocks) return; // some network shares report no size
   const reserve = Math.min((blocks * bsize) / 10, RESERVE_BYTES_MAX);
   const sizeMax = Math.floor((blocks * bsize - reserve) / 2);
   if (size > sizeMax) {

@@ -2,7 +2,7 @@
 import { closeSync, fstatSync, openSync } from "node:fs";
 import { messageOf, RmbError } from "./errors.js";
 
-const ADVICE = "give the worker the group of the gateway's directory `files`, mount that at the same path in a container, and retry the dead letter at the sender";
+const ADVICE = "retry the dead letter at the sender. If all files fail, first give the worker the group of the gateway's directory `files`, and mount that at the same path in a container";
 
 /** Returns the error for a file that cannot be opened, or has another size. It blocks, so that handlers start in order. */
 export function fileError(path: string, size: number): RmbError | undefined {

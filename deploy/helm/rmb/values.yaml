@@ -74,6 +74,7 @@ gateway:
   relay: ""                    # without an invitation: wss://DOMAIN; by default the relay above, within the cluster
   args: []                     # more flags of rmb-peer
   containers: []               # as in a pod: [{name: calc, image: example/calc}]; they run as their image's user
+                               # They can send and receive files, except with redisSecret: a standby takes none.
   env: []
   envFrom: []
   volumes: []

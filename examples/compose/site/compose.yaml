@@ -26,12 +26,13 @@ x-site: &site
   build: ../../..
   volumes:
     - data:/data  # the site's identity, settings and queues, and the socket of its Redis
+    - files:/files  # the files of messages
     - /var/tmp  # the bytes of paused connections
 
 services:
   gateway:
     <<: *site
-    command: [rmb-peer, --http=127.0.0.1:9090]
+    command: [rmb-peer, --http=127.0.0.1:9090, --files=/files]
     environment:
       RMB_INVITATION: ${RMB_INVITATION:?put the invitation from the relay's operator into .env}
       RMB_REDIS: ${SITE_REDIS:-}  # your own Redis; if empty, an embedded one
@@ -50,12 +51,14 @@ services:
     depends_on:
       gateway: {condition: service_healthy}
 
-  # Replace it by your own service, with any image and user. It has no volume, so it cannot read the site's identity.
+  # Replace it by your own service, with any image and user. It cannot read the site's identity.
   app:
     <<: *container
     profiles: [app]
     build: app
     user: "1000:1000"
+    group_add: ["10001"]  # the group of /files
+    volumes: ["files:/files"]
     environment:
       RMB_REDIS: ${APP_REDIS:-}
     depends_on:  # so it also stops before the gateway
@@ -63,3 +66,4 @@ services:
 
 volumes:
   data:
+  files:

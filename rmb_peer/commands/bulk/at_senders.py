@@ -92,5 +92,5 @@ def _print(sites: Sequence[dict[str, Any]], *, is_running: bool) -> None:
     if left := [site["site"] for site in sites if site["left"]]:
         print(f"\nAsk the operator of {', '.join(left)} to read `rmb-peer status` there, and to decide on the others.")
     if any(site["waiting"] for site in sites):
-        when = "A site that is offline answers when it returns" if is_running else "Start the gateway, which then asks"
+        when = "The gateway keeps asking, also a closed site" if is_running else "Start the gateway, which then asks"
         print(f"\n{when}. The request stays in force; `rmb-peer status` and the log show its outcome.")

@@ -66,6 +66,8 @@ def idempotency_key(text: str) -> str:
     """Parse the key of a durable message."""
     from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX, is_key
 
+    if text.encode(errors="replace").decode() != text:
+        raise argparse.ArgumentTypeError("it is not UTF-8: convert it, as with `iconv -f latin1`")
     if not is_key(text):
         raise argparse.ArgumentTypeError(f"expected 1 to {KEY_BYTES_MAX} bytes of UTF-8")
     return text

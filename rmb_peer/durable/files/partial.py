@@ -6,6 +6,7 @@ displace the partial one. Otherwise two senders could each wait for the room of 
 """
 
 import re
+from asyncio import Future
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -15,11 +16,14 @@ from rmb_peer.protocol.pb.durable_pb2 import Message
 RESERVED_S = 600.0
 """Seconds after a file's last piece for which its room stays reserved."""
 
+EXPIRED_S = 3600
+"""Seconds for which a file outlives a message that was not handled, so that a retry or a successor can continue it."""
+
 PARTS_MAX = 256
 """Maximum partial files of one site or partner."""
 
 _UID_BYTES_MAX = 72
-_NAME = re.compile(r"(\d+)-(\d+)-([0-9a-f]{64})-((?:[0-9a-f]{2})+)")
+_NAME = re.compile(r"(\d+)-(\d+)-([0-9a-f]{64})-((?:[0-9a-f]{2})+)(?:-(\d+))?")
 
 
 def cut_uid(uid: str) -> bytes:
@@ -28,7 +32,7 @@ def cut_uid(uid: str) -> bytes:
 
 
 class PartId(NamedTuple):
-    """The identity of a partial file. Its text form is the file's name, so a restart loses nothing."""
+    """A file's sender and content, and the message that uses it. Its name has them, so a restart loses nothing."""
 
     source: int
     size_bytes: int
@@ -41,13 +45,20 @@ class PartId(NamedTuple):
         return cls(source, message.file.size, message.file.blake3, cut_uid(message.uid))
 
     @classmethod
-    def parse(cls, name: str) -> "PartId | None":
-        """Read the text form; return `None` for any other name."""
-        found = _NAME.fullmatch(name)
-        return cls(int(found[1]), int(found[2]), bytes.fromhex(found[3]), bytes.fromhex(found[4])) if found else None
+    def parse(cls, name: str) -> "tuple[PartId, int] | None":
+        """Read a file's name; return `None` for any other name. The time is 0 if it has none."""
+        if not (found := _NAME.fullmatch(name)):
+            return None
+        return cls(int(found[1]), int(found[2]), bytes.fromhex(found[3]), bytes.fromhex(found[4])), int(found[5] or 0)
 
-    def __str__(self) -> str:
-        return f"{self.source}-{self.size_bytes}-{self.blake3.hex()}-{self.uid.hex()}"
+    def name(self, until_s: int) -> str:
+        """Return the name of a file that is kept until this Unix time."""
+        return f"{self.source}-{self.size_bytes}-{self.blake3.hex()}-{self.uid.hex()}-{until_s}"
+
+    @property
+    def content(self) -> "PartId":
+        """What all messages with this file share. Senders never share files."""
+        return self._replace(uid=b"")
 
 
 @dataclass(slots=True, eq=False)
@@ -57,17 +68,27 @@ class Part:
     Attributes:
         share: the site or partner whose half of the disk it uses.
         stored_bytes: its size, at which the sender continues.
-        keep_until_s: the Unix time at which its message expires.
+        until_s: the Unix time at which it is deleted.
         reserved_until_s: the monotonic time at which its reservation lapses.
         is_inherited: an earlier process or message has written some of it. If it is damaged, it travels again.
+        name: its name in `parts`.
+        is_one_piece: one piece had all of it.
+        claimed_end: the size up to which a quota has allowed it.
+        checking: its verification, once that has begun.
+        verdict: whether it has its hash, or why that is not known.
     """
 
     id: PartId
     share: int
     stored_bytes: int = 0
-    keep_until_s: float = 0.0
+    until_s: int = 0
     reserved_until_s: float = 0.0
     is_inherited: bool = False
+    name: str = ""
+    is_one_piece: bool = False
+    claimed_end: int = 0
+    checking: Future[None] | None = None
+    verdict: bool | OSError | None = None
 
     @property
     def missing_bytes(self) -> int:
@@ -80,7 +101,7 @@ class Disk(NamedTuple):
 
     Attributes:
         room_bytes, share_bytes: see `Folder`.
-        received_bytes: by site or partner, the size of its files in `in`.
+        received_bytes: by site or partner, the size of its files in `in`, and of those that are kept.
     """
 
     room_bytes: int

@@ -29,7 +29,7 @@ class Shares:
         for field, size_bytes in counts.items():
             self._used[field.decode().partition(" ")[0]] += int(size_bytes)
         self._folder = folder
-        self._all_bytes = self._used.total() + new_bytes
+        self._all_bytes = self._used.total() + new_bytes + folder.kept.size_bytes
         self._share_bytes = folder.share_bytes(self._all_bytes)
 
     def lack(self, destination: str, size_bytes: int) -> str | None:

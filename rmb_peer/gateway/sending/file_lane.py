@@ -10,7 +10,7 @@ from pathlib import Path
 from rmb_peer.durable.accepting.intake import Offer
 from rmb_peer.durable.files.folder import Folder, UnusableFolder
 from rmb_peer.durable.files.taking import take_first
-from rmb_peer.durable.keys import FILES
+from rmb_peer.durable.keys import FILES, FILES_USED
 from rmb_peer.durable.local_side import LocalPrograms
 from rmb_peer.durable.wire import WHOLE_BYTES_MAX
 from rmb_peer.gateway.sending.group_lane import GroupLane
@@ -25,6 +25,14 @@ NO_FILES = (
     "this gateway takes no files, because its Redis is not embedded, or it runs as root in another user's directory: "
     "set `files` to a directory that lasts. With a standby, use the S3 bridge instead"
 )
+
+
+async def prepare_directory(folder: Folder | None, store: RetryingStore) -> None:
+    """Create the directory of files at a start, unless it has had files before. Raises `UnusableFolder`."""
+    if folder is not None:
+        folder.is_used = await store.call(("GET", FILES_USED)) == os.fsencode(folder.root)
+        folder.create()
+    await check_directory(folder, store)
 
 
 async def check_directory(folder: Folder | None, store: RetryingStore) -> None:

@@ -32,11 +32,16 @@ final class FileCopy
         $this->name = bin2hex(random_bytes(16));
         $this->path = "$directory/$this->name";
         $input = self::open($source);
-        $size = fstat($input)['size'];
+        ['size' => $size, 'mtime' => $time] = fstat($input);
         $this->checkSeconds = intdiv($size, self::CHECKED_BYTES_PER_SECOND);
         $isWritten = false;
         try {
             $this->write($input, $size);
+            ['size' => $sizeAfter, 'mtime' => $timeAfter] = fstat($input);
+            if ($sizeAfter !== $size || $timeAfter !== $time) {
+                $advice = 'finish the file first, or send a copy of it';
+                throw self::notSent(400, "$source has changed while it was copied: $advice");
+            }
             $isWritten = true;
         } finally {
             if (!$isWritten) {
@@ -100,6 +105,9 @@ final class FileCopy
             return; // some hosts disable them
         }
         $total = disk_total_space($this->directory);
+        if (!$total) {
+            return; // some network shares report no size
+        }
         $reserve = min($total / 10, self::RESERVE_BYTES_MAX);
         $sizeMax = (int) (($total - $reserve) / 2);
         if ($size > $sizeMax) {

@@ -9,8 +9,8 @@ use RmbPeer\RmbError;
 /** @internal Checks a message's file. A handler that succeeded without it would lose the file. */
 final class ReceivedFile
 {
-    private const ADVICE = "give the worker the group of the gateway's directory `files`, mount that at the same path "
-        . 'in a container, and retry the dead letter at the sender';
+    private const ADVICE = 'retry the dead letter at the sender. If all files fail, first give the worker the group'
+        . " of the gateway's directory `files`, and mount that at the same path in a container";
 
     /** Return the error for a file that cannot be opened, or has another size. */
     public static function error(string $path, int $size): ?RmbError

@@ -22,6 +22,11 @@
 {{- if and $external (regexMatch `(^| )--redis([ =]|$)` $args) }}
 {{- fail "gateway.args has --redis, which would override gateway.redisSecret: remove one of them" }}
 {{- end }}
+{{- /* The kubelet creates a subPath with the volume's group and mode, which all containers of the pod share. */}}
+{{- $files := list }}
+{{- if and .Values.gateway.containers (not $external) (not (regexMatch `(^| )--files([ =]|$)` $args)) }}
+{{- $files = list (dict "name" "data" "mountPath" "/run/rmb-files" "subPath" "files") }}
+{{- end }}
 {{- $memory := include "rmb.text" (.Values.gateway.maxMemory | default "") }}
 {{- if not (regexMatch `^(?i)(\d+([kmg]i?)?b?)?$` $memory) }}
 {{- fail "gateway.maxMemory: expected a size such as 512MiB or 2GiB" }}
@@ -73,6 +78,10 @@ spec:
             - {{ . | quote }}
             {{- end }}
             {{- end }}
+            {{- if $files }}
+            - --files
+            - /run/rmb-files
+            {{- end }}
             - --data
             - /data/store
             {{- if not $invitation.name }}
@@ -115,9 +124,13 @@ spec:
             {{- if $prepared }}
             - {name: rmb-site, mountPath: /run/rmb-site}
             {{- end }}
+            {{- include "rmb.extra" $files | nindent 12 }}
             {{- include "rmb.extra" .Values.gateway.volumeMounts | nindent 12 }}
         {{- if and .Values.gateway.containers (not .Values.gateway.paused) }}
-        {{- toYaml .Values.gateway.containers | nindent 8 }}
+        {{- range $own := deepCopy .Values.gateway.containers }}
+        {{- if $files }}{{ $_ := set $own "volumeMounts" (concat ($own.volumeMounts | default list) $files) }}{{ end }}
+        {{- toYaml (list $own) | nindent 8 }}
+        {{- end }}
         {{- end }}
       volumes:
         - {name: tmp, emptyDir: {}}

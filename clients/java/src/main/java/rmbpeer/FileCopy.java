@@ -21,13 +21,17 @@ record FileCopy(Path path) {
 
   /** Returns the size of a file that is to be sent. */
   static long sizeOf(Path file) {
+    return attributesOf(file).size();
+  }
+
+  private static BasicFileAttributes attributesOf(Path file) {
     try {
       var attributes = Files.readAttributes(file, BasicFileAttributes.class);
       if (!attributes.isRegularFile()) {
         String advice = "write its content to one, or pack it into an archive";
         throw notSent(400, file + " is not a regular file: " + advice);
       }
-      return attributes.size();
+      return attributes;
     } catch (IOException error) {
       throw unreadable(error);
     }
@@ -45,7 +49,14 @@ record FileCopy(Path path) {
   void write(Path source, BooleanSupplier isAbandoned) {
     boolean isWritten = false;
     try (InputStream input = open(source)) {
-      copy(input, sizeOf(source), isAbandoned);
+      BasicFileAttributes before = attributesOf(source);
+      copy(input, before.size(), isAbandoned);
+      BasicFileAttributes after = attributesOf(source);
+      if (after.size() != before.size()
+          || !after.lastModifiedTime().equals(before.lastModifiedTime())) {
+        String advice = "finish the file first, or send a copy of it";
+        throw notSent(400, source + " has changed while it was copied: " + advice);
+      }
       isWritten = true;
     } catch (IOException error) {
       String advice = String.valueOf(error.getMessage()).matches(".*(No space|quota).*")
@@ -81,6 +92,9 @@ record FileCopy(Path path) {
 
   /** Rejects what the gateway would reject, before the copy takes the room that Redis needs. */
   private void checkRoom(FileStore disk, long size) throws IOException {
+    if (disk.getTotalSpace() == 0) {
+      return; // some network shares report no size
+    }
     long reserve = Math.min(disk.getTotalSpace() / 10, RESERVE_BYTES_MAX);
     long sizeMax = (disk.getTotalSpace() - reserve) / 2;
     String name = "the disk of " + path.getParent();

@@ -7,8 +7,8 @@ import java.nio.file.Path;
 /** Checks a message's file. A handler that succeeded without it would lose the file. */
 final class ReceivedFile {
   private static final String ADVICE =
-      "give the worker the group of the gateway's directory `files`, mount that at the same path"
-          + " in a container, and retry the dead letter at the sender";
+      "retry the dead letter at the sender. If all files fail, first give the worker the group"
+          + " of the gateway's directory `files`, and mount that at the same path in a container";
 
   private ReceivedFile() {}
 
