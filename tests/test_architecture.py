@@ -45,7 +45,7 @@ LAYERS = {
         testing
         commands
         gateway remaphore http
-        connections apps
+        connections apps folders
         order durable streaming
         px
         bridges gossip sdk
@@ -411,6 +411,7 @@ def placeholders(source: str) -> Iterator[str]:
 PLACEHOLDERS = {
     "DurableQueue.on_added": "a circle: the sender reads the queues, which wake it",
     "Folder.on_recorded": "a subscription: the intake gets the folder before the sweeper, which it wakes, exists",
+    "Folder.on_handled": "a subscription: the reports get the folder before the receiver of its files exists",
     "ServiceLists.on_pushed": "a subscription, which passes from the starting gateway's search to the running one's",
     "Tunnels.is_trusted": "each run of a gateway has new connections, which the tunnels outlive; it trusts nobody",
     "LiveGroups.on_change": "a subscription: a bridge gets its groups from settings that were read before it existed",

@@ -21,8 +21,9 @@ GROUPS = {
     "send and receive messages": {
         "call": "send a request and print the response (RPC)",
         "send": "send a one-way message that waits for an offline site",
+        "watch": "send each finished file of a folder to another site",
         "cancel": "cancel a request: remove it from its queue, or stop its handler",
-        "serve": "handle requests by running a program",
+        "serve": "handle requests by running a program, or store their files",
         "proxy": "let HTTP clients call the HTTP services of other sites",
         "forward": "let TCP clients connect to a TCP service of another site",
         "tunnels": "run the services, forwards and proxies of the settings in one process",

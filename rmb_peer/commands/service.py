@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from rmb_peer.commands import forward, proxy, serve, tunnels
+from rmb_peer.commands import forward, proxy, serve, tunnels, watch
 from rmb_peer.commands.shared.command_line import (
     EXIT_FAILED,
     EXIT_OK,
@@ -30,6 +30,7 @@ from rmb_peer.commands.systemd.programs import (
     RELAY,
     SERVE,
     TUNNELS,
+    WATCH,
     WORKER,
     Program,
     find_running,
@@ -63,6 +64,7 @@ examples:
   sudo rmb-peer service install worker --name orders -- .venv/bin/python worker.py
   sudo rmb-peer service install proxy --listen 7000
   sudo rmb-peer service install forward 15432 lisbon pg
+  sudo rmb-peer service install watch scans/ lisbon scan.new --delete
   sudo rmb-peer service install px cluster/alpha.json
   rmb-peer service install --config ~/gateway.toml      without root: a user service
   rmb-peer service show relay --config /etc/rmb/relay.toml
@@ -70,6 +72,7 @@ examples:
   sudo rmb-peer service remove serve greet
   sudo rmb-peer service remove worker --name orders
   sudo rmb-peer service remove forward lisbon pg
+  sudo rmb-peer service remove watch scans/
 
 All but gateway and bridge are followed by the program's own arguments. If the same command is running by hand,
 install stops it and starts the service in its place. Existing data stays where it is. New data goes to /var/lib/NAME
@@ -120,7 +123,7 @@ def build_parser() -> argparse.ArgumentParser:
         action.add_argument(
             "--name",
             help="service name, to run several (default rmb-peer, rmb-bridge, rmb-relay, rmb-serve-COMMAND, rmb-proxy, "
-            "rmb-forward-SITE-COMMAND, rmb-tunnels, rmb-px; a worker needs one)",
+            "rmb-forward-SITE-COMMAND, rmb-watch-DIR, rmb-tunnels, rmb-px; a worker needs one)",
         )
         if name != "remove":
             add_config_flag(action, _select_config)
@@ -208,6 +211,8 @@ def _other_use(previous: InstalledUnit, program: Program, subject: list[str], *,
     file = Path(previous.words[2]) if previous.purpose == PX.purpose else previous.config
     if file is not None and os.path.lexists(file) and not is_same_file(file, program.config):
         return str(file)
+    if program.kind is WATCH:  # its name has the whole path, except for signs that a name cannot have
+        return "" if subject[0] in {str(file_path(word)) for word in previous.words if word} else "another folder"
     is_other_relay = is_running and file is None and previous.words[1:] != program.command()[1:]
     return "other arguments" if is_other_relay or not set(subject) <= set(previous.words) else ""
 
@@ -235,6 +240,11 @@ def _program(arguments: argparse.Namespace) -> tuple[Program, list[str]]:
         if flags.stdio:
             raise ValueError("a service has no standard input: give a port instead of --stdio")
         subject = [str(flags.site), flags.command]
+    elif kind is WATCH:
+        flags = watch.parse_arguments(own)
+        if flags.once:
+            raise ValueError("a service must keep running: leave out --once")
+        subject = [str(flags.directory)]
     elif kind is WORKER:
         if len(words) < 2 or words[0] != "--":
             raise ValueError("give the program after --, as in: worker --name orders -- node worker.mjs")
@@ -265,7 +275,11 @@ def _name(arguments: argparse.Namespace, subject: list[str]) -> str:
         return str(arguments.name)
     if kind is WORKER:
         raise ValueError("give the worker's --name")
-    if kind not in (SERVE, FORWARD):
+    if kind is WATCH and subject:
+        subject = [str(file_path(subject[0]).absolute()).strip("/").replace("/", "-")]
+    elif kind is WATCH:
+        raise ValueError("give the folder, or the service's --name")
+    elif kind not in (SERVE, FORWARD):
         return kind.name
     if kind is FORWARD and len(subject) < 2:
         raise ValueError("give the site and the command, or the service's --name")

@@ -34,7 +34,7 @@ _EPILOG = """\
 examples:
   rmb-peer tunnels
 
-Put the tables at the end of the site's gateway.toml. Their keys are the flags of serve, forward and proxy:
+Put the tables at the end of the site's gateway.toml. Their keys are the flags of serve, forward, watch and proxy:
   [[serve]]
   command = "pg"
   tcp = "localhost:5432"      # or http = "http://localhost:8000", or program = ["./greet.sh"]
@@ -44,6 +44,12 @@ Put the tables at the end of the site's gateway.toml. Their keys are the flags o
   listen = 2222
   site = "porto"
   command = "ssh"
+
+  [[watch]]
+  directory = "/srv/scans"
+  site = "porto"
+  command = "scan.new"
+  delete = true
 
   [proxy]
   listen = 7000

@@ -19,8 +19,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from statistics import median
 
@@ -188,6 +188,17 @@ def thin(folder: Path) -> Figures:
     return {"thin_idle_s": idle_s, "thin_median_s": median(beside_s), "thin_longest_s": max(beside_s)}
 
 
+@contextmanager
+def rsync_daemon(sites: WanSites, folder: Path) -> Iterator[Path]:
+    """Run one at the site `a`, and yield the directory of its module `in`."""
+    (target := folder / "rsync").mkdir()
+    (settings := folder / "rsyncd.conf").write_text(f"[in]\npath={target}\nread only=no\nuid=0\ngid=0\n")
+    daemon = sites.a.start("rsync", "rsync", "--daemon", "--no-detach", f"--port={RSYNC_PORT}", f"--config={settings}")
+    sites.a.wait_for_port(RSYNC_PORT)
+    yield target
+    daemon.terminate()
+
+
 def beside_rsync(folder: Path) -> Figures:
     """Send each set of files by rsync and as messages, until the last is in its service's list."""
     figures = {}
@@ -195,20 +206,12 @@ def beside_rsync(folder: Path) -> Figures:
         (home := folder / profile.name).mkdir()
         with two_sites(home, profile, WAIT_S) as sites:
             sites.start_named_network()
-            (target := home / "rsync").mkdir()
-            (settings := home / "rsyncd.conf").write_text(f"[in]\npath={target}\nread only=no\nuid=0\ngid=0\n")
-            sites.a.enter()
-            words = ["rsync", "--daemon", "--no-detach", f"--port={RSYNC_PORT}", f"--config={settings}"]
-            with subprocess.Popen(words, stdin=subprocess.DEVNULL) as daemon:
-                try:
-                    sites.a.wait_for_port(RSYNC_PORT)
-                    _both_s(sites, "first", 1, 1)
-                    for name, row in rows.items():
-                        rounds = [_both_s(sites, f"{name}-{number}", *row) for number in range(ROUNDS)]
-                        label = f"{profile.name}_{name}"
-                        figures[f"{label}_rsync_s"], figures[f"{label}_s"] = map(median, zip(*rounds, strict=True))
-                finally:
-                    daemon.terminate()
+            with rsync_daemon(sites, home):
+                _both_s(sites, "first", 1, 1)
+                for name, row in rows.items():
+                    rounds = [_both_s(sites, f"{name}-{number}", *row) for number in range(ROUNDS)]
+                    label = f"{profile.name}_{name}"
+                    figures[f"{label}_rsync_s"], figures[f"{label}_s"] = map(median, zip(*rounds, strict=True))
     return figures
 
 

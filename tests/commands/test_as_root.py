@@ -108,6 +108,7 @@ SAME_CODE = {
 NO_USERS_FILES = (
     "rmb-peer: call, send, cancel, peers, commands, where, status, doctor, queues, check-config, completion, reload",
     "rmb-peer: exec, bridge trash, bridge restore",
+    "rmb-peer: watch",  # it moves files within a folder, and follows no link there
     "rmb-peer: serve, proxy, forward, topic say, topic listen, topic peers, order send, order listen, order status",
     "rmb-peer: keys show, keys verify, keys revoke, twin show, twin names, twin create, twin update, twin list",
     "rmb-peer dead: list, show, retry, purge, acknowledge",

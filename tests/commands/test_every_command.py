@@ -101,6 +101,7 @@ PARSED = {
     # command: its arguments, and why it is not run
     "topic join": ("news --iroh " + "00" * 32, "needs a network namespace"),
     "order listen": ("jobs", "waits for a px member"),
+    "watch": ("scans porto note --delete", "needs a folder; tests/folders runs it"),
     "keys verify": ("", "reads standard input"),
     "service install": ("", "changes this machine"),
 }
@@ -137,8 +138,8 @@ IN_A_NAMED_NETWORK = {
     *("rmb-relay partner share what", "rmb-relay partner unshare what"),
 }
 
-OF_SERVERS = {"rmb-peer forward site", "rmb-peer proxy to"}
-"""Arguments whose names tests/connections/test_tcp.py and tests/http/test_real_programs.py cover."""
+OF_SERVERS = {"rmb-peer forward site", "rmb-peer proxy to", "rmb-peer watch site"}
+"""Arguments whose names connections/test_tcp.py, http/test_real_programs.py and folders/test_kills.py cover."""
 
 SETTINGS_BY_NAME = {
     # a setting of run, doctor and check-config: its flags, and a pattern in the output of check-config

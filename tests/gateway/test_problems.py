@@ -127,6 +127,8 @@ ELSEWHERE = {
     "files_failing": "durable/test_file_life.py::test_a_broken_directory_is_repaired_or_reported",
     "files_unclaimed": "durable/test_file_life.py::test_a_file_without_a_message_stays_and_is_reported",
     "files_without_room": "durable/test_file_life.py::test_a_file_that_waits_for_room_is_reported",
+    "folder_failing": "folders/test_watcher.py::test_a_file_that_cannot_go_stays_and_is_reported",
+    "folder_waiting": "folders/test_watcher.py::test_files_wait_for_a_full_gateway_with_the_same_key",
     "retries_ending": "integration/test_waiting_work.py::test_a_request_that_keeps_failing",
     "service_waiting": "integration/test_waiting_work.py::test_a_stopped_a_slow_and_a_failing_service",
     "chain_unavailable": "integration/test_tfchain.py::test_an_outage_of_the_chain_comes_and_goes_in_the_status",

@@ -65,6 +65,7 @@ KEEPS_RUNNING = {
     r"^rmb-peer dev --json": ("dev", has_network),
     r"^rmb-peer dev(?! --once)": ("dev", "Ctrl-C stops"),
     r"^rmb-peer serve": ("service", "serving"),
+    r"^rmb-peer watch(?!.*--once)": ("watcher", "watching"),
     r"^rmb-peer proxy": ("proxy", "listening"),
     r"^rmb-peer forward": ("forward", "listening"),
     r"^rmb-peer tunnels$": ("tunnels", "entry is running"),

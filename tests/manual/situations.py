@@ -83,6 +83,12 @@ async def the_configuration_is_here(reader, code):
     reader.write_config("gateway.toml", {})
 
 
+@before(r"scans/|inbox/")
+async def folders_of_files(reader):
+    for name in ("scans/sent", "inbox"):
+        (reader.directory / name).mkdir(parents=True, exist_ok=True)
+
+
 @before(r'"file":"photo-17')
 async def a_file_was_handed_over(reader, code):
     await reader.bring_up()

@@ -16,9 +16,8 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux tell
 
 
 @pytest.fixture
-def scan(tmp_path, monkeypatch):
+def scan(tmp_path):
     """A file that another process has open for writing."""
-    monkeypatch.setattr(writers, "CLOSING_S", 0)
     with (path := tmp_path / "scan").open("wb") as file:
         file.write(b"page")
         scanner = subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=file)

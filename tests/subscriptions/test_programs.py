@@ -68,5 +68,5 @@ def test_a_served_tunnel_asks_which_callers_to_reject(monkeypatch):
     callers = MagicMock()
     monkeypatch.setattr(servers, "program_problem", lambda program: "")
     monkeypatch.setattr(servers.serve, "make_service", lambda *_: (service, None))
-    servers._service(MagicMock(), [], callers)
+    servers._service(MagicMock(store=None), [], callers)
     service.reject_with.assert_called_once_with(callers.rejection)

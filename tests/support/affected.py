@@ -31,6 +31,7 @@ FEATURES = {
     "direct/": "direct",
     "http/|connections/|commands/(proxy|forward|tunnel)": "(?<!relay/)(http|connections)|proxy|forward|tunnel|tcp",
     "durable/|commands/(send|cancel)": "durable|send|cancel|dead|full_redis|tests/clients/|faults/backlogs",
+    "folders/|commands/watch": "folders",
     "streaming/": "(?<!bridges/test_)stream|tests/http|tests/connections",
     "apps/|commands/app": "app|workers|tests/clients/",
     "testing/": "testing",

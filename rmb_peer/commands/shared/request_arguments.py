@@ -62,6 +62,17 @@ def sites_or_group(text: str) -> list[int | str]:
     return [text] if is_marked_group(text) else destinations(text)
 
 
+def served_command(text: str) -> str:
+    """Parse a command that a service can have."""
+    from rmb_peer.sdk.handling import check_service_command
+
+    try:
+        check_service_command(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    return text
+
+
 def idempotency_key(text: str) -> str:
     """Parse the key of a durable message."""
     from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX, is_key

@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 
 from rmb_peer.commands.systemd.manager import CannotServe
-from rmb_peer.commands.systemd.programs import BRIDGE, GATEWAY, PX, RELAY, SERVE, WORKER, Program
+from rmb_peer.commands.systemd.programs import BRIDGE, GATEWAY, PX, RELAY, SERVE, WATCH, WORKER, Program
 from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.px.settings import read_settings
@@ -62,7 +62,7 @@ def working_directory(
     here = running_in or Path.cwd()
     kept = previous.directory if previous else state
     if data is None or data.is_absolute():
-        if program.kind in (SERVE, WORKER):
+        if program.kind in (SERVE, WATCH, WORKER):
             return here
         return here if _names_a_file_in(here, program) else state if program.words else kept
     places = [here, *([program.config.parent] if program.config else [])]

@@ -27,6 +27,7 @@ RELAY = Kind("rmb-relay", installed_units.RELAY, ("rmb-relay",), low_ports=True)
 SERVE = Kind("rmb-serve", "RMB command handler", ("rmb-peer", "serve"))
 PROXY = Kind("rmb-proxy", "RMB HTTP proxy", ("rmb-peer", "proxy"), low_ports=True)
 FORWARD = Kind("rmb-forward", "RMB TCP forwarder", ("rmb-peer", "forward"), low_ports=True)
+WATCH = Kind("rmb-watch", "RMB folder watcher", ("rmb-peer", "watch"))
 TUNNELS = Kind("rmb-tunnels", "RMB tunnels", ("rmb-peer", "tunnels"), low_ports=True)
 PX = Kind("rmb-px", "RMB px member", ("rmb-peer", "px"))
 WORKER = Kind("rmb-worker", "RMB worker", ())
@@ -39,12 +40,13 @@ KINDS = {
     "serve": SERVE,
     "proxy": PROXY,
     "forward": FORWARD,
+    "watch": WATCH,
     "tunnels": TUNNELS,
     "px": PX,
     "worker": WORKER,
 }
 
-GATEWAY_CLIENTS = (SERVE, PROXY, FORWARD, TUNNELS, WORKER)
+GATEWAY_CLIENTS = (SERVE, PROXY, FORWARD, WATCH, TUNNELS, WORKER)
 """The programs that work through their site's gateway."""
 
 
@@ -55,6 +57,12 @@ class Program:
     kind: Kind
     config: Path | None
     words: tuple[str, ...] = ()
+
+    @property
+    def uses_folder(self) -> bool:
+        """Whether it sends or stores the files of a folder, which other programs use too."""
+        flags = self.words[: self.words.index("--")] if "--" in self.words else self.words
+        return self.kind is WATCH or (self.kind is SERVE and take_flag(flags, "--store")[0] is not None)
 
     def command(self) -> tuple[str, ...]:
         """Return the command line."""
@@ -83,7 +91,7 @@ def find_running(program: Program, user: int) -> tuple[Program, Process | None]:
             if is_here and (not other.words or _has_flags(other)):
                 found.append((other, process))
         elif is_same_file(other.config, program.config) or other.config is program.config is None:
-            if other.words == program.words and (is_here or program.kind is not SERVE):
+            if other.words == program.words and (is_here or program.kind not in (SERVE, WATCH)):
                 found.append((program, process))
             elif program.kind is TUNNELS:
                 raise CannotServe(f"process {process.pid} runs with other flags: give the same ones, or stop it")

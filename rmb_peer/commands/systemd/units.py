@@ -25,6 +25,7 @@ from rmb_peer.commands.systemd.programs import (
     RELAY,
     SERVE,
     TUNNELS,
+    WATCH,
     WORKER,
     Kind,
     Program,
@@ -98,18 +99,19 @@ def unit_for(
         paths = [*([] if is_own else [place]), *(unit.directory for unit in gateways), *filter(None, [data])]
         paths_text = _paths(program, account.pw_dir if account else "", paths)
         runs_programs = kind in (TUNNELS, WORKER) or (kind is SERVE and "--" in words)  # tunnels: after a reload
+        is_guest = program.uses_folder and _is_of_another(program.config, account)  # so it needs a login
         unit = Unit(
             name,
             kind.purpose,
-            (executable, *program.command()[1:]),
+            (executable, *(replace(program, config=None) if is_guest else program).command()[1:]),
             account and account.pw_name,
             kind.low_ports,
             sees_homes=any(hidden in f"{text}/" for hidden in _HOMES for text in (settled, *paths_text)),
             sees_tmp=any(f"{text}/".startswith(_TEMPORARY) for text in paths_text),
-            writable=_protected(place if kind in (SERVE, WORKER) else data) if account else None,
+            writable=_protected(place if kind in (SERVE, WATCH, WORKER) else data) if account else None,
             directory=None if is_own else place,
             gateway=next((unit.name for unit in gateways), GATEWAY.name) if kind in GATEWAY_CLIENTS else None,
-            search_path=search_path if runs_programs else None,
+            search_path=search_path if runs_programs or program.uses_folder else None,
             reloads=kind is TUNNELS or kind not in GATEWAY_CLIENTS,
             has_reload_command=kind in (GATEWAY, RELAY),
             check=_tables_check(program, executable) if kind is TUNNELS else (),
@@ -118,7 +120,7 @@ def unit_for(
             mounts=_mounts(paths_text, [place, *([program.config.parent] if program.config else [])], data),
             secrets=secrets,
             is_foreign=kind is WORKER,
-            site=program.config if kind is WORKER else None,
+            site=program.config if kind is WORKER or is_guest else None,
         )
         unit.text()
     except ValueError as error:
@@ -138,6 +140,10 @@ def network_key_of(unit: Unit, config: Path | None) -> str | None:
     except (CannotServe, ValueError):
         return None
     return str(status["network"]["key"]) if "network" in status else ""
+
+
+def _is_of_another(config: Path | None, account: pwd.struct_passwd | None) -> bool:
+    return config is not None and account is not None and account.pw_uid not in (0, config.stat().st_uid)
 
 
 def _executable(program: Program, search_path: str) -> str:

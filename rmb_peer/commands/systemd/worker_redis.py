@@ -47,7 +47,7 @@ def with_site_redis(unit: Unit, manager: Manager, *, creates: bool) -> Iterator[
     """
     previous = manager.variables(unit.name) if creates else None
     try:
-        unit = _with_url(unit, manager, previous) if unit.is_foreign else unit
+        unit = _with_url(unit, manager, previous) if unit.is_foreign or unit.site else unit
     except (BadRequest, *_FAILURES) as error:
         raise CannotServe(f"cannot give the worker its site's Redis: {without_wire_prefix(str(error))}") from None
     try:

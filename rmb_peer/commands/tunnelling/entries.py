@@ -1,4 +1,4 @@
-"""Turns each table into a command line for the parser of `serve`, `forward` or `proxy`, whose flags are its keys."""
+"""Turns each table into a command line for the parser of its command, such as `serve`, whose flags are its keys."""
 
 import hashlib
 import re
@@ -10,7 +10,7 @@ from itertools import combinations
 from pathlib import Path
 from typing import Any, Never
 
-from rmb_peer.commands import forward, proxy, serve
+from rmb_peer.commands import forward, proxy, serve, watch
 from rmb_peer.commands.shared.metrics_port import listen_address
 from rmb_peer.gateway.configuration.settings import OF_OTHER_COMMANDS, SETTINGS, read_groups
 from rmb_peer.protocol.errors import BadRequest
@@ -18,13 +18,18 @@ from rmb_peer.protocol.groups import Groups
 from rmb_peer.protocol.live_sets import LiveSet
 from rmb_peer.runtime.configuration.setting_values import plain, setting_name, several, switch
 from rmb_peer.runtime.configuration.site_files import read_config_file, read_tunnel_tables
-from rmb_peer.runtime.configuration.tunnel_tables import FORWARD, PROXY, SERVE, Table
+from rmb_peer.runtime.configuration.tunnel_tables import FORWARD, PROXY, SERVE, WATCH, Table
 from rmb_peer.runtime.network.address import address_text
 from rmb_peer.runtime.tunnel_reports import Outline
 
-_PARSERS = {SERVE: serve.build_parser, FORWARD: forward.build_parser, PROXY: proxy.build_parser}
+_PARSERS = {
+    SERVE: serve.build_parser,
+    FORWARD: forward.build_parser,
+    PROXY: proxy.build_parser,
+    WATCH: watch.build_parser,
+}
 _OF_PROCESS = ("metrics", "redis", "redis-replicas", "config", "debug", "log-format")
-_NO_KEYS = ("help", "stdio", *_OF_PROCESS)
+_NO_KEYS = ("help", "stdio", "once", *_OF_PROCESS)
 _OF_SERVE = ("allow", "program")
 _RULES = ("allow", "deny", "own-sites", "group")
 _FLAG = re.compile(r"(?:argument )?--([a-z][a-z-]*)")
@@ -61,7 +66,10 @@ def read_entries(path: Path) -> list[Entry]:
     tables = read_tunnel_tables(path, (*SETTINGS, *OF_OTHER_COMMANDS, "bridge"))
     settings = {setting_name(name): value for name, value in read_config_file(path).items()}
     entries = [*map(_entry, tables)]
-    for first, second in combinations((entry for entry in entries if entry.table.kind != SERVE), 2):
+    for first, second in combinations((entry for entry in entries if entry.table.kind == WATCH), 2):
+        if first.name == second.name:
+            raise second.table.error(f"directory: the table in line {first.table.line} already watches it", "directory")
+    for first, second in combinations((entry for entry in entries if entry.table.kind in (FORWARD, PROXY)), 2):
         if _overlap(first.arguments.listen, second.arguments.listen):
             raise second.table.error(f"listen: the table in line {first.table.line} already uses this port", "listen")
     rules = ascii([settings.get(name) for name in _RULES])
@@ -111,6 +119,9 @@ def _entry(table: Table) -> Entry:
         description = arguments.description or ""
         arguments.description = None
         return Entry(f"{SERVE} {table.command}", arguments, program, table, description=description)
+    if table.kind == WATCH:
+        arguments = watch.parse_arguments(words, parser)
+        return Entry(f"{WATCH} {arguments.directory}", arguments, [], table)
     name = f"{table.kind} {_address(table)}"
     if table.kind == FORWARD:
         return Entry(name, forward.parse_arguments(words, parser), [], table)
@@ -179,8 +190,9 @@ def _text(value: object) -> str:
 def _program(table: Table) -> list[str]:
     form = 'program = ["sh", "greet.sh"]'
     if "program" not in table.values:
-        if {"tcp", "http"}.isdisjoint(table.values):
-            raise table.error(f'needs one of tcp = "localhost:5432", http = "http://localhost:8000" and {form}')
+        if {"tcp", "http", "store"}.isdisjoint(table.values):
+            others = 'tcp = "localhost:5432", http = "http://localhost:8000", store = "inbox"'
+            raise table.error(f"needs one of {others} and {form}")
         return []
     words = table.values["program"]
     if isinstance(words, str) and len(words.split()) == 1:

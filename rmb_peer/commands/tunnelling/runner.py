@@ -154,7 +154,7 @@ class Runner:
             task.add_done_callback(self._tasks.pop)
             task.add_done_callback(lambda _: self._reporter.changed.set())
         if not entries:
-            event(_LOG, logging.WARNING, "the settings have no [[serve]], [[forward]] or [proxy] table")
+            event(_LOG, logging.WARNING, "the settings have no [[serve]], [[forward]], [[watch]] or [proxy] table")
         self._report()
         return stopped, list(wanted)
 

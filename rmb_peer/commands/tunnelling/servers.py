@@ -9,14 +9,15 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 
-from rmb_peer.commands import forward, proxy, serve
+from rmb_peer.commands import forward, proxy, serve, watch
 from rmb_peer.commands.tunnelling.callers import Callers
 from rmb_peer.commands.tunnelling.entries import Entry
 from rmb_peer.connections.drain import Drain
 from rmb_peer.connections.service import ConnectionService
+from rmb_peer.folders.archive import trouble_text
 from rmb_peer.monitoring.status_page.access import read_token
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.runtime.configuration.tunnel_tables import FORWARD, SERVE
+from rmb_peer.runtime.configuration.tunnel_tables import FORWARD, SERVE, WATCH
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.sdk.service import Service
 
@@ -55,6 +56,8 @@ def make_server(entry: Entry, redis_url: str, stack: ExitStack, callers: Callers
     arguments = Namespace(**vars(entry.arguments) | {"redis": redis_url})
     if entry.table.kind == SERVE:
         return _service(arguments, entry.program, callers)
+    if entry.table.kind == WATCH:
+        return _watcher(arguments, stack)
     return _forwarder(arguments, stack) if entry.table.kind == FORWARD else _proxy(arguments)
 
 
@@ -64,7 +67,7 @@ def program_problem(program: list[str]) -> str:
 
 
 def _service(arguments: Namespace, program: list[str], callers: Callers) -> Server:
-    if problem := program_problem(program):
+    if problem := program_problem(program) or serve.store_problem(arguments):
         raise Unavailable(problem)
     service, metrics = serve.make_service(arguments, program)
     service.reject_with(callers.rejection)
@@ -90,6 +93,16 @@ def _forwarder(arguments: Namespace, stack: ExitStack) -> Server:
         raise Unavailable(forward.cannot_listen(error)) from None
     server = forward.make_forwarder(arguments, listeners)
     return Server(server.run, server.stop, server.metrics, server.listening, server.abort, server.drain)
+
+
+def _watcher(arguments: Namespace, stack: ExitStack) -> Server:
+    server = watch.WatchServer(arguments)
+    stack.callback(server.watcher.close)
+    try:
+        server.watcher.start()
+    except OSError as error:
+        raise Unavailable(trouble_text(error)) from None
+    return Server(server.run, server.stop, list)
 
 
 def _proxy(arguments: Namespace) -> Server:

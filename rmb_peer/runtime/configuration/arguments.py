@@ -1,7 +1,7 @@
 """Argument parsers that suggest subcommands, offer a short help, and keep secrets out of error messages."""
 
 import sys
-from argparse import SUPPRESS, Action, ArgumentError, ArgumentParser, Namespace
+from argparse import SUPPRESS, Action, ArgumentError, ArgumentParser, Namespace, _StoreAction
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
@@ -9,8 +9,8 @@ from typing import Any
 from rmb_peer.runtime.configuration.retired import retired_flag
 
 _ONE_THING = frozenset(
-    "--bucket --command --ending --file --for --group --key --kind --only --peer --requeue --revoke --site --source "  # noqa: SIM905
-    "--stream --subject --tag --to --without".split()
+    "--bucket --command --ending --file --for --group --key --kind --move-to --only --peer --requeue --revoke --site "  # noqa: SIM905
+    "--source --store --stream --subject --tag --to --without".split()
 )
 """The flags that name what a command works on. Somebody who repeats one expects both values to count."""
 
@@ -23,24 +23,19 @@ class SuggestingParser(ArgumentParser):
     Attributes:
         commands: names of the subcommands that the program dispatches before it calls this parser.
         completions: functions that complete the parsed arguments in place.
-        stored: the values that flags have given, by their `dest`.
     """
 
     commands: Collection[str] = ()
     completions: Sequence[Callable[[Namespace], None]] = ()
     _given: Sequence[str] = ()
-
-    def __init__(self, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **options)
-        self.register("action", None, _StoreOnce)
-        self.stored: dict[str, object] = {}
+    _values: dict[Action, list[str]]
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
         """Parse the command line. If the first argument is a misspelled subcommand, exit and suggest the right name."""
         self.suggest_command(args or (), self.commands)
         found: Namespace
         self._given = args or ()
-        self.stored = {}
+        self._values = {}
         found, rest = super().parse_known_args(args, namespace)
         if retired := retired_flag(rest):
             self.error(retired)
@@ -52,6 +47,13 @@ class SuggestingParser(ArgumentParser):
         """Exit with a usage error and a suggestion if the first argument is a misspelling of one of `commands`."""
         if arguments and not arguments[0].startswith("-"):
             self._suggest(arguments[0], commands)
+
+    def _get_values(self, action: Action, arg_strings: list[str]) -> Any:
+        # A class of actions would hide the values from argcomplete. Any other flag overrides, as wrappers expect.
+        is_single = type(action) is _StoreAction and not _ONE_THING.isdisjoint(action.option_strings)
+        if is_single and self._values.setdefault(action, arg_strings) != arg_strings:
+            raise ArgumentError(action, "give it only once, or run one command for each value")
+        return super()._get_values(action, arg_strings)
 
     def _check_value(self, action: Action, value: Any) -> None:
         # argparse has no public hook for an invalid choice.
@@ -68,16 +70,6 @@ class SuggestingParser(ArgumentParser):
 
         if close := get_close_matches(word, commands, n=1):  # the word is not printed: it may be part of a secret
             self.error(f"unknown command; did you mean '{close[0]}'?")
-
-
-class _StoreOnce(Action):
-    """Rejects a second value of a flag in `_ONE_THING`. Any other flag's overrides the first, as wrappers expect."""
-
-    def __call__(self, parser: ArgumentParser, found: Namespace, value: Any, flag: str | None = None) -> None:
-        stored = parser.stored if flag in _ONE_THING and isinstance(parser, SuggestingParser) else {}
-        if stored.setdefault(self.dest, value) != value:
-            raise ArgumentError(self, "give it only once, or run one command for each value")
-        setattr(found, self.dest, value)
 
 
 class DiscreetParser(SuggestingParser):

@@ -1,7 +1,7 @@
-"""The tables `[[serve]]`, `[[forward]]` and `[proxy]` in the text of a site's settings, with their lines. No I/O.
+"""The tables `[[serve]]`, `[[forward]]`, `[[watch]]` and `[proxy]` in a site's settings, with their lines. No I/O.
 
 Only what the gateway needs is checked here: a service's command, and who may call it. The other keys are flags, which
-`commands/tunnelling/entries.py` gives to the parsers of the three commands.
+`commands/tunnelling/entries.py` gives to the parsers of these commands.
 """
 
 from collections.abc import Collection, Mapping
@@ -15,7 +15,7 @@ from rmb_peer.runtime.configuration.setting_values import plain, setting_name, s
 from rmb_peer.runtime.configuration.toml_text import parse_toml, toml_statements
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 
-KINDS = SERVE, FORWARD, PROXY = "serve", "forward", "proxy"
+KINDS = SERVE, FORWARD, PROXY, WATCH = "serve", "forward", "proxy", "watch"
 
 _ALLOW_FORM = 'such as allow = ["lisbon", "@shops"], or ["*"] for all sites of your network'
 

@@ -14,11 +14,11 @@ CLOSING_S = 0.2
 """Seconds for which a file may stay open: a program's new child process has its descriptors until it starts."""
 
 
-def stays_open(descriptor: int, directory: Path) -> bool:
+def stays_open(descriptor: int, directory: Path, wait_s: float = CLOSING_S) -> bool:
     """Return whether a file is known to have a writer. `directory` must be on its file system."""
     if not (has_writer(descriptor) and _knows_writers(directory)):
         return False
-    end_s = time.monotonic() + CLOSING_S
+    end_s = time.monotonic() + wait_s
     while (is_open := has_writer(descriptor)) and time.monotonic() < end_s:
         time.sleep(CLOSING_S / 10)
     return is_open
