@@ -17,6 +17,7 @@ from rmb_peer.folders.names import OWN_DIRECTORY, with_mark
 from rmb_peer.runtime.files.disk_sync import sync_file
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
+_STORING = OWN_DIRECTORY, "storing"
 _NO_LINKS = errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS
 _NAME_ERRORS = errno.ENOTDIR, errno.ELOOP, errno.EINVAL, errno.EILSEQ, errno.ENAMETOOLONG
 _MARK_CHARS = 8, 32
@@ -26,11 +27,17 @@ class NameUnusable(OSError):
     """No retry can store a file under its name."""
 
 
+class Replaced(OSError):
+    """An archive's directory has gone since the start."""
+
+
 def trouble_text(error: OSError) -> str:
     """Describe an error of a folder's disk."""
     if isinstance(error, BlockingIOError):
         return "another `rmb-peer watch` has this folder: stop one of them"
     advice = "create or mount it" if isinstance(error, FileNotFoundError) else "check its disk and its permissions"
+    if isinstance(error, Replaced):
+        advice = "mount its disk; if it is meant to be new, restart this program"
     return f"cannot use {error.filename or 'the folder'} ({error.strerror}): {advice}"
 
 
@@ -62,7 +69,8 @@ class Archive:
             OSError: nothing was stored.
         """
         *parents, part = name.split("/")
-        with directory_below(self.root, (OWN_DIRECTORY, "storing")) as storing:
+        self.require()
+        with directory_below(self.root, _STORING) as storing:
             try:
                 with directory_below(self.root, parents) as target:
                     stored = None
@@ -76,12 +84,18 @@ class Archive:
             except OSError as error:
                 if error.errno in _NAME_ERRORS:
                     raise NameUnusable(error.errno, f"a file or link is in its way, or {error.strerror}") from None
+                error.filename = str(self.root)
                 raise
         return "/".join([*parents, stored])
 
+    def require(self) -> None:
+        """Raise `OSError` unless this is a directory that `tidy` has prepared, and not what lies below its disk."""
+        if not self.root.joinpath(*_STORING).is_dir():
+            raise Replaced(errno.ENOENT, "it is missing, or not the one that it was", str(self.root))
+
     def tidy(self) -> None:
-        """Delete the copies of processes that were killed, and raise `OSError` if files cannot be stored."""
-        with directory_below(self.root, (OWN_DIRECTORY, "storing")) as storing:
+        """Prepare it at a start, and delete the copies of killed processes. Raises `OSError` if it cannot be used."""
+        with directory_below(self.root, _STORING) as storing:
             for name in os.listdir(storing):  # noqa: PTH208 - it is a descriptor
                 with suppress(OSError), _opened(name, storing) as copy:
                     fcntl.flock(copy, fcntl.LOCK_EX | fcntl.LOCK_NB)

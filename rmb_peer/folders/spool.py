@@ -8,6 +8,8 @@ import fcntl
 import hashlib
 import os
 import secrets
+import shutil
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -19,9 +21,13 @@ from rmb_peer.folders.settling import Version
 from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX
 from rmb_peer.runtime.files.disk_room import FULL
 from rmb_peer.runtime.files.output_files import sync_directory
-from rmb_peer.runtime.files.writers import stays_open
+from rmb_peer.runtime.files.writers import has_writer, stays_open
 
 SENDING = f"{OWN_DIRECTORY}/sending/"
+
+SENT = f"{OWN_DIRECTORY}/sent"
+LINGER_S = 3600
+"""Where and for how long a sent file stays if it may have a writer that cannot be seen, such as another user's."""
 
 _DIGEST_BYTES = 12
 _OF_THE_DISK = *FULL, errno.EROFS, errno.EIO
@@ -110,11 +116,35 @@ class Spool:
                 continue
             if self.archive is not None:
                 self.archive.put(path, one.name, one.version.modified_ns / 1e9, may_link=True)
-            path.unlink(missing_ok=True)
+            with suppress(FileNotFoundError):  # the archive has no hard links, and so has taken it
+                self._release(one)
         self._tidy(files)
 
+    def _release(self, one: Claimed) -> None:
+        with (path := self.root / one.place).open("rb") as file:
+            is_closed = has_writer(file.fileno()) is False
+        if is_closed:
+            path.unlink()
+            return
+        _, size_bytes, modified_ns, _ = one.version
+        marks = f"{int(time.time()) + LINGER_S}_{size_bytes}_{modified_ns}_{secrets.token_hex(4)}"
+        (target := self.root / SENT / marks / one.name).parent.mkdir(parents=True)
+        path.rename(target)
+
+    def review_sent(self) -> None:
+        """Delete the files whose time in `SENT` has ended. One that has changed there is sent again."""
+        for directory in (self.root / SENT).glob("*_*_*_*"):
+            with suppress(ValueError):  # it is not ours
+                until_s, size_bytes, modified_ns = map(int, directory.name.split("_")[:3])
+                version = Version(0, size_bytes, modified_ns, 0)
+                files = [Path(top, name) for top, _, names in os.walk(directory) for name in names]
+                if not all(map(version.is_still_at, files)):
+                    directory.rename(self.root / SENDING / directory.name)
+                elif until_s < time.time():
+                    shutil.rmtree(directory)
+
     def give_back(self, one: Claimed) -> str:
-        """Return a file that cannot be sent to its name, unless another has that. Return where it is."""
+        """Return a file that was not sent to its name, unless another has that. Return where it is."""
         if os.path.lexists(original := self.root / one.name):
             return one.place
         original.parent.mkdir(parents=True, exist_ok=True)

@@ -52,8 +52,10 @@ class StoreService(Service):
 
     def _report(self) -> FolderReport:
         failure = self._failure if time.monotonic() < self._failed_s + SHOWN_S else ""
-        if not self._archive.root.is_dir():
-            failure = f"{self._archive.root} is missing: create or mount it"
+        try:
+            self._archive.require()
+        except OSError as error:
+            failure = trouble_text(error)
         return FolderReport(None, None, 0, failure, "")
 
     async def _store(self, request: Request) -> None:

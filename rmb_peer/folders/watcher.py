@@ -64,6 +64,7 @@ class Watcher:
         self._listing = Listing()
         self._ready: list[tuple[str, Version]] = []
         self._unsent: list[Claimed] = []
+        self._maybe_sent: set[str] = set()
         self._accepted: list[Claimed] = []
         self._lock = ExitStack()
         self._locked: int | None = None
@@ -76,10 +77,13 @@ class Watcher:
 
     def start(self) -> None:
         """Take the folder. This blocks, and raises like `Spool.locked`."""
-        self._lock.close()
-        self._locked = None
+        self._take_lock()
         if self._spool.archive is not None:
             self._spool.archive.tidy()
+
+    def _take_lock(self) -> None:
+        self._lock.close()
+        self._locked = None
         self._locked = self._lock.enter_context(self._spool.locked())
 
     def close(self) -> None:
@@ -101,6 +105,14 @@ class Watcher:
             else:
                 await is_set_within(self._stopping, pause_s)
                 pause_s = min(2 * pause_s, PAUSE_S_MAX)
+        await asyncio.to_thread(self._put_back)
+
+    def _put_back(self) -> None:
+        """At the end, show the files that have certainly not left. The others keep their keys for the next start."""
+        for one in self._unsent:
+            if one.place not in self._maybe_sent and one.place != one.listed:
+                with suppress(OSError):
+                    self._spool.give_back(one)
 
     async def present(self) -> dict[str, Version]:
         """Return the files that are there now. Raises `OSError` if the folder cannot be read."""
@@ -112,6 +124,10 @@ class Watcher:
 
         `on_sent` gets the number of files that have just been accepted.
         """
+        await self._send_settled(files, on_sent)
+        await asyncio.to_thread(self._put_back)
+
+    async def _send_settled(self, files: dict[str, Version], on_sent: Callable[[int], None]) -> None:
         tried_s = 0.0
         while not self._stopping.is_set():
             times_s = (self._settling.ready_s(name, version) for name, version in files.items())
@@ -163,7 +179,10 @@ class Watcher:
     def _look(self) -> None:
         began_s, root, archive = time.thread_time(), self._spool.root, self._spool.archive
         if not self._has_lock():  # the folder was mounted or replaced
-            self.start()
+            self._take_lock()
+        if archive is not None:
+            archive.require()
+        self._spool.review_sent()
         listing = Listing()
         look(root, "", self._route.ignored, archive.root.stat() if archive else None, listing)
         aside = Listing()
@@ -209,11 +228,15 @@ class Watcher:
                     self._skip(await asyncio.to_thread(self._spool.give_back, one), str(result))
             else:
                 trouble = trouble or result
+                if _may_be_accepted(result):
+                    self._maybe_sent.add(one.place)
                 continue
             self._unsent.remove(one)
+            self._maybe_sent.discard(one.place)
         if trouble is not None:
             passes = not isinstance(trouble, CallError) or isinstance(trouble, NoAnswer) or trouble.code == _NO_ROOM
-            self._note(**{"delay" if passes else "failure": str(trouble)})
+            text = f"{trouble}; a file that is not in the folder waits in {SENDING}"
+            self._note("" if passes else text, text if passes else "")
         return trouble is None
 
     async def _send(self, one: Claimed) -> str:
@@ -249,3 +272,10 @@ class Watcher:
         if (failure or delay) and not (self.failure or self.delay):
             event(_LOG, logging.ERROR if failure else logging.WARNING, "files wait", reason=failure or delay)
         self.failure, self.delay = failure, delay
+
+
+def _may_be_accepted(error: CallError | StoreUnavailable) -> bool:
+    """A gateway's rejection has no uid, unless it has accepted the message for some members of a group."""
+    if isinstance(error, StoreUnavailable):
+        return not error.not_sent
+    return error.may_have_run and (isinstance(error, NoAnswer) or error.uid is not None)

@@ -4,6 +4,7 @@ An *event* is a short constant message plus fields, so that tools can group even
 never logged.
 """
 
+import json
 import logging
 import os
 import sys
@@ -116,7 +117,10 @@ class _JsonFormatter(logging.Formatter):
         }
         if record.exc_info:
             line["trace"] = _trace(record.exc_info[1], indent="")
-        return orjson.dumps(line, default=str).decode()
+        try:
+            return orjson.dumps(line, default=str).decode()
+        except orjson.JSONEncodeError:  # a file's name need not be UTF-8
+            return json.dumps(line, default=str, separators=(",", ":"))
 
 
 class _TextFormatter(logging.Formatter):

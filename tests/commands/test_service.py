@@ -280,3 +280,14 @@ def test_the_tunnels_reload_with_their_gateway_and_need_no_mnemonic(settings: Pa
     file.write_text(file.read_text() + "port = 1")
     assert service.main(show) == 1
     assert "line 4" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("words", [["watch", "{}", "lisbon", "scan", "--delete"], ["serve", "scan", "--store", "{}"]])
+def test_a_folders_service_waits_for_its_disk_and_shares_its_files(settings: Path, words, capsys) -> None:
+    (folder := settings / "scans").mkdir()
+    place = "--config", str(settings / "gateway.toml"), *AS_ME
+    assert service.main(["show", words[0], *place, *(word.format(folder) for word in words[1:])]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert any(line.startswith("RequiresMountsFor=") and str(folder) in line for line in lines)
+    assert "UMask=0077" not in lines

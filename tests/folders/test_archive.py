@@ -22,6 +22,7 @@ def put(tmp_path, monkeypatch, request):
         raise OSError(errno.EPERM, "no links")
 
     (tmp_path / "inbox").mkdir()
+    Archive(tmp_path / "inbox").tidy()
     if request.param == "none":
         monkeypatch.setattr(os, "link", link)
     return store
@@ -67,6 +68,14 @@ def test_a_full_disk_leaves_nothing(put, tmp_path, monkeypatch):
 def test_a_missing_directory_is_not_created(tmp_path):
     with pytest.raises(FileNotFoundError):
         Archive(tmp_path / "unmounted").tidy()
+
+
+def test_nothing_is_stored_below_a_disk_that_has_gone(put, tmp_path):
+    (tmp_path / "inbox").rename(tmp_path / "unmounted")
+    (tmp_path / "inbox").mkdir()
+    with pytest.raises(OSError, match="missing"):
+        put("a", b"1")
+    assert not list((tmp_path / "inbox").iterdir())
 
 
 def test_no_accepted_name_leaves_its_directory():

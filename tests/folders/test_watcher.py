@@ -11,10 +11,13 @@ from pathlib import Path
 import pytest
 
 from rmb_peer.commands import status, watch
-from rmb_peer.folders import reporter, watcher
+from rmb_peer.folders import reporter, spool, watcher
 from rmb_peer.folders.settling import Settling, Version
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.messages import local_error
+from rmb_peer.runtime.files import writers
+from rmb_peer.runtime.logs import _JsonFormatter
+from rmb_peer.sdk import files
 from tests.sdk.conftest import redis as redis
 from tests.sdk.conftest import redis_url as redis_url
 from tests.support.processes import run_here
@@ -34,8 +37,8 @@ class Lab:
         return path
 
     def left(self):
-        files = (one for one in self.folder.rglob("*") if not one.is_dir() and one.name != ".lock")
-        return sorted(str(one.relative_to(self.folder)) for one in files)
+        found = (one for one in self.folder.rglob("*") if not one.is_dir() and one.name != ".lock")
+        return sorted(str(one.relative_to(self.folder)) for one in found)
 
     def server(self, *flags):
         words = [str(self.folder), "lisbon", "scan", "--settle", "0", "--redis", self.url, *(flags or ["--delete"])]
@@ -108,7 +111,33 @@ async def test_only_finished_files_go_the_oldest_first_and_never_from_the_target
     assert (report.waiting, report.ignored, "key of a site" in report.failure) == (1, 6, True)
 
 
-async def test_a_restart_sends_the_same_key_and_spares_a_new_file_with_that_name(lab):
+async def test_a_rejected_file_is_back_in_its_folder_at_the_end(lab):
+    lab.write("sub/a")
+    lab.answer = lambda _: 404
+    assert ((await lab.once()).failure != "", lab.left()) == (True, ["sub/a"])
+
+
+async def test_the_rest_of_a_file_whose_writer_cannot_be_seen_is_sent_too(lab, monkeypatch):
+    for module in (writers, spool, files):
+        monkeypatch.setattr(module, "has_writer", lambda _: None)
+    with lab.write("sub/a").open("ab", buffering=0) as scanner:
+        await lab.once()
+        await lab.once()
+        scanner.write(b" and more")
+    monkeypatch.setattr(spool, "LINGER_S", -1)
+    await lab.once()
+    await lab.once()
+    assert (lab.accepted, lab.left()) == ([("sub/a", b"page"), ("sub/a", b"page and more")], [])
+
+
+async def test_a_name_that_is_not_utf8_is_logged(lab, caplog):
+    lab.write("lat\udce9in")
+    assert "not UTF-8" in (await lab.once()).failure
+    assert [json.loads(_JsonFormatter().format(one))["name"][:3] for one in caplog.records] == ["lat"]
+
+
+async def test_a_restart_sends_the_same_key_and_spares_a_new_file_with_that_name(lab, monkeypatch):
+    monkeypatch.setattr(watcher.Watcher, "_put_back", lambda _: None)  # as if it were killed
     lab.write("a", b"first")
     lab.answer = lambda _: 429
     assert (await lab.once()).waiting == 1

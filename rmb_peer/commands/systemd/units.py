@@ -107,6 +107,7 @@ def unit_for(
             account and account.pw_name,
             kind.low_ports,
             sees_homes=any(hidden in f"{text}/" for hidden in _HOMES for text in (settled, *paths_text)),
+            sees_writers=kind is WATCH,
             sees_tmp=any(f"{text}/".startswith(_TEMPORARY) for text in paths_text),
             writable=_protected(place if kind in (SERVE, WATCH, WORKER) else data) if account else None,
             directory=None if is_own else place,

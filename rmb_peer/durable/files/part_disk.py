@@ -46,7 +46,7 @@ def append(folder: Folder, writes: Sequence[tuple[Part, bytes]], claim_bytes: in
 def is_shared(path: Path) -> bool:
     """Return whether a worker can still change a file, or needs it as it is."""
     with path.open("rb", buffering=0) as file:
-        return os.fstat(file.fileno()).st_nlink > 1 or has_writer(file.fileno())
+        return os.fstat(file.fileno()).st_nlink > 1 or bool(has_writer(file.fileno()))
 
 
 def verify(folder: Folder, parts: Sequence[Part]) -> None:

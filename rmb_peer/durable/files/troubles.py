@@ -23,8 +23,8 @@ class MissingDisk(OSError):
         super().__init__(errno.ENODEV, "its disk is not mounted, or it was deleted", str(mark.parent))
         command = f"mkdir -p {shlex.quote(str(mark.parent))} && touch {shlex.quote(str(mark))}"
         self.advice = (
-            f"mount it; messages with files wait meanwhile. Only if it is lost for good, run `{command}` "
-            "as the gateway's user, and those messages then fail"
+            f"mount it; files that are not delivered yet wait. Only if it is lost for good, run `{command}` "
+            "as the gateway's user, give it its former group and mode, and restart; the waiting files then fail"
         )
 
 

@@ -21,19 +21,23 @@ def stays_open(descriptor: int, directory: Path, wait_s: float = CLOSING_S) -> b
     end_s = time.monotonic() + wait_s
     while (is_open := has_writer(descriptor)) and time.monotonic() < end_s:
         time.sleep(CLOSING_S / 10)
-    return is_open
+    return bool(is_open)
 
 
-def has_writer(descriptor: int) -> bool:
-    """Return whether Linux denies a read lease, as it does if there is a writer. It tells only the owner and root."""
+def has_writer(descriptor: int) -> bool | None:
+    """Return whether Linux denies a read lease, as it does if there is a writer.
+
+    It tells only the file's owner, and a process with CAP_LEASE. Others get `None`.
+    """
     if sys.platform == "linux":
         try:
             fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)  # a new writer's SIGIO would end this process
             fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_RDLCK)
             fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
         except OSError as error:
-            return error.errno == errno.EAGAIN
-    return False
+            return error.errno == errno.EAGAIN or None
+        return False
+    return None
 
 
 def is_written_here(descriptor: int) -> bool:
