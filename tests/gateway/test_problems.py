@@ -248,7 +248,7 @@ async def test_a_failed_scan_is_a_problem(site, tmp_path):
 
 @pytest.mark.release
 async def test_every_code_is_tested_and_documented():
-    packages = ("gateway", "inspection", "endpoint", "registry", "embedded", "durable")
+    packages = ("gateway", "inspection", "endpoint", "registry", "embedded", "durable", "queues/records")
     paths = [path for name in packages for path in ROOT.glob(f"rmb_peer/{name}/**/*.py")]
     paths += ROOT / "rmb_peer/store/redundancy.py", ROOT / "rmb_peer/store/facts.py"
     arguments = re.findall(r'\bProblem\(\s*("[^,]+),', "".join(path.read_text() for path in paths))

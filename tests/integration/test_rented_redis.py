@@ -101,8 +101,17 @@ async def test_the_main_job_works_at_each_provider(tmp_path, name):
         client = await stack.enter_async_context(Client(site.provider.url))
 
         assert (await client.call(site.twin, "order", "called")).json() == "done"
-        await client.send(site.twin, "order", "sent")
-        await until(lambda: ran, equals=["called", "sent"])
+        if "store_memory_unknown" in codes:
+            with pytest.raises(CallError, match="set `redis-maxmemory-policy`"):
+                await client.send(site.twin, "order", "refused")
+            stated = "--redis-maxmemory-policy", "noeviction", *["--redis-durable"] * (name == "without-info")
+            (tmp_path / "stated").mkdir()
+            other = await stack.enter_async_context(tenant(tmp_path / "stated", relay, PLANS[name], *stated))
+            async with worker(other.provider.url), Client(other.provider.url) as its_client:
+                await its_client.send(other.twin, "order", "sent", wait="finished")
+        else:
+            await client.send(site.twin, "order", "sent")
+            await until(lambda: ran, equals=["called", "sent"])
         await until(lambda: problems(site), equals=(code, codes))
         assert (await diagnosis(site, "memory"))["result"] == verdict
         saved = await run_here(backup.main, str(tmp_path / "backup"), "--redis", site.provider.url)

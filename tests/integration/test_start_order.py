@@ -12,7 +12,19 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from rmb_peer.commands.systemd.programs import BRIDGE, FORWARD, GATEWAY, KINDS, PROXY, PX, RELAY, SERVE, TUNNELS, WORKER
+from rmb_peer.commands.systemd.programs import (
+    BRIDGE,
+    FORWARD,
+    GATEWAY,
+    KINDS,
+    PROXY,
+    PX,
+    RELAY,
+    SERVE,
+    TUNNELS,
+    WATCH,
+    WORKER,
+)
 from rmb_peer.px.api.socket_client import connected
 from rmb_peer.px.settings import read_settings
 from rmb_peer.sdk import CallError, Client
@@ -118,6 +130,8 @@ def make_stages(folder, ports, login):
             Supervised(BRIDGE, shop, CONFIG),
             Supervised(SERVE, shop, (*CONFIG, "web", "--http", f"http://{HOST}:{ports.web}")),
             Supervised(TUNNELS, shop, CONFIG),
+            Supervised(WATCH, shop, (*CONFIG, str(folder / "scans"), "shop", "scan", "--delete", "--settle", "0")),
+            Supervised(SERVE, shop, (*CONFIG, "scan", "--store", str(folder / "inbox"))),
             Supervised(WORKER, shop, (str(ROOT / "examples/sdk_service.py"),), RMB_CONFIG=str(shop / "gateway.toml")),
         ],
         [Supervised(GATEWAY, hub, CONFIG), Supervised(GATEWAY, shop, CONFIG)],
@@ -144,7 +158,10 @@ async def test_sites_and_their_relay_start_in_reverse_order_twice(servers, tmp_p
     ports = SimpleNamespace(relay=server_port(), proxy=server_port(), forward=server_port(), **late_ports)
     stages = make_stages(tmp_path, ports, servers.login)
     assert {PX, *(service.kind for stage in stages for service in stage)} == set(KINDS.values())
+    for name in ("scans", "inbox"):
+        (tmp_path / name).mkdir()
     for boot in (1, 2):
+        (tmp_path / f"scans/{boot}.pdf").write_bytes(b"scan")
         await servers.shop.connection.request("jobs", b"job")
         await servers.store.put("photos", f"photo-{boot}", b"photo")
         async with asyncio.TaskGroup() as tasks:
@@ -156,6 +173,7 @@ async def test_sites_and_their_relay_start_in_reverse_order_twice(servers, tmp_p
             for proxy in servers.proxies.values():
                 await proxy.open()
             await check_work(servers, ports, boot)
+            await until_slowly(lambda: len(list(tmp_path.glob("inbox/*/*.pdf"))), equals=boot)
             for stage in started:
                 await stop(stage)
         assert not [service.kind.name for stage in stages for service in stage if service.has_traceback()]

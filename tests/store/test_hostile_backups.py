@@ -58,7 +58,7 @@ def test_hostile_backups(command, kept, store_of_worker, tmp_path):
     """No traceback or control character, bounded memory, and a good backup can be restored afterwards."""
     header = {"rmb-backup": 1, "of": kept.of, "format": 1, "release": "0.1.0", "made_at": "2020", "server": "Valkey"}
     path, good = tmp_path / "hostile", tmp_path / "good"
-    marks = [b"rmb:durable:lost"] if kept is GATEWAY else []
+    marks = [b"rmb:durable:lost", b"rmb:progress"] if kept is GATEWAY else []
     with Redis.from_url(store_of_worker) as redis:
         redis.flushall()
         redis.set("string", "value")

@@ -16,6 +16,7 @@ from tests.support.px_members import cluster_files, member
 from tests.support.services import put_back, snapshot
 from tests.support.stepped.stories import clock, eventually, story
 from tests.support.stepped_sites import job_of
+from tests.support.waiting import FACTOR
 
 pytestmark = pytest.mark.slow
 
@@ -193,7 +194,7 @@ async def reconnect_often(network, count):
     await eventually(work, equals=count)
     await eventually(lambda: shop.redis.exists(AWAITED_DEADLINES), equals=0)
     assert await work() == count and ran == list(range(count))
-    assert await hq.redis.hlen(f"{POSITIONS_PREFIX}{shop.id}") <= 1024
+    assert await hq.redis.hlen(f"{POSITIONS_PREFIX}{shop.id}") <= 1024 + 1  # the series, and their counter
     assert max([await site.redis.dbsize() for site in (shop, hq)]) < 200
     assert [await site.redis.xlen(keys.DEAD) for site in (shop, hq)] == [0, 0]
     assert not (await shop.live())["store_rollbacks"]
@@ -205,6 +206,7 @@ async def test_a_flaky_link_repeats_nothing(network):
 
 
 @pytest.mark.long_simulation
+@pytest.mark.skipif(FACTOR < 8, reason="it needs 20 minutes of processor time: set RMB_TEST_PATIENCE=8")
 @pytest.mark.timeout(3600)
 @story
 async def test_5000_reconnections_repeat_nothing(network):
