@@ -41,13 +41,26 @@ local function names_of(member)
   return row
 end
 
+-- A name follows the last byte of its tag, and up to two bytes of its size. A command's name, which all records may
+-- share, so needs no parsing.
+local TAG_ENDS = { [2 * 8 + 2] = true, [REFERENCE_TAG] = true, [9 * 8 + 2] = true, [1] = true }
+local function may_begin_name(tail, wanted)
+  local first = tail:find(wanted, 1, true)
+  while first do
+    if first < 4 then return true end
+    local a, b, c = tail:byte(first - 3, first - 1)
+    if TAG_ENDS[c] or TAG_ENDS[b] or (b >= 128 and TAG_ENDS[a]) then return true end
+    first = tail:find(wanted, first + 1, true)
+  end
+end
+
 local page = redis.call("ZSCAN", KEYS[1], ARGV[2], "COUNT", PAGE)
-local found, members, find = { page[1] }, page[2], string.find
+local found, members = { page[1] }, page[2]
 for i = 1, #members, 2 do
   name = ARGV[1] .. members[i]
   local tail = redis.call("GETRANGE", name, TAIL_START, "-1")
   for n = 3, #ARGV do
-    if find(tail, ARGV[n], 1, true) then
+    if may_begin_name(tail, ARGV[n]) then
       found[#found + 1] = names_of(members[i])
       break
     end

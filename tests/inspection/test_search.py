@@ -11,6 +11,7 @@ from rmb_peer.cli import main
 from rmb_peer.durable import keys as durable_keys
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.generations import journal_hash
+from rmb_peer.durable.key_lookup import unfinished
 from rmb_peer.durable.queues import queue_script
 from rmb_peer.durable.wire import failure_text, rejection_text
 from rmb_peer.inspection.answer import SHOWN_MAX, search
@@ -87,6 +88,11 @@ def test_a_waiting_message_is_found_without_the_journal(site, key):
         assert order.sentence.endswith(f" has waited here since {THEN}, because lab is offline")
     assert site.search(key[:-1]).headline.startswith(f"{key} has")
     assert (len(site.search(key, ["7"]).orders), site.search(key, ["8"]).orders) == (1, ())
+
+
+def test_a_text_that_every_message_has_elsewhere_returns_no_records(site):
+    site.queue("u", "k", payload=b"an order")
+    assert not list(unfinished(site.redis.execute_command, lambda: [b"order"]))
 
 
 def test_every_place_is_searched_without_the_journal(site):
