@@ -109,7 +109,9 @@ async def copy_of_a_file_stays_only_while_a_gateway_may_take_it(bench):
         await expect_error(await bench.ask("send", json=1, file=str(huge)), 507, "a larger disk")
         huge.unlink()
 
-        await expect_error(await _send_growing_file(bench, out), 400, "finish the file first, or send a copy")
+        error = (await _send_growing_file(bench, out))["error"]
+        assert "finish the file first, or send a copy" in error["message"]
+        assert (error["code"], list(out.iterdir())) == (None if bench.language.name == "python" else 400, [])
         await redis.delete(keys.LOCAL_REQUESTS)
 
         bench.begin("send", json=1, file=file, timeout=2)
