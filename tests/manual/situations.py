@@ -84,7 +84,7 @@ async def the_configuration_is_here(reader, code):
 
 
 @before(r"scans/|inbox/")
-async def folders_of_files(reader):
+async def folders_of_files(reader, _):
     for name in ("scans/sent", "inbox"):
         (reader.directory / name).mkdir(parents=True, exist_ok=True)
 
