@@ -32,7 +32,7 @@ _EPILOG = f"""\
 examples:
   rmb-peer watch scans/ lisbon scan.new --delete
   rmb-peer watch scans/ lisbon scan.new --move-to scans/sent --ignore '*.log'
-  rmb-peer watch scans/ lisbon scan.new --delete --once --settle 5
+  rmb-peer watch reports/ lisbon report.new --delete --once --settle 5
 
 At the other site, `rmb-peer serve scan.new --store inbox/` stores the files.
 

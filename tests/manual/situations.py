@@ -83,9 +83,9 @@ async def the_configuration_is_here(reader, code):
     reader.write_config("gateway.toml", {})
 
 
-@before(r"scans/|inbox/")
+@before(r"scans/|inbox/|reports/")
 async def folders_of_files(reader, _):
-    for name in ("scans/sent", "inbox"):
+    for name in ("scans/sent", "inbox", "reports"):
         (reader.directory / name).mkdir(parents=True, exist_ok=True)
 
 
