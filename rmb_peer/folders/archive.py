@@ -14,6 +14,7 @@ from pathlib import Path
 from blake3 import blake3
 
 from rmb_peer.folders.names import OWN_DIRECTORY, with_mark
+from rmb_peer.runtime.files.descriptors import opened
 from rmb_peer.runtime.files.disk_sync import sync_file
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
@@ -97,7 +98,7 @@ class Archive:
         """Prepare it at a start, and delete the copies of killed processes. Raises `OSError` if it cannot be used."""
         with directory_below(self.root, _STORING) as storing:
             for name in os.listdir(storing):  # noqa: PTH208 - it is a descriptor
-                with suppress(OSError), _opened(name, storing) as copy:
+                with suppress(OSError), opened(name, storing) as copy:
                     fcntl.flock(copy, fcntl.LOCK_EX | fcntl.LOCK_NB)
                     os.unlink(name, dir_fd=storing)
 
@@ -152,15 +153,6 @@ def _digest(name: str, directory: int) -> str | None:
     """Return the hash of a regular file that can be read."""
     with suppress(PermissionError, FileNotFoundError):
         if stat.S_ISREG(os.lstat(name, dir_fd=directory).st_mode):
-            with _opened(name, directory) as descriptor, os.fdopen(descriptor, "rb", closefd=False) as file:
+            with opened(name, directory) as descriptor, os.fdopen(descriptor, "rb", closefd=False) as file:
                 return file_digest(file, blake3).hexdigest()  # type: ignore[arg-type]
     return None
-
-
-@contextmanager
-def _opened(name: str, directory: int) -> Iterator[int]:
-    descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=directory)
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)

@@ -19,6 +19,7 @@ from rmb_peer.folders.archive import Archive, directory_below
 from rmb_peer.folders.names import OWN_DIRECTORY, cut, fault_of
 from rmb_peer.folders.settling import Version
 from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX
+from rmb_peer.runtime.files.descriptors import opened
 from rmb_peer.runtime.files.disk_room import FULL
 from rmb_peer.runtime.files.output_files import sync_directory
 from rmb_peer.runtime.files.writers import has_writer, stays_open
@@ -153,12 +154,9 @@ class Spool:
         return one.name
 
     def _is_finished(self, name: str, version: Version) -> bool:
-        descriptor = os.open(self.root / name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
-        try:
+        with opened(self.root / name) as descriptor:
             is_same = Version.of(os.fstat(descriptor)) == version
             return is_same and not stays_open(descriptor, self.root / SENDING, 0)
-        finally:
-            os.close(descriptor)
 
     def _move(self, name: str, place: str, version: Version) -> bool:
         """Return whether it is still the same file. Another one settles where it is."""

@@ -18,7 +18,7 @@ from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.client import Client
 from rmb_peer.sdk.errors import CallError, NoAnswer, StoreUnavailable
-from rmb_peer.sdk.files import Unfinished
+from rmb_peer.sdk.files import NEVER_FITS, NO_ROOM, Unfinished
 
 LOOK_S = 2.0
 LOOK_SHARE = 1 / 40
@@ -33,8 +33,6 @@ BYTES_MAX = 32 * 2**20
 """The files that are sent at once. A larger one is sent alone."""
 
 _TIMEOUT_S = 30.0
-_NO_ROOM = 429
-_NEVER_FITS = 507
 _LOG = get_logger("watch")
 
 
@@ -223,7 +221,7 @@ class Watcher:
                 self._accepted.append(one)
             elif not isinstance(result, ValueError | CallError | StoreUnavailable):
                 raise result
-            elif isinstance(result, ValueError) or (isinstance(result, CallError) and result.code == _NEVER_FITS):
+            elif isinstance(result, ValueError) or (isinstance(result, CallError) and result.code == NEVER_FITS):
                 if not isinstance(result, Unfinished) and one.version.is_still_at(self._spool.root / one.place):
                     self._skip(await asyncio.to_thread(self._spool.give_back, one), str(result))
             else:
@@ -234,7 +232,7 @@ class Watcher:
             self._unsent.remove(one)
             self._maybe_sent.discard(one.place)
         if trouble is not None:
-            passes = not isinstance(trouble, CallError) or isinstance(trouble, NoAnswer) or trouble.code == _NO_ROOM
+            passes = not isinstance(trouble, CallError) or isinstance(trouble, NoAnswer) or trouble.code == NO_ROOM
             text = f"{trouble}; a file that is not in the folder waits in {SENDING}"
             self._note("" if passes else text, text if passes else "")
         return trouble is None

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from rmb_peer.queues import keys
-from rmb_peer.runtime.files.disk_room import FULL, check_quota, file_bytes_max, room_bytes, room_inodes
+from rmb_peer.runtime.files.disk_room import CLAIM_BYTES_MAX, FULL, check_quota, file_bytes_max, room_bytes, room_inodes
 from rmb_peer.runtime.files.writers import has_writer, is_written_here, stays_open
 from rmb_peer.sdk.durable import NOT_SUPPORTED, DurableMessage
 from rmb_peer.sdk.errors import TOO_LARGE, GatewayError, StoreUnavailable
@@ -33,10 +33,9 @@ PAYLOAD_BYTES_MAX = 64 * 1024
 
 _FIRST_START_S = 3.0  # a new gateway names its directory just after its Redis has started
 _STEP_BYTES = 4 * 2**20
-_CHECKED_BYTES_MAX = 256 * 2**20
 _FORBIDDEN = 403
-_NO_ROOM = 429
-_NEVER_FITS = 507
+NO_ROOM = 429
+NEVER_FITS = 507
 
 _NO_FILES = (
     "no gateway that takes files has run on this Redis: start it, or upgrade it to 0.11.0. "
@@ -135,7 +134,7 @@ def _steps(source: Path, copy: Path) -> Generator[int, None, None]:
     left_bytes = size_of(source)
     _check_room(copy.parent, left_bytes)
     if left_bytes > _STEP_BYTES:
-        check_quota(copy.parent, min(left_bytes, _CHECKED_BYTES_MAX))
+        check_quota(copy.parent, min(left_bytes, CLAIM_BYTES_MAX))
     with closing(_chunks(source)) as chunks, copy.open("xb") as target:
         os.fchmod(target.fileno(), 0o644)  # the gateway may be another user; the directory keeps the rest out
         for chunk in chunks:
@@ -165,7 +164,7 @@ def _check_room(directory: Path, size_bytes: int) -> None:
     """Reject what the gateway would reject, before the copy takes the room that Redis needs."""
     if size_bytes > (bytes_max := file_bytes_max(directory)):
         limit = f"the disk of {directory} takes files of at most {bytes_max} bytes"
-        raise _not_sent(_NEVER_FITS, f"{limit}: set the gateway's `files` to a directory on a larger disk")
+        raise _not_sent(NEVER_FITS, f"{limit}: set the gateway's `files` to a directory on a larger disk")
     if size_bytes > room_bytes(directory):
         raise _no_room(directory)
 
@@ -192,7 +191,7 @@ def _unreadable(file: Path, error: OSError) -> ValueError:
 
 def _no_room(directory: Path) -> GatewayError:
     lack = "room" if room_inodes(directory) > 0 else "inodes"
-    return _not_sent(_NO_ROOM, f"the disk of {directory} has no {lack} for the file: free some, or send it again later")
+    return _not_sent(NO_ROOM, f"the disk of {directory} has no {lack} for the file: free some, or send it again later")
 
 
 def _not_sent(code: int, reason: str) -> GatewayError:

@@ -13,6 +13,9 @@ RESERVE_INODES_MAX = 10_000
 QUOTA_RESERVE_BYTES = 32 * 2**20
 """What they leave of a quota, whose size no call tells."""
 
+CLAIM_BYTES_MAX = 256 * 2**20
+"""How much of a file a quota must allow before it is written. Some file systems are slow to tell."""
+
 FULL = errno.ENOSPC, errno.EDQUOT
 
 _UNKNOWN = 2**60
