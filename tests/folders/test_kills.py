@@ -32,9 +32,13 @@ async def write(path, content, manner):
     target.rename(path)
 
 
+def names_in(root):
+    """It opens no file, so it is safe while a program still moves them."""
+    return sorted(str(one.relative_to(root)) for one in root.rglob("*") if one.is_file() and one.name != ".lock")
+
+
 def files_in(root):
-    found = (one for one in root.rglob("*") if one.is_file() and one.name != ".lock")
-    return {str(one.relative_to(root)): one.read_bytes() for one in found}
+    return {name: (root / name).read_bytes() for name in names_in(root)}
 
 
 @pytest.mark.slow
@@ -71,8 +75,8 @@ async def test_each_file_arrives_once_through_kills(tmp_path, rounds, seed):
                 await victim.kill()
                 await victim.start()
 
-        await until_slowly(lambda: sorted(files_in(inbox)), equals=sorted(f"{CALLER}/{name}" for name in wanted))
-        await until_slowly(lambda: sorted(files_in(scans)), equals=sorted(f"sent/{name}" for name in wanted))
+        await until_slowly(lambda: names_in(inbox), equals=sorted(f"{CALLER}/{name}" for name in wanted))
+        await until_slowly(lambda: names_in(scans), equals=sorted(f"sent/{name}" for name in wanted))
         assert files_in(inbox / CALLER) == files_in(sent) == wanted
         words = network.python, "-m", "rmb_peer", "where", "--json", *map(str, sender), "--", name.rpartition("/")[2]
         await until_slowly(lambda: network.machines[CALLER].redis.exists(DEADLINES, AWAITED_DEADLINES), equals=0)
