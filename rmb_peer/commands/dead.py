@@ -7,7 +7,7 @@ import sys
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
-from rmb_peer.commands.bulk.selection import add_selection_flags, selection_of
+from rmb_peer.commands.bulk.selection import add_selection_flags
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, add_action, complain, make_parser, print_fields
 from rmb_peer.commands.shared.payload_text import as_text, json_field, one_line
 from rmb_peer.commands.shared.store import EXIT_NO_STORE, add_store_flags, is_confirmed, print_json, with_store
@@ -17,7 +17,6 @@ from rmb_peer.runtime.configuration.settings import flag_type
 from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.runtime.display.printable import printable
-from rmb_peer.runtime.display.progress import progress
 from rmb_peer.runtime.display.tables import print_table
 
 if TYPE_CHECKING:
@@ -38,9 +37,6 @@ TIMEOUT_S_DEFAULT = 10.0
 
 TABLE_ROWS_MAX = 1000
 """Rows up to which the list is a table. A longer one is printed line by line, so that it needs little memory."""
-
-COMPLAINTS_MAX = 10
-"""Number of letters that were not retried for which the reason is printed."""
 
 ACKNOWLEDGED = (
     "failed",
@@ -63,11 +59,10 @@ examples:
   rmb-peer dead list --kind request --json | jq -r .reason | sort | uniq -c
   rmb-peer dead list --site lisbon --count
   rmb-peer dead show 1760000000000-0
-  rmb-peer dead retry 1760000000000-0
+  rmb-peer dead retry --all
+  rmb-peer dead retry --all --site lisbon --command orders.new --may-be-done
   rmb-peer dead retry --all --kind response
-  rmb-peer dead retry --all --site lisbon --command orders.new
-  rmb-peer dead retry --all --unacknowledged --ending undelivered,untaken
-  rmb-peer dead retry --at-senders --command orders.new
+  rmb-peer dead retry 1760000000000-0
   rmb-peer dead purge --older-than 604800
   rmb-peer dead purge --all --command ping --dry-run
   rmb-peer dead purge --all
@@ -85,15 +80,15 @@ retry atomically moves a dead letter back to its source or target list. A reques
 sender has to send it again. Durable messages are retried in their original order. With --all, retry waits for room in
 lists and quotas; letters that get none stay.
 
-retry --all also resends what you have acknowledged, what the receiver has cancelled, and work that may be done. The
-command that `status` offers is narrower. show and list --wide have a message's ending, and the state of its work:
-not run, failed, or may be done. A received message stays if another one has taken its idempotency key.
+The work of a durable message is not run, failed, or may be done. retry --all resends the first two kinds, unless you
+have acknowledged them; --may-be-done adds the third. The others need their id, or --ending; show and list --wide have
+a message's ending. A received message stays if another one has taken its idempotency key.
 A message stays, too, while its cancellation by key or a superseding message waits here. So does the copy of a
 message that its sender can retry, unless you add --take-over. With --all, so does a message whose later replacement
 got error 409. None of these three changes the exit code.
 
-retry --at-senders is for the site whose handler has failed one-way messages. It asks their senders to retry their
-letters, and prints what each has done. A site that is offline gets the request when it returns.
+If a handler here has failed one-way messages, retry --all also asks their senders to retry their letters, and prints
+what each has done. A site that is offline gets the request when it returns. --at-senders does only that.
 
 When a site is removed or no longer shared, its unfinished requests become dead letters. retry leaves them, unless you
 add --any-sender. After a restore, retry --all leaves earlier messages, which may have run, unless you add --restored.
@@ -144,10 +139,11 @@ def build_parser() -> argparse.ArgumentParser:
             action.add_argument("--dry-run", action="store_true", help="change nothing, only count")
             which = action.add_mutually_exclusive_group(required=True)
             which.add_argument("ids", metavar="ID", nargs="*", default=[], help="ids shown by `list`")
-            which.add_argument("--all", action="store_true", help="every dead letter that the other flags select")
+            text = "those that are safe to resend" if name == "retry" else "every dead letter"
+            which.add_argument("--all", action="store_true", help=f"{text}, as far as the other flags select them")
             if name == "retry":
                 which.add_argument(
-                    "--at-senders", action="store_true", help="ask the senders to resend what handlers here have failed"
+                    "--at-senders", action="store_true", help="only ask the senders of what handlers here have failed"
                 )
             if name == "purge":
                 which.add_argument(
@@ -157,6 +153,7 @@ def build_parser() -> argparse.ArgumentParser:
                     help="dead letters older than this",
                 )
         if name == "retry":
+            action.add_argument("--may-be-done", action="store_true", help="with --all: also work that may be done")
             action.add_argument("--any-sender", action="store_true", help="also requests of removed or unshared sites")
             action.add_argument("--take-over", action="store_true", help="also copies that their senders can retry")
             action.add_argument(
@@ -167,7 +164,7 @@ def build_parser() -> argparse.ArgumentParser:
                 metavar="SECONDS",
                 type=flag_type(read_duration),
                 default=TIMEOUT_S_DEFAULT,
-                help="how long --all waits for a full list or quota to move, and --at-senders for answers "
+                help="how long to wait for a full list or quota to move, and for the answers of senders "
                 f"(default {TIMEOUT_S_DEFAULT:g})",
             )
         if name in ("list", "retry", "purge"):
@@ -215,7 +212,7 @@ def main(argv: list[str]) -> int:
     if arguments.action == "acknowledge" and arguments.command is not None and arguments.only != "handler":
         parser.error("--command needs --only handler")
     if getattr(arguments, "at_senders", False):
-        for name in ("kind", "ending", "unacknowledged", "any_sender", "take_over", "restored"):
+        for name in ("kind", "ending", "unacknowledged", "may_be_done", "any_sender", "take_over", "restored"):
             if getattr(arguments, name):
                 parser.error(f"--at-senders takes no --{name.replace('_', '-')}: use --site, --command or --until")
     actions: dict[str, Callable[[StoreReader, argparse.Namespace], int]] = {
@@ -230,12 +227,14 @@ def main(argv: list[str]) -> int:
 
 
 def _list(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    from rmb_peer.commands.bulk.chosen import chosen_letters
+
     missing: list[str] = []
-    letters = _chosen(store, arguments, missing)
+    letters = chosen_letters(PROG, store, arguments, missing)
     if arguments.count:
         print(sum(1 for _ in letters))
     elif arguments.group or (arguments.group is None and not arguments.json and sys.stdout.isatty()):
-        _print_groups(store, _chosen(store, arguments, missing, "reading"), arguments.json, arguments.wide)
+        _print_groups(store, chosen_letters(PROG, store, arguments, missing, "reading"), arguments.json, arguments.wide)
     elif arguments.json:
         for letter in letters:
             print_json(_as_json(letter))
@@ -266,13 +265,14 @@ def _print_groups(store: "StoreReader", letters: "Iterator[Letter]", as_json: bo
             (
                 str(one.letters),
                 *(printable(text) or "-" for text in (one.site, one.command, one.reason)),
-                *_if_wide(is_wide, one.ending, one.work),
+                *_if_wide(is_wide, one.ending),
+                one.work or "-",
                 span_text(max(0.0, now_s - one.at_s)),
                 one.id,
             )
             for one in groups
         ]
-        heads = "letters", "site", "command", "reason", *_if_wide(is_wide, "ending", "work"), "age", "newest"
+        heads = "letters", "site", "command", "reason", *_if_wide(is_wide, "ending"), "work", "age", "newest"
         print_table(heads, rows, numbers={0})
         print(f"\n`{PROG} list --no-group` lists each letter, with its id.")
     else:
@@ -295,12 +295,14 @@ def _row(letter: "Letter", is_wide: bool) -> tuple[str, ...]:
 
 
 def _show(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    from rmb_peer.commands.bulk.chosen import complain_of_missing
     from rmb_peer.inspection.dead_groups import ending_texts
     from rmb_peer.inspection.store_reader import clock_text
 
     letter = store.letter(arguments.ids[0])
     if letter is None:
-        return _missing(arguments.ids[0])
+        complain_of_missing(PROG, arguments.ids[0])
+        return EXIT_FAILED
     if arguments.json:
         print_json(_as_json(letter))
         return EXIT_OK
@@ -323,46 +325,23 @@ def _show(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 def _retry(store: "StoreReader", arguments: argparse.Namespace) -> int:
     from rmb_peer.commands.bulk.at_senders import retry_at_senders
-    from rmb_peer.durable.resending.retry import NOT_FAILURES, OUTDATED, Retry
-    from rmb_peer.inspection.dead_versions import RejectedReplacements
+    from rmb_peer.commands.bulk.repair import retry_letters
 
-    if arguments.at_senders:
-        return retry_at_senders(PROG, store, arguments)
-    missing: list[str] = []
-    stayed = 0
-    has_failed = False
-
-    def on_stay(name: str, reason: str) -> None:
-        nonlocal stayed, has_failed
-        stayed += 1
-        has_failed |= reason not in NOT_FAILURES
-        if stayed <= COMPLAINTS_MAX:
-            complain(PROG, f"{name} was not retried: {printable(reason)}")
-
-    retry = Retry(store, arguments.timeout if arguments.all else 0.0, on_stay)
-    replacements = RejectedReplacements(store.letters() if arguments.all else (), store.site_names())
-    restored = arguments.restored or not arguments.all
-    for letter in _chosen(store, arguments, missing, "reading"):
-        if replacements.outdates(letter):
-            on_stay(letter.id, OUTDATED)
-        else:
-            retry.add(letter, any_sender=arguments.any_sender, restored=restored, take_over=arguments.take_over)
-    code = _report(store, arguments, "retried", retry.ids() if arguments.dry_run else retry.run(), len(retry))
-    if stayed > COMPLAINTS_MAX:
-        complain(PROG, f"{stayed} letters were not retried, and remain dead letters")
-    return EXIT_FAILED if missing or has_failed else code
+    return (retry_at_senders if arguments.at_senders else retry_letters)(PROG, store, arguments)
 
 
 def _purge(store: "StoreReader", arguments: argparse.Namespace) -> int:
+    from rmb_peer.commands.bulk.chosen import carry_out, chosen_letters
     from rmb_peer.inspection.store_reader import PAGE
 
     missing: list[str] = []
-    ids = (letter.id for letter in _chosen(store, arguments, missing, "reading"))
+    ids = (letter.id for letter in chosen_letters(PROG, store, arguments, missing, "reading"))
     pages = iter(lambda: list(islice(ids, PAGE)), [])
-    code = _report(
-        store, arguments, "purged", ids if arguments.dry_run else chain.from_iterable(map(store.dead.purge, pages))
-    )
-    return EXIT_FAILED if missing else code
+    purged = ids if arguments.dry_run else chain.from_iterable(map(store.dead.purge, pages))
+    result, is_safe = carry_out(PROG, store, arguments, "purged", purged)
+    if arguments.json:
+        print_json(result)
+    return EXIT_OK if is_safe and not missing else EXIT_FAILED
 
 
 def _acknowledge(store: "StoreReader", arguments: argparse.Namespace) -> int:
@@ -400,65 +379,6 @@ def _acknowledge(store: "StoreReader", arguments: argparse.Namespace) -> int:
         rollback = ", and that Redis lost data" if ROLLBACK_FIELD in fields else ""
         print(f"acknowledged: {counts}{rollback}")
     return EXIT_OK if not (fields or handler) or is_confirmed(PROG, store, arguments.redis) else EXIT_FAILED
-
-
-def _chosen(
-    store: "StoreReader", arguments: argparse.Namespace, missing: list[str], label: str = ""
-) -> "Iterator[Letter]":
-    """Yield the selected letters, with a progress bar for a `label`. Unknown ids and sites go to `missing`."""
-    from rmb_peer.commands.bulk.letters import is_selected, passes_filters
-    from rmb_peer.queues.dead.dead_totals import FAILED_FIELD
-    from rmb_peer.queues.keys import DEAD
-
-    def named() -> "Iterator[Letter]":
-        for name in dict.fromkeys(arguments.ids):
-            if (letter := store.letter(name)) is None:
-                _missing(name)
-                missing.append(name)
-            else:
-                yield letter
-
-    selection = selection_of(arguments, store.site_names())
-    has_ids = getattr(arguments, "ids", ())
-    acknowledged = store.dead_totals().text(FAILED_FIELD)
-    is_empty = True
-    older_than = getattr(arguments, "older_than", None)
-    until_s = float("inf") if older_than is None else store.now_s() - older_than
-    with progress(label, store.call("XLEN", DEAD), bool(label) and not has_ids, counts_items=True) as advance:
-        for letter in named() if has_ids else store.letters():
-            advance(1)
-            passes = letter.at_s < until_s and passes_filters(letter, arguments, acknowledged)
-            if passes and is_selected(letter, selection):
-                is_empty = False
-                yield letter
-    if is_empty and selection.hint:
-        complain(PROG, selection.hint)
-        missing += selection.unknown
-
-
-def _report(
-    store: "StoreReader", arguments: argparse.Namespace, what: str, ids: "Iterator[str]", total: int = 0
-) -> int:
-    """Run the work that yields `ids`, with a progress bar if their `total` is known. Print the result."""
-    count = 0
-    listed = []
-    with progress(what, total, total > 0, counts_items=True) as advance:
-        for name in ids:
-            advance(1)
-            count += 1
-            if arguments.json:
-                listed.append(name)
-    if arguments.json:
-        print_json({what: listed, **({"dry_run": True} if arguments.dry_run else {})})
-    else:
-        print(f"{'would be ' * arguments.dry_run}{what}: {count}")
-    is_safe = not count or arguments.dry_run or is_confirmed(PROG, store, arguments.redis)
-    return EXIT_OK if is_safe else EXIT_FAILED
-
-
-def _missing(name: str) -> int:
-    complain(PROG, f"there is no dead letter {printable(name[:80])!r}; see `{PROG} list`")
-    return EXIT_FAILED
 
 
 def _as_json(letter: "Letter") -> dict[str, Any]:

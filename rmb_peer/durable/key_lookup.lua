@@ -47,7 +47,7 @@ local TAG_ENDS = { [2 * 8 + 2] = true, [REFERENCE_TAG] = true, [9 * 8 + 2] = tru
 local function may_begin_name(tail, wanted)
   local first = tail:find(wanted, 1, true)
   while first do
-    if first < 4 then return true end
+    if first < 4 or wanted:find("^[%p ]%d+$") then return true end -- the second is a word within a key
     local a, b, c = tail:byte(first - 3, first - 1)
     if TAG_ENDS[c] or TAG_ENDS[b] or (b >= 128 and TAG_ENDS[a]) then return true end
     first = tail:find(wanted, first + 1, true)

@@ -5,6 +5,7 @@ Requests without an ordering key wait in the queue that is named like their dest
 Their number is limited, because the receiver remembers a position for each.
 """
 
+import re
 import zlib
 from collections.abc import Mapping
 from typing import NamedTuple
@@ -30,6 +31,11 @@ class Lane(NamedTuple):
 def site_of(queue: str) -> str:
     """Return the destination of a queue: a twin id in decimal, or a site name."""
     return queue.partition("/")[0]
+
+
+def is_report_queue(queue: str) -> bool:
+    """Return whether this is the name of a `report_queue`."""
+    return queue.endswith(f"/{_REPORTS}")
 
 
 def report_queue(twin: int) -> str:
@@ -58,3 +64,8 @@ def explained(queue: str, lane: Lane | None, reason: str) -> str:
     if lane is not None:
         return f"ordering key {lane.ordering_key!r}{' and others' * lane.is_shared}: {reason}"
     return f"responses: {reason}" if queue.endswith(f"/{_REPORTS}") else reason
+
+
+def without_lane(reason: str) -> str:
+    """Return a queue's error without the ordering key that precedes it."""
+    return re.sub(r"""^ordering key (['"]).*?\1( and others)?: """, "", reason)

@@ -1,15 +1,12 @@
 """What dead letters say about their messages, and their groups by site, command, ending and reason. No I/O."""
 
 import re
-import shlex
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from rmb_peer.durable.endings import Ending, Offer
 from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.queues.codec import json_fields, lenient_json
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 
@@ -83,30 +80,6 @@ def letter_groups(letters: Iterable[Letter], names: Mapping[int, str]) -> list[L
         counts[key] += 1
         newest[key] = site, command, reason, letter.id, letter.at_s, ending, work
     return [LetterGroup(count, *newest[key]) for key, count in counts.most_common()]
-
-
-def selection_text(letter: Letter, names: Mapping[int, str], until: str = "", *, only_not_run: bool = False) -> str:
-    """Return the arguments of `dead retry` for this letter, and those of its site that are at least as safe to retry.
-
-    They span commands and endings, because only one retry keeps the messages' order. They select no letter after the id
-    `until`, or else after this one. Without an offer, or a site that is safe to print, return only the letter's id.
-    """
-    offer = letter.ending.value.offer if letter.ending else None
-    match sites_of(letter, fields_of(letter)):
-        case [site] if offer and (names_a_site(site) or _TWIN.fullmatch(site)):
-            name = _named(site, names)
-            return offer_selection(
-                offer, until or letter.id, name if names_a_site(name) else site, only_not_run=only_not_run
-            )
-    return letter.id
-
-
-def offer_selection(offer: Offer, until: str, site: str = "", *, only_not_run: bool = False) -> str:
-    """Return the quoted arguments of `dead retry` for the unacknowledged letters with this offer or a plain one."""
-    rules = [one.value for one in Ending if one.value.offer in ("retry", offer)]
-    endings = ",".join(rule.label for rule in rules if rule.work == "not run" or not only_not_run)
-    sites = ("--site", site) if site else ()
-    return shlex.join(("--all", *sites, "--ending", endings, "--unacknowledged", "--until", until))
 
 
 def _named(site: str, names: Mapping[int, str]) -> str:

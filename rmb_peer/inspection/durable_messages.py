@@ -1,5 +1,6 @@
 """Descriptions of the durable messages that wait in a gateway's Redis. No I/O."""
 
+import re
 from collections.abc import Mapping
 
 from rmb_peer.durable.backlog import WaitingMessage
@@ -11,6 +12,18 @@ from rmb_peer.runtime.display.error_text import without_wire_prefix
 def site_text(destination: int | str, names: Mapping[int, str]) -> str:
     """Return a destination's site name, or else `twin N`."""
     return destination if isinstance(destination, str) else names.get(destination, f"twin {destination}")
+
+
+def with_names(text: str, names: Mapping[int, str]) -> str:
+    """Add the site's name to each `twin N` in a text, if it is known and the text lacks it."""
+
+    def named(found: re.Match[str]) -> str:
+        name = names.get(int(found[2]))
+        if name is None or re.search(rf"(?<![\w.-]){re.escape(name)}(?![\w-])", text):
+            return found[0]
+        return f"({name}, twin {found[2]}" if found[1] else f"{name} ({found[0]})"
+
+    return re.sub(r"(\()?\btwin ([0-9]{1,10})\b", named, text)
 
 
 def queue_label(site: str, twin: int | None) -> str:

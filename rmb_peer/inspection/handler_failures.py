@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from rmb_peer.durable import keys
+from rmb_peer.inspection.dead_offers import REPAIR
 from rmb_peer.inspection.durable_messages import site_text
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.problems import Problem, Severity
@@ -130,7 +131,7 @@ def handler_problems(facts: Sequence[Mapping[str, Any]]) -> Iterator[Problem]:
             f"from {', '.join(senders)}. {reasons}The latest error: {printable(one['error'])}"
         )
         selection = f"{_command_flag(one['command'])} --until {one['until']}"
-        retry = f"`rmb-peer dead retry --at-senders {selection}`"
+        retry = f"`{REPAIR}`"
         operator = f"ask the operator of {', '.join(left)}"
         if sum(sum(counts.values()) for counts in left.values()) >= one["count"]:
             sentences = [f"{operator} to decide on them", f"If anything has changed since, ask again with {retry}"]
@@ -140,7 +141,10 @@ def handler_problems(facts: Sequence[Mapping[str, Any]]) -> Iterator[Problem]:
         if any(sender["asked"] for sender in one["senders"]):
             sentences.append("The gateway keeps asking, also a closed site")
         sentences.append(f"To leave them to their senders, run `rmb-peer dead acknowledge --only handler {selection}`")
-        yield Problem("handler_failed", Severity.WARNING, cause, ". ".join(sentences))
+        is_partners = all("@" in sender["site"] for sender in one["senders"])  # they must wake nobody here
+        yield Problem(
+            "handler_failed", Severity.WARNING if is_partners else Severity.ERROR, cause, ". ".join(sentences)
+        )
 
 
 def _sender_text(sender: Mapping[str, Any]) -> str:

@@ -20,7 +20,7 @@ Verdict = Literal["answered", "delivered", "failed", "under way", "unknown"]
 
 _FAILED = {"answered-error", "expired", "unshared", "not-sent", "cancelled", "overdue", "no-worker"}
 _BAD = {"refused", "not-queued", "service-failed", *_FAILED}
-_GOOD = {"answered", "delivered", "finished"}
+_GOOD = {"answered", "finished"}
 _ENDINGS = {"answered", "finished", *_FAILED}
 
 
@@ -49,7 +49,7 @@ class TimelineStep:
 class Timeline:
     """The history of one message in a gateway, oldest step first.
 
-    `verdict` says whether it was answered, was delivered (a one-way message), has failed, is in progress or has an
+    `verdict` says whether it was answered, was handled ("delivered"), has failed, is in progress or has an
     unknown state; `summary` says so in words. `may_have_run` is set if it was cancelled, perhaps too late.
     """
 
@@ -220,15 +220,13 @@ def _durable_verdict(delivered: Sequence[Event], endings: Sequence[Event]) -> tu
     """Return the outcome of a durable message that has reached its destinations, and has not failed there."""
     ended = {str(event.fields.get("source")) for event in endings}
     open_ones = [event.fields for event in delivered if str(event.fields.get("twin")) not in ended]
-    if awaited := [fields["twin"] for fields in open_ones if fields.get("awaited")]:
+    if awaited := [fields["twin"] for fields in open_ones if fields.get("awaited") or not fields.get("duplicate")]:
         return "under way", f"delivered; waiting for the service of {_twins(awaited)}"
-    if not open_ones:
-        if endings[-1].code == "finished":
-            return "delivered", "a service has finished it"
-        return "answered", "all destinations have responded"
-    if all(event.fields.get("duplicate") for event in delivered):
+    if not endings:
         return "delivered", "an earlier message had the same key, so this one was dropped as a duplicate"
-    return "delivered", "it is in the service's list, or a worker has it; no response has arrived yet"
+    if endings[-1].code == "finished":
+        return "delivered", "a service has finished it"
+    return "answered", "all destinations have responded"
 
 
 def _without_late_copies(events: Sequence[Event]) -> list[Event]:

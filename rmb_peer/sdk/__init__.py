@@ -10,6 +10,7 @@
 | `Call`, `Answer`, `Request`, `Payload` | requests, responses and payloads |
 | `Receipt` | the result of `Client.send`, which sends a durable one-way message |
 | `CancelResult` | the result of `Client.cancel` for one destination |
+| `Row` | `Client.where`: the state of a one-way message at one site |
 | `Stream` | `Client.stream`: the parts of a streamed response |
 | `PeerPage`, `Peer`, `CommandList`, `OfferedCommand` | the results of `Client.peers` and `Client.commands` |
 | `ServiceError`, `RetryLater` | raised by a handler to return an error, or to get the request again |
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from rmb_peer.protocol.discovery import Peer as Peer
     from rmb_peer.protocol.discovery import PeerPage as PeerPage
     from rmb_peer.queues.codec.cancel_messages import CancelResult as CancelResult
+    from rmb_peer.queues.codec.tracking import Row as Row
     from rmb_peer.sdk.calls import Answer as Answer
     from rmb_peer.sdk.calls import Call as Call
     from rmb_peer.sdk.calls import Outcome as Outcome
@@ -78,6 +80,7 @@ _MODULES = {
     "Payload": "payloads",
     "Receipt": "durable",
     "Request": "handling",
+    "Row": "tracking",
     "Service": "service",
     "Stream": "streams",
     "SyncClient": "sync",

@@ -95,7 +95,7 @@ async def cancel_request(
     confirm = REPLY_LIST_PREFIX + uuid.uuid4().hex
     entry = checked_cancellation(uid, key, sites, command, confirm, references)
     progress = _Progress()
-    async with _confirmations(url, address, timeout_s) as redis:
+    async with blocking_connection(url, address, timeout_s) as redis:
         end_s = time.monotonic() + timeout_s
         await call_despite_full(call_of(redis), "LPUSH", keys.CANCELLATIONS, entry)  # it frees memory
         await _collect(redis, confirm, progress, end_s)
@@ -124,7 +124,7 @@ async def cancel_in_order(
     progress = _OrderedProgress(len(distinct))
     end_s = time.monotonic() + timeout_s
     await push(ordered_cancellation_json(key, distinct, confirm))
-    async with _confirmations(url, address, timeout_s) as redis:
+    async with blocking_connection(url, address, timeout_s) as redis:
         await _collect(redis, confirm, progress, end_s)
     return progress.results(None, timeout_s)
 
@@ -178,7 +178,7 @@ class _OrderedProgress(_Progress):
 
 
 @asynccontextmanager
-async def _confirmations(url: str, address: StoreAddress, timeout_s: float) -> AsyncIterator[StoreClient]:
+async def blocking_connection(url: str, address: StoreAddress, timeout_s: float) -> AsyncIterator[StoreClient]:
     """Provide a connection that can block for `timeout_s`, and turn its errors into `StoreUnavailable`."""
     redis = StoreClient(address, answer_s_max=timeout_s + ANSWER_S_MAX)
     try:

@@ -12,7 +12,7 @@ import contextlib
 import os
 import sys
 import threading
-from collections.abc import Callable, Coroutine, Generator, Sequence
+from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -21,6 +21,7 @@ from typing import Any, Self, TypeVar
 from rmb_peer.protocol.discovery import COMMANDS_S_DEFAULT, PEERS_DEFAULT, PROBE_S_DEFAULT, CommandList, PeerPage
 from rmb_peer.queues.codec.cancel_messages import CancelResult
 from rmb_peer.queues.codec.durable_fields import Stage
+from rmb_peer.queues.codec.tracking import ROWS_MAX, Row
 from rmb_peer.sdk import forks
 from rmb_peer.sdk.background_loop import CLEANUP_S_MAX, BackgroundLoop, Overdue, Post, Stopped
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX, Answer, Call, Outcome
@@ -38,7 +39,7 @@ T = TypeVar("T")
 
 CLOSED = "this client is closed"
 
-_COPY_S_MAX = 7 * 24 * 3600.0  # the copy of a file is no part of a timeout
+_UNBOUNDED_S = 7 * 24 * 3600.0  # the copy of a file is no part of a timeout, and each page of `where` has its own
 
 
 class _Client(Client):
@@ -163,7 +164,7 @@ class SyncClient:
                 traceparent=traceparent,
             ),
             timeout_s,
-            0.0 if file is None else _COPY_S_MAX,
+            0.0 if file is None else _UNBOUNDED_S,
         )
 
     def stream(
@@ -205,6 +206,30 @@ class SyncClient:
             ),
             timeout_s,
         )
+
+    def where(
+        self,
+        key: str | None = None,
+        *,
+        states: Sequence[str] = (),
+        sites: Sequence[int | str] = (),
+        command: str | None = None,
+        older_than_s: float = 0,
+        timeout_s: float = TIMEOUT_S_DEFAULT,
+    ) -> Iterator[Row]:
+        """Yield the state of this site's one-way messages. Arguments and errors are as in `Client.where`."""
+        rows = self._client.where(
+            key, states=states, sites=sites, command=command, older_than_s=older_than_s, timeout_s=timeout_s
+        )
+
+        async def next_rows() -> list[Row]:
+            found: list[Row] = []
+            while len(found) < ROWS_MAX and (row := await anext(rows, None)):
+                found.append(row)
+            return found
+
+        while found := self._wait(lambda _: next_rows(), timeout_s, _UNBOUNDED_S):
+            yield from found
 
     def peers(self, *, after: int = 0, limit: int = PEERS_DEFAULT, timeout_s: float = PROBE_S_DEFAULT) -> PeerPage:
         """List one page of sites with their states. Arguments and errors are as in `Client.peers`."""

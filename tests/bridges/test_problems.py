@@ -28,6 +28,7 @@ from rmb_peer.commands.bridge.status import EXIT_TROUBLE, running_status, show_s
 from rmb_peer.endpoint.candidate import Candidate
 from rmb_peer.store.lease_members import Member
 from tests.support.bridge_programs import running
+from tests.support.documented_problems import documented_severities
 from tests.support.ports import CLOSED
 from tests.support.relay_process import RelayProcess
 from tests.support.waiting import until
@@ -335,5 +336,4 @@ def test_every_code_is_tested_and_documented():
     rows.add(("name_unknown", "warning"))  # in test_waiting_entries.py
     rows.add(("access_denies_all", "warning"))  # likewise
     assert set(re.findall(r'\bProblem\(\s*"(\w+)"', source)) == {code for code, _ in rows}
-    section = (ROOT / "docs/reference/problems.md").read_text().split("\n## Bridge\n")[1].split("\n## ")[0]
-    assert set(re.findall(r"\| `(\w+)` \| (\w+) \|", section)) == rows
+    assert set(documented_severities("Bridge").items()) == rows

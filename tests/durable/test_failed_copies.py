@@ -14,6 +14,7 @@ from rmb_peer.durable.endings import Ending, ending_after_delivery
 from rmb_peer.durable.failed_copies import lacking
 from rmb_peer.durable.lanes import report_queue
 from rmb_peer.durable.receiving.receiver import Rules
+from rmb_peer.durable.receiving.stuck_services import StuckServices
 from rmb_peer.durable.sending.fetching import waiting_reports
 from rmb_peer.durable.sending.transfer import Shared, Timing
 from rmb_peer.gateway.monitoring.held_back import sender_problems
@@ -40,9 +41,14 @@ async def expire(site: Site, **fields: Any) -> None:
 
 async def take_report(site: Site, *lacks: str) -> Message:
     shared = Shared(site.local.queue, site.local, None, Timing())
-    batch = Batch.FromString(await waiting_reports(shared, 7, Batch()))
+    batch = Batch.FromString(await waiting_reports(shared, StuckServices(lambda *_: True), 7, Batch()))
     (report,) = batch.messages
-    await waiting_reports(shared, 7, Batch(after=Position(series=batch.series, number=report.number), lacking=lacks))
+    await waiting_reports(
+        shared,
+        StuckServices(lambda *_: True),
+        7,
+        Batch(after=Position(series=batch.series, number=report.number), lacking=lacks),
+    )
     assert not await site.redis.keys(keys.FAILED_PREFIX + "*")
     return report
 

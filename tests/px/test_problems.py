@@ -14,6 +14,7 @@ import pytest
 from rmb_peer.px.commands import control
 from tests.px.test_admin import redate
 from tests.px.test_removal import px, start
+from tests.support.documented_problems import documented_severities
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
@@ -181,8 +182,7 @@ def test_every_code_is_tested_and_documented() -> None:
     source = "".join(path.read_text() for path in (ROOT / "rmb_peer/px").rglob("*.py"))
     rows = {(cause.__name__, severity) for cause, severity, _ in ROWS}
     assert set(re.findall(r'\bProblem\(\s*"(\w+)"', source)) == {code for code, _ in rows}
-    section = (ROOT / "docs/reference/problems.md").read_text().split("\n## px\n")[1].split("\n## ")[0]
-    assert set(re.findall(r"\| `(\w+)` \| (\w+) \|", section)) == rows
+    assert set(documented_severities("px").items()) == rows
 
 
 async def test_a_corrected_file_ends_the_rejection(members) -> None:

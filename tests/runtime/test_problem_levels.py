@@ -2,13 +2,13 @@
 
 import re
 
-from rmb_peer.runtime.problem_levels import ERRORS_THAT_CAN_WAIT, WAKING_WARNINGS, wakes
+from rmb_peer.runtime.problem_levels import ERRORS_THAT_CAN_WAIT, WARNINGS_OF_0_11, wakes
 from tests.test_alerts import ROWS, RULES
 
 
 def test_the_lists_are_those_of_the_alert_rules():
     rules = RULES.read_text()
-    assert set(re.search(r'code=~"(.*?)"', rules)[1].split("|")) == WAKING_WARNINGS
+    assert set(re.search(r'code=~"(.*?)"', rules)[1].split("|")) == WARNINGS_OF_0_11
     assert set("|".join(re.findall(r'code!~"(.*?)"', rules)).split("|")) == ERRORS_THAT_CAN_WAIT
 
 

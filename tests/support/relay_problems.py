@@ -10,9 +10,10 @@ import aiohttp
 
 from relay.cli import main
 from relay.network.monitor import GAUGES_S
+from tests.support.documented_problems import documented_severities
 from tests.support.network import Relay
 from tests.support.offers import offered
-from tests.support.processes import ROOT, run_here
+from tests.support.processes import run_here
 from tests.support.status_token import BEARER
 from tests.support.stepped.stories import eventually
 from tests.support.waiting import until
@@ -23,8 +24,7 @@ FORWARDED = {"X-Forwarded-For": "192.0.2.1"}
 
 def documented():
     """Return the severity of each code in the manual."""
-    section = (ROOT / "docs/reference/problems.md").read_text().partition("\n## Relay\n")[2].partition("\n## ")[0]
-    return dict(re.findall(r"(?m)^\| `(\w+)` \| (\w+) ", section))
+    return documented_severities("Relay")
 
 
 async def gauge(address, headers=None):

@@ -15,7 +15,8 @@ from rmb_peer.monitoring.offers import Selection
 from rmb_peer.protocol.site_names import twin_label
 from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.display.printable import printable
-from rmb_peer.runtime.problems import Severity, is_healthy
+from rmb_peer.runtime.problem_levels import urgency
+from rmb_peer.runtime.problems import is_healthy
 
 if TYPE_CHECKING:
     from rmb_peer.bridges.configuration.settings import BridgeSettings
@@ -128,7 +129,7 @@ def show_status(
     else:
         _print(status, names, selection)
         for problem in problems:
-            label = "warning" if problem.severity is Severity.WARNING else "problem"
+            label = urgency(problem.code, problem.severity)
             remedy = re.sub(r"twin \d+$", lambda twin: source_text(twin[0], names), problem.remedy)
             print(printable(f"{label}: {problem.cause}: {remedy}"))
     return EXIT_OK if is_healthy(problems) and not health.problems(status) else EXIT_TROUBLE

@@ -1,4 +1,4 @@
-"""`dead retry --at-senders`: has the senders of failed messages resend them, and prints the outcomes."""
+"""The part of `dead retry` that has the senders of failed messages resend them, and prints the outcomes."""
 
 import argparse
 import time
@@ -23,8 +23,8 @@ def failures_until(store: StoreReader, until: str | None) -> list[Failures]:
     return store.failures.read(int(until.partition("-")[0]) if until else None)
 
 
-def retry_at_senders(prog: str, store: StoreReader, arguments: argparse.Namespace) -> int:
-    """Ask, wait for the answers until `--timeout`, and return the exit code."""
+def ask_senders(prog: str, store: StoreReader, arguments: argparse.Namespace) -> tuple[list[dict[str, Any]], bool]:
+    """Ask, and wait for the answers until `--timeout`. Return the outcome at each site, and whether all is well."""
     names = store.site_names()
     selection = selection_of(arguments, names)
     by_twin = defaultdict[int, list[Failures]](list)
@@ -36,9 +36,6 @@ def retry_at_senders(prog: str, store: StoreReader, arguments: argparse.Namespac
     for one in (older := selected(arguments.until)):
         by_twin[one.twin].append(one)
     newer = sum(one.messages for one in selected(None)) - sum(one.messages for one in older) if arguments.until else 0
-    if selection.hint:
-        complain(prog, selection.hint)
-        return EXIT_FAILED
     is_safe = True
     if by_twin and not arguments.dry_run:
         for twin, chosen in by_twin.items():
@@ -49,17 +46,24 @@ def retry_at_senders(prog: str, store: StoreReader, arguments: argparse.Namespac
             time.sleep(POLL_S)
     sites = [_site(store, site_text(twin, names), chosen, arguments.dry_run) for twin, chosen in by_twin.items()]
     sites.sort(key=lambda site: site["site"])
+    if newer > 0:
+        complain(prog, f"failures after --until were not asked for: {newer}")
+    return sites, is_safe and not any(site["left"] for site in sites)
+
+
+def retry_at_senders(prog: str, store: StoreReader, arguments: argparse.Namespace) -> int:
+    """Run `--at-senders`, and return the exit code."""
+    if hint := selection_of(arguments, store.site_names()).hint:
+        complain(prog, hint)
+        return EXIT_FAILED
+    sites, is_well = ask_senders(prog, store, arguments)
     if arguments.json:
         print_json({"sites": sites, **({"dry_run": True} if arguments.dry_run else {})})
-    elif not sites:
-        print("no failed messages match, so no site was asked")
-    elif arguments.dry_run:
-        print_table(("site", "would be asked for"), [(one["site"], str(one["failed"])) for one in sites], numbers={1})
+    elif sites:
+        print_sites(store, sites, arguments.dry_run)
     else:
-        _print(sites, is_running=store.gateway_state()["running"])
-    if newer > 0:
-        complain(prog, f"failures after --until were not asked for: {newer}. Run `rmb-peer status` for their command")
-    return EXIT_OK if is_safe and not any(site["left"] for site in sites) else EXIT_FAILED
+        print("no failed messages match, so no site was asked")
+    return EXIT_OK if is_well else EXIT_FAILED
 
 
 def _site(store: StoreReader, name: str, chosen: Sequence[Failures], is_dry_run: bool) -> dict[str, Any]:
@@ -82,7 +86,11 @@ def _site(store: StoreReader, name: str, chosen: Sequence[Failures], is_dry_run:
     }
 
 
-def _print(sites: Sequence[dict[str, Any]], *, is_running: bool) -> None:
+def print_sites(store: StoreReader, sites: Sequence[dict[str, Any]], is_dry_run: bool) -> None:
+    """Print the outcomes of `ask_senders`."""
+    if is_dry_run:
+        print_table(("site", "would be asked for"), [(one["site"], str(one["failed"])) for one in sites], numbers={1})
+        return
     rows = []
     for site in sites:
         counts = {"GONE": site["gone"]} | {outcome.upper(): count for outcome, count in site["left"].items()}
@@ -92,5 +100,6 @@ def _print(sites: Sequence[dict[str, Any]], *, is_running: bool) -> None:
     if left := [site["site"] for site in sites if site["left"]]:
         print(f"\nAsk the operator of {', '.join(left)} to read `rmb-peer status` there, and to decide on the others.")
     if any(site["waiting"] for site in sites):
+        is_running = store.gateway_state()["running"]
         when = "The gateway keeps asking, also a closed site" if is_running else "Start the gateway, which then asks"
         print(f"\n{when}. The request stays in force; `rmb-peer status` and the log show its outcome.")

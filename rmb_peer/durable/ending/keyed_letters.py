@@ -1,5 +1,6 @@
 """Finds a sender's dead letters by key, so that no retry revives a message that was cancelled or replaced since."""
 
+import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -25,7 +26,7 @@ class KeyedLetter(NamedTuple):
 
 
 class KeyedLetters:
-    """An index in memory, which only a site that cancels or replaces by key ever builds."""
+    """An index in memory, which only a site that cancels, replaces or looks up by key ever builds."""
 
     def __init__(self, store: RetryingStore, journal: Journal) -> None:
         self._store = store
@@ -35,20 +36,21 @@ class KeyedLetters:
         self._by_key: dict[bytes, list[KeyedLetter]] = {}
         self._count = 0
         self._last = _START
+        self._reading = asyncio.Lock()
 
     async def refresh(self) -> None:
-        """Read the new letters. Start again if most of the known ones are gone."""
-        if self._count > 2 * await self._store.call(("XLEN", DEAD)):
-            self._by_key.clear()
-            self._count = 0
-            self._last = _START
-        while True:
-            last, *rows = await self._store.run(self._read, (self._last,))
-            if last == self._last:
-                return
-            self._last = last
-            self._count += len(rows)
-            for key, *fields in rows:
+        """Read the new letters. If most of the known ones are gone, read all; the old index serves meanwhile."""
+        async with self._reading:
+            is_outdated = self._count > 2 * await self._store.call(("XLEN", DEAD))
+            start, count = (_START, 0) if is_outdated else (self._last, self._count)
+            new = []
+            while (page := await self._store.run(self._read, (start,)))[0] != start:
+                start = page[0]
+                new += page[1:]
+            if is_outdated:
+                self._by_key = {}
+            self._last, self._count = start, count + len(new)
+            for key, *fields in new:
                 letter = KeyedLetter._make(field.decode(errors="replace") for field in fields)
                 self._by_key.setdefault(key, []).append(letter)
 

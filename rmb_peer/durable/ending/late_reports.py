@@ -17,8 +17,8 @@ from rmb_peer.durable import keys
 from rmb_peer.durable.changes import Change, Word
 from rmb_peer.durable.ending.key_search import UNKNOWN_OUTCOME, key_name
 from rmb_peer.durable.endings import Ending, reported_ending, with_warning
-from rmb_peer.durable.local_messages import failure_report, key_of, outcome_life_s
-from rmb_peer.durable.wire import key_digest
+from rmb_peer.durable.local_messages import failure_report, journal_ending, key_of, outcome_life_s
+from rmb_peer.durable.wire import command_of, key_digest
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.base import DeadLetter
 
@@ -48,8 +48,7 @@ def overdue_name(twin: int, uid: str) -> str:
 def expect_late_response(change: Change, twin: int, record: Record, report: Message) -> None:
     """Remember the letter that `change` has just added, if `report` says only that no worker has responded."""
     if report.no_response:
-        request = Message(uid=record.message.uid, key=key_of(record.message), one_way=True)
-        change.do("hold_with_letter", Record(message=request, keep_s=record.keep_s).SerializeToString())
+        change.do("hold_with_letter", _expectation(record))
         change.do("keep_held", overdue_name(twin, report.uid), _until_s(record))
 
 
@@ -59,9 +58,14 @@ def expect_late_report(change: Change, twin: int, record: Record, ending: Ending
     if ending is not Ending.UNCONFIRMED or not message.key:
         return
     name = retry_name(twin, message.key) if record.duplicate else original_name(twin, message.uid)
-    request = Message(uid=message.uid, key=message.key, one_way=True)
-    change.do("hold_with_letter", Record(message=request, keep_s=record.keep_s).SerializeToString())
+    change.do("hold_with_letter", _expectation(record))
     change.do("keep_held", name, _until_s(record))
+
+
+def _expectation(record: Record) -> bytes:
+    message = record.message
+    request = Message(uid=message.uid, command=command_of(message), key=key_of(message), one_way=True)
+    return Record(message=request, keep_s=record.keep_s).SerializeToString()
 
 
 def correct_letter(twin: int, expected: Record, letter: Mapping[bytes, bytes], report: Message) -> Change:
@@ -97,9 +101,9 @@ def _replace_letter(
         reason = with_warning(failure_reason(twin, report), ending)
         change.bury(DeadLetter("request", _entry_after(letter[b"raw"], ending), reason), ending)
     if report.HasField("error_code"):
-        note_error(change, twin, report)
+        note_error(change, twin, report, is_cancelled=False, **journal_ending(expected.message, ending))
     else:
-        change.note("finished", source=str(twin))
+        change.note("finished", source=str(twin), **journal_ending(expected.message, ending))
     return change
 
 
@@ -124,7 +128,7 @@ def failure_reason(twin: int, report: Message) -> str:
     return f"failed at twin {twin} with error {report.error_code}: {report.error_text[:_TEXT_CHARS_MAX]}"
 
 
-def note_error(change: Change, twin: int, report: Message, *, is_cancelled: bool = False, **fields: str) -> None:
+def note_error(change: Change, twin: int, report: Message, *, is_cancelled: bool, **fields: str) -> None:
     """Add the journal event for a report with an error, with any further `fields`."""
     step = "cancelled" if is_cancelled or report.replaced else "answered-error"
     change.note(step, source=str(twin), code=report.error_code, text=report.error_text, **fields)
@@ -141,7 +145,8 @@ def _store_outcome(change: Change, twin: int, record: Record, report: Message, m
         text = report.error_text[:_TEXT_CHARS_MAX]
         outcome = failure_report(record.message, report.error_code, text, no_response=report.no_response and bool(mark))
     outcome.uid = report.uid
-    change.do("hold", Record(message=outcome, reference=mark).SerializeToString())
+    outcome.command = command_of(record.message)
+    change.do("hold", Record(message=outcome, reference=mark, since_s=int(time.time())).SerializeToString())
     change.do("keep_held", key_name(twin, key), _until_s(record))
 
 

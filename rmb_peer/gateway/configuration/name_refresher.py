@@ -72,7 +72,7 @@ class NameRefresher:
         for name, reason in sorted(self.failures().items()):
             if name in denied and not names.holders(name):
                 cause = f"A `deny` rule applies to every site, because its name {name} is not resolved: {reason}"
-                yield Problem("access_denies_all", Severity.WARNING, cause, remedy)
+                yield Problem("access_denies_all", Severity.ERROR, cause, remedy)
             elif name not in denied and name not in reported:
                 cause = f"The name {name} in the settings matches no site: {reason}"
                 yield Problem("name_unknown", Severity.WARNING, cause, remedy)

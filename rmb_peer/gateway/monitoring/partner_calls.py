@@ -53,7 +53,7 @@ class PartnerCalls:
             if run.is_reported(self._wall_clock()):
                 site = self._name_of(twin) or twin
                 cause = f"The last {run.in_a_row} calls of {command!r} at {site} have failed. The latest: {run.why}"
-                yield Problem("calls_failing", Severity.WARNING, cause, _REMEDY, f"{site}:{command}")
+                yield Problem("calls_failing", Severity.ERROR, cause, _REMEDY, f"{site}:{command}")
 
     async def load(self) -> None:
         """Continue with the state of the last run."""

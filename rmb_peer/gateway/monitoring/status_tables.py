@@ -1,12 +1,11 @@
 """The status page's tables of peers, services, recent messages and dead letters. No I/O, and no payloads."""
 
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from rmb_peer.inspection.dead_groups import LetterGroup
 from rmb_peer.inspection.dead_letter import Letter
-from rmb_peer.inspection.durable_messages import queue_label
+from rmb_peer.inspection.durable_messages import queue_label, with_names
 from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.inspection.recent_messages import RecentMessage
 from rmb_peer.inspection.store_reader import DurableQueue
@@ -90,18 +89,6 @@ def dead_group_tables(activity: Activity, queues: Sequence[Queue], now_s: float)
     note = _dead_note(sum(one.letters for one in activity.groups), queues, "list")
     heads = ("site", "command", "letters", "reason", "newest")
     return [Table("Dead letters by site, command and reason", heads, rows, "", note)] if rows else []
-
-
-def with_names(text: str, names: Mapping[int, str]) -> str:
-    """Add the site's name to each `twin N` in a text, if it is known and the text lacks it."""
-
-    def named(found: re.Match[str]) -> str:
-        name = names.get(int(found[2]))
-        if name is None or re.search(rf"(?<![\w.-]){re.escape(name)}(?![\w-])", text):
-            return found[0]
-        return f"({name}, twin {found[2]}" if found[1] else f"{name} ({found[0]})"
-
-    return re.sub(r"(\()?\btwin ([0-9]{1,10})\b", named, text)
 
 
 def oldest_cell(queue: Queue) -> Cell:

@@ -11,8 +11,8 @@ from rmb_peer.gateway.monitoring.status_tables import (
     dead_group_tables,
     durable_tables,
     oldest_cell,
-    with_names,
 )
+from rmb_peer.inspection.durable_messages import with_names
 from rmb_peer.inspection.health import gateway_problems
 from rmb_peer.inspection.network_text import age_text
 from rmb_peer.inspection.queue_summary import Queue

@@ -9,11 +9,11 @@ from aiohttp import request
 from rmb_peer.commands import status
 from rmb_peer.commands.diagnostics.store import examine_store
 from rmb_peer.runtime.display.printable import printable
-from tests.support.processes import ROOT, run_here
+from tests.support.documented_problems import documented_severities
+from tests.support.processes import run_here
 from tests.support.status_token import BEARER
 
-_SECTION = (ROOT / "docs/reference/problems.md").read_text().split("\n## Gateway\n")[1].split("\n## ")[0]
-SEVERITIES = dict(re.findall(r"(?m)^\| `(\w+)` \| (\w+)", _SECTION))
+SEVERITIES = documented_severities("Gateway")
 DOCTORS_WORDS = {"disk_not_persistent": "crash loses all writes", "store_unsuitable": "may evict"}
 
 

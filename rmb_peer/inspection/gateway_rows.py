@@ -1,0 +1,42 @@
+"""Asks the running gateway for the state of one-way messages, through a synchronous client."""
+
+import time
+import uuid
+from collections.abc import Iterator
+
+from rmb_peer.inspection.store_reader import StoreReader
+from rmb_peer.queues import keys
+from rmb_peer.queues.codec.tracking import NO_RESPONSE, Query, Row, query_json, read_page
+from rmb_peer.store.full import DESPITE_FULL
+
+PAGE_S_MAX = 30.0
+"""The first query for a key builds an index, which takes some seconds beside a large backlog."""
+
+_PUSH = f'{DESPITE_FULL} redis.call("LPUSH", KEYS[1], ARGV[1])'
+
+
+class NoGateway(Exception):
+    """The gateway does not answer the query."""
+
+
+def gateway_rows(store: StoreReader, query: Query) -> Iterator[Row]:
+    """Yield the rows of all pages.
+
+    Raises:
+        NoGateway, RedisError: the query has no response.
+        BadRequest: it is invalid.
+    """
+    if not store.gateway_state()["running"]:
+        raise NoGateway("the gateway is not running")
+    reply_list = f"rmb-where.{uuid.uuid4().hex}"
+    after: str | None = ""
+    while after is not None:
+        entry = query_json(query._replace(after=after), reply_list)
+        store.call("EVAL", _PUSH, 1, keys.QUERIES, entry)
+        end_s = time.monotonic() + PAGE_S_MAX
+        while (popped := store.call("BRPOP", reply_list, 1)) is None:  # within the timeout of the connection
+            if time.monotonic() > end_s or store.gateway_state()["stale"]:
+                store.call("LREM", keys.QUERIES, 1, entry)
+                raise NoGateway(NO_RESPONSE)
+        rows, after = read_page(popped[1])
+        yield from rows
