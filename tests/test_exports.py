@@ -43,8 +43,8 @@ def test_the_names_of_the_sdk() -> None:
         "GatewayError",
         "MessageExpired", "NoAnswer", "NotTaken", "OfferedCommand", "Order", "OrderGap", "OrderedMessage",
         "Outcome", "Payload", "Peer", "PeerPage", "Receipt", "RelayError", "RelayUnavailable", "RemoteError", "Request",
-        "RetryLater", "RmbSdkError", "Service", "ServiceError", "StoreUnavailable", "Stream", "SyncClient", "Topic",
-        "TopicGap", "TopicMessage", "UnknownTwin",
+        "RetryLater", "RmbSdkError", "Row", "Service", "ServiceError", "StoreUnavailable", "Stream", "SyncClient",
+        "Topic", "TopicGap", "TopicMessage", "UnknownTwin",
     ]  # fmt: skip
     assert dir(rmb_peer.sdk) == promised
     assert rmb_peer.sdk.__all__ == promised  # what `import *` gives

@@ -59,12 +59,9 @@ TESTED = {
     "rmb_peer/gateway/monitoring/unserved_logins.py": {"DEL": "integration/test_rollbacks.py"},
     "rmb_peer/inspection/dead_offers.py": {
         "rmb-peer dead acknowledge --only": _LETTERS,
-        "rmb-peer dead retry": _LETTERS,
+        "rmb-peer dead retry --all": _LETTERS,
     },
-    "rmb_peer/inspection/handler_failures.py": {
-        "rmb-peer dead acknowledge --only": _AT_SENDERS,
-        "rmb-peer dead retry --at-senders": _AT_SENDERS,
-    },
+    "rmb_peer/inspection/handler_failures.py": {"rmb-peer dead acknowledge --only": _AT_SENDERS},
     "rmb_peer/inspection/health.py": {
         "rmb-peer dead acknowledge --only": _LETTERS,
         "rmb-peer queues --requeue": _SERVICES,
@@ -83,7 +80,7 @@ TESTED = {
 
 READING = re.compile(
     r"(rmb-peer|rmb-relay|px) "
-    r"(doctor|history|peers|queues|relays|sites|(px |bridge )?status|where|\w+ (list|show|--help)( --\w+)?)"
+    r"(doctor|history|peers|queues|relays|sites|(px |bridge )?status|where( --state)?|\w+ (list|show|--help)( --\w+)?)"
 )
 
 PROCEDURES = {

@@ -32,9 +32,11 @@ CANCEL = ("cancel", "--site", "lisbon", "--key", "k")
         ("cancel --site lisbon --key k --scheduled", "combined with --scheduled"),
         ("cancel --site @shops", "needs --key"),
         ("cancel --site @shops --scheduled", "needs --key"),
-        ("where --key k", "one --site"),
-        ("where --site lisbon", "--key and"),
-        ("where --site lisbon,porto --key k", "one --site"),
+        ("where order-1 --site lisbon", "as --key"),
+        ("where order-1 --state open", "as --key"),
+        ("where --state lost", "choose open, all, or from waiting"),
+        ("where --state open --limit -1", "a number of rows"),
+        ("where --key=", "1 to 256 bytes"),
     ],
 )
 async def test_wrong_usage_is_explained(line, advice):

@@ -8,17 +8,19 @@ from unittest.mock import Mock
 import pytest
 
 from rmb_peer.durable import keys, wire
+from rmb_peer.durable.receiving.stuck_services import StuckServices
 from rmb_peer.durable.sending.departures import Departures
 from rmb_peer.durable.sending.fetching import Fetcher, waiting_reports
 from rmb_peer.durable.sending.transfer import Shared
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
 from tests.support.durable_pair import FAST, OFFLINE, SOURCE, TWIN, durable_pair
+from tests.support.durable_parts import NO
 
 
 @pytest.fixture
 async def pair(store_of_worker):
     async with durable_pair(store_of_worker) as made:
-        made.receiver.on_fetch = partial(waiting_reports, Shared(made.queue, made, made, FAST, 1000))
+        made.receiver.on_fetch = partial(waiting_reports, Shared(made.queue, made, made, FAST, 1000), StuckServices(NO))
         yield made
 
 

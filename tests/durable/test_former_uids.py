@@ -7,7 +7,7 @@ import pytest
 from rmb_peer.durable import keys
 from rmb_peer.durable.resending import former_uids
 from rmb_peer.queues.keys import CANCELLATIONS
-from tests.support.stepped_sites import HUB, SHOP, job_of, settle, stepped_sites
+from tests.support.stepped_sites import EVERY_ENDING, HUB, SHOP, job_of, settle, stepped_sites
 
 
 @pytest.fixture
@@ -24,7 +24,7 @@ async def fail_and_retry(shop, hub, code):
     await settle(shop, hub)
     await hub.respond(await hub.start_job(), code)
     await settle(shop, hub)
-    assert await shop.dead("retry", "--all")
+    assert await shop.dead("retry", *EVERY_ENDING)
 
 
 @pytest.mark.parametrize("key", [None, "k"])
@@ -33,7 +33,7 @@ async def test_a_retry_is_removed_at_its_sender_and_others_stay(sites, key):
     uid = await shop.send("cancelled", key)
     await shop.send("wanted")
     await shop.fail_queue(102)
-    await shop.dead("retry", "--all")
+    await shop.dead("retry", *EVERY_ENDING)
     (result,) = await shop.cancel(uid=uid)
     assert (result["site"], result["outcome"], result["may_have_run"]) == (HUB, "removed", True)
     await settle(shop, hub)
@@ -56,7 +56,7 @@ async def test_each_site_has_one_result_whether_or_not_its_copy_was_retried(site
     shop, _ = sites
     uid = await shop.send("job", dst=[HUB, 3])
     await shop.fail_queue(102)
-    await shop.dead("retry", "--all")
+    await shop.dead("retry", *EVERY_ENDING)
     results = {one["site"]: (one["uid"] == uid, one["outcome"]) for one in await shop.cancel(uid=uid)}
     assert results == {HUB: (False, "removed"), 3: (True, "removed")}
 
@@ -69,7 +69,7 @@ async def test_an_unconfirmed_attempt_is_cancelled_and_its_retry_is_named(sites)
     await shop.redis.zadd(keys.AWAITED_DEADLINES, {f"{HUB} {uid}": 0})
     await settle(shop, hub)
     assert [one[b"ending"] for one in (await shop.letters()).values()] == [b"unconfirmed"]
-    await shop.dead("retry", "--all")
+    await shop.dead("retry", *EVERY_ENDING)
     await settle(shop, hub)
     _, retry = await hub.waiting()
     (result,) = await shop.cancel(uid=uid)
@@ -84,7 +84,7 @@ async def test_a_cancellation_from_before_the_retry_spares_it(sites, key):
     uid = await shop.send("job", key)
     await shop.fail_queue(102)
     await shop.redis.lpush(CANCELLATIONS, json.dumps({"uid": uid, "confirm": "results"}))
-    await shop.dead("retry", "--all")
+    await shop.dead("retry", *EVERY_ENDING)
     assert [one["outcome"] for one in await shop.cancel()] == ["unconfirmed"]
     await settle(shop, hub)
     assert await jobs(hub) == ["job"]
@@ -96,7 +96,7 @@ async def test_only_the_latest_retries_are_remembered(sites, monkeypatch):
     monkeypatch.setattr(former_uids, "RETRIES_MAX", 2)
     uids = [await shop.send(job) for job in "abc"]
     await shop.fail_queue(102)
-    await shop.dead("retry", "--all")
+    await shop.dead("retry", *EVERY_ENDING)
     assert [(await shop.cancel(uid=uid))[0]["outcome"] for uid in uids] == ["unknown", "removed", "removed"]
     assert min([await shop.redis.ttl(name) for name in (keys.RETRIES, keys.RETRIES_IN_ORDER)]) > 0
 

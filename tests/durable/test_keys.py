@@ -19,7 +19,7 @@ from rmb_peer.queues.codec.cancel_messages import parse_cancellation
 from rmb_peer.queues.codec.messages import MalformedMessage, parse_request
 from rmb_peer.queues.keys import CANCELLATIONS, DEAD, LATER, LOCAL_REQUESTS, TRIES_PREFIX
 from rmb_peer.queues.leasing.janitor import Janitor
-from tests.support.stepped_sites import HUB, KEEP_S, LIST, SHOP, in_seconds, job_of, settle, stepped_sites
+from tests.support.stepped_sites import EVERY_ENDING, HUB, KEEP_S, LIST, SHOP, in_seconds, job_of, settle, stepped_sites
 
 
 @pytest.fixture
@@ -188,7 +188,7 @@ async def test_a_correction_that_the_cancelled_message_has_kept_out_can_be_retri
     await shop.cancel(uid=first)
     await settle(shop, hub)
     assert await endings(shop) == ["key-taken"]
-    await shop.dead("retry", "--all")
+    await shop.dead("retry", *EVERY_ENDING)
     await settle(shop, hub)
     assert await jobs(hub) == ["right"]
 
@@ -236,7 +236,7 @@ async def test_a_spared_repeat_runs_or_leaves_a_letter_if_the_first_is_cancelled
     shop, hub = sites
     first = await cancel_after_a_changed_repeat(shop, hub, change, state, replace)
     assert (await jobs(hub), await endings(shop)) in ((["job"], []), ([], ["key-taken"]))
-    await shop.dead("retry", "--all")
+    await shop.dead("retry", *EVERY_ENDING)
     await settle(shop, hub)
     assert (await jobs(hub), await endings(shop)) == (["job"], [])
     assert (await hub.waiting())[0]["ref"] != first
@@ -251,7 +251,7 @@ async def test_a_key_is_cancelled_at_one_site_and_also_after_a_retry(sites):
     await settle(shop, hub)
     (letter,) = (await shop.letters()).values()
     assert b"the work may be done" in letter[b"reason"]
-    await shop.dead("retry", "--all")
+    await shop.dead("retry", *EVERY_ENDING)
     await settle(shop, hub)
     await shop.cancel(key="k", dst=HUB)
     assert await hub.read_cancellations(shop) == ["removed"]
@@ -273,7 +273,7 @@ async def test_a_retry_at_the_receiver_takes_the_key_unless_it_is_taken(sites, c
     await shop.send("resent", "k")
     if is_resent_first:
         await settle(shop, hub)
-    await hub.dead("retry", "--all")
+    await hub.dead("retry", *EVERY_ENDING)
     await settle(shop, hub)
     assert (await jobs(hub), len(await hub.letters())) == ((["resent"], 1) if is_resent_first else (["letter"], 0))
 
@@ -312,7 +312,7 @@ async def test_no_retry_revives_what_was_cancelled_or_replaced_after_its_failure
     await shop.fail_queue(102)
     await shop.send("newer", "moved", replace=True)
     assert [one["outcome"] for one in await shop.cancel(key="cancelled", dst=[3, HUB])] == ["unknown", "removed"]
-    await shop.dead("retry", "--all")
+    await shop.dead("retry", *EVERY_ENDING)
     await settle(shop, hub)
     assert await jobs(hub) == ["newer", "untouched"]
 
@@ -332,7 +332,7 @@ async def test_a_retry_leaves_what_is_cancelled_after_it_has_chosen_its_letters(
         return run(retry)
 
     monkeypatch.setattr(Retry, "run", cancel_and_run)
-    assert len(await shop.dead("retry", "--all", exit_code=0)) == 2
+    assert len(await shop.dead("retry", *EVERY_ENDING, exit_code=0)) == 2
     await settle(shop, hub)
     assert await jobs(hub) == ["first", "last"]
     assert await shop.redis.xlen(DEAD) == 0

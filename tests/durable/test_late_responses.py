@@ -11,7 +11,7 @@ from rmb_peer.durable.local_messages import failure_report
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from tests.durable.test_keys import endings, jobs
 from tests.durable.test_keys import sites as sites
-from tests.support.stepped_sites import HUB, KEEP_S, settle
+from tests.support.stepped_sites import EVERY_ENDING, HUB, KEEP_S, settle
 
 
 async def time_out(shop, hub, key=None):
@@ -39,7 +39,7 @@ async def test_a_message_without_a_response_fails_and_one_retry_runs_it(sites, k
     letters = await shop.letters()
     await settle(shop, hub)
     assert (await shop.letters(), await endings(shop), await errors(shop)) == (letters, ["interrupted"], [504])
-    await shop.dead("retry", "--all")
+    await shop.dead("retry", *EVERY_ENDING)
     request = await take_too_long(shop, hub)
     await settle(shop, hub)
     assert await endings(shop) == ["interrupted"]
@@ -66,7 +66,7 @@ async def test_the_first_late_response_corrects_the_letter(sites, key, is_one_ba
         await shop.send("job", key, receipt=None)
         await settle(shop, hub)
         assert await errors(shop) == [code] * bool(code)
-    await shop.dead("retry", "--all")
+    await shop.dead("retry", *EVERY_ENDING)
     await settle(shop, hub)
     assert await jobs(hub) == ["job"] * bool(code)
 
@@ -88,7 +88,7 @@ async def test_an_unconfirmed_letter_is_corrected_twice(sites, is_retried):
     request = await time_out(shop, hub, "k")
     await shop.local.outcomes.sweep(time.time() + 3 * KEEP_S)
     if is_retried:
-        await shop.dead("retry", "--all")
+        await shop.dead("retry", *EVERY_ENDING)
     await hub.transfer(shop)
     assert await endings(shop) == ([] if is_retried else ["interrupted"])
     await hub.respond(request)

@@ -13,7 +13,7 @@ from rmb_peer.queues.keys import DEAD_INDEX, lease_list
 from rmb_peer.queues.leasing.lease_upkeep import _SOURCE as WORKER_SCRIPT
 from tests.durable.test_keys import endings, jobs
 from tests.durable.test_keys import sites as sites
-from tests.support.stepped_sites import HUB, KEEP_S, SHOP, settle
+from tests.support.stepped_sites import EVERY_ENDING, HUB, KEEP_S, SHOP, settle
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +30,7 @@ def pass_days(monkeypatch):
 
 
 async def retry(shop, hub):
-    await shop.dead("retry", "--all")
+    await shop.dead("retry", *EVERY_ENDING)
     await settle(shop, hub)
 
 
@@ -87,7 +87,7 @@ async def test_a_late_outcome_counts_after_an_attempt_that_freed_the_key(sites):
     await shop.transfer(hub)
     await hub.local.reports.sweep(time.time() + KEEP_S + 60)
     await settle(shop, hub)
-    await shop.dead("retry", "--all")
+    await shop.dead("retry", *EVERY_ENDING)
     await shop.transfer(hub, loses_ack=True)
     await shop.fail_queue(102)
     assert await endings(shop) == ["unconfirmed"]
@@ -112,7 +112,7 @@ async def test_a_late_outcome_does_not_revive_what_was_given_up(sites, pass_days
 async def test_a_retry_during_the_outage_gets_the_outcome(sites, pass_days, loses_ack, overtakes, code):
     shop, hub = sites
     await miss_outcome(shop, hub, pass_days, code, loses_ack=loses_ack)
-    await shop.dead("retry", "--all")
+    await shop.dead("retry", *EVERY_ENDING)
     if overtakes:
         await shop.transfer(hub)
         await shop.local.outcomes.sweep(time.time())
@@ -128,7 +128,7 @@ async def test_a_retry_during_the_outage_gets_the_outcome(sites, pass_days, lose
 async def test_a_late_outcome_races_with_the_end_of_a_retry(sites, pass_days, head_start):
     shop, hub = sites
     await miss_outcome(shop, hub, pass_days, 7)
-    await shop.dead("retry", "--all")
+    await shop.dead("retry", *EVERY_ENDING)
     await shop.transfer(hub)
 
     async def sweep():
@@ -228,7 +228,7 @@ async def test_a_copy_uses_its_senders_room_until_it_is_taken_over(sites, pass_d
     await fail_late(shop, hub, pass_days)
     state = keys.STATE_PREFIX + report_queue(SHOP)
     assert int(await hub.redis.hget(state, "failed")) > 0
-    await hub.dead("retry", "--all", "--take-over")
+    await hub.dead("retry", *EVERY_ENDING, "--take-over")
     assert int(await hub.redis.hget(state, "failed")) == 0
 
 
@@ -241,7 +241,7 @@ async def test_a_sender_that_lacks_the_content_leaves_the_retry_to_the_receiver(
     await settle(shop, hub)
     assert (await endings(hub), await leftovers(hub)) == (["failed"], [])
     assert [has_warning for _, has_warning in await hub.offers("retry")] == [False]
-    await hub.dead("retry", "--all", exit_code=0)
+    await hub.dead("retry", *EVERY_ENDING, exit_code=0)
     await retry(shop, hub)
     assert (await jobs(hub), await endings(hub)) == (["job"], [])
 
@@ -261,7 +261,7 @@ async def test_a_sender_that_never_returns_leaves_the_retry_to_the_receiver(site
     await fail_late(shop, hub, pass_days)
     pass_days(31)
     await hub.durable._sender._sweep()
-    await hub.dead("retry", "--all", exit_code=0)
+    await hub.dead("retry", *EVERY_ENDING, exit_code=0)
     assert (await jobs(hub), await endings(hub), await leftovers(hub)) == (["job"], [], [])
 
 
@@ -285,7 +285,7 @@ async def test_a_repeat_of_the_key_does_not_show_that_the_sender_has_no_letter(s
     await settle(shop, hub)
     await shop.send("job", "k")
     await settle(shop, hub)
-    await hub.dead("retry", "--all")
+    await hub.dead("retry", *EVERY_ENDING)
     await retry(shop, hub)
     assert await jobs(hub) == ["job"]
 
@@ -339,6 +339,6 @@ async def test_retrying_all_letters_at_both_sites_runs_a_late_failure_once(sites
     pass_days(1)
     await hub.local.reports.sweep(time.time() if sweeps_first else 0)
     await hub.transfer(shop)
-    assert await hub.dead("retry", "--all", exit_code=0) == []
+    assert await hub.dead("retry", *EVERY_ENDING, exit_code=0) == []
     await retry(shop, hub)
     assert (await jobs(hub), await endings(hub)) == (["job"], ["second-copy"])

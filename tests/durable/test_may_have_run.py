@@ -11,7 +11,7 @@ from rmb_peer.queues.keys import TRIES_PREFIX
 from tests.durable.test_generations import DAY_S, cancel_in_order, run_one
 from tests.durable.test_keys import endings, jobs
 from tests.durable.test_keys import sites as sites
-from tests.support.stepped_sites import HUB, LIST, settle
+from tests.support.stepped_sites import EVERY_ENDING, HUB, LIST, settle
 
 
 async def respond(shop, hub):
@@ -79,7 +79,7 @@ async def test_a_message_that_its_site_removes(sites, doubt):
     uid = await shop.send("job", "k")
     if doubt == "retried letter":
         await run_one(shop, hub, 7)
-        await shop.dead("retry", "--all")
+        await shop.dead("retry", *EVERY_ENDING)
     await settle(shop, hub)
     if doubt == "returned by a worker":
         await hub.redis.set(TRIES_PREFIX + hashlib.sha1(await hub.redis.lindex(LIST, 0)).hexdigest(), 1)

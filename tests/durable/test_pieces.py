@@ -11,6 +11,7 @@ import pytest
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.backlog import find_ids
 from rmb_peer.durable.receiving.signers import Signers
+from rmb_peer.durable.receiving.stuck_services import StuckServices
 from rmb_peer.durable.sending.fetching import waiting_reports
 from rmb_peer.durable.sending.transfer import LOSSES_MAX, Shared
 from rmb_peer.durable.sending.upload import Upload
@@ -23,6 +24,7 @@ from rmb_peer.protocol.shares import share_of
 from tests.durable.test_fetching import fetch, uids
 from tests.durable.test_transfer import always, call_of, waits_because
 from tests.support.durable_pair import FAST, OFFLINE, SOURCE, TWIN, durable_pair
+from tests.support.durable_parts import NO
 
 PHOTO = random.Random(0).randbytes(400_000)
 
@@ -205,7 +207,7 @@ async def test_a_malformed_piece_is_rejected(pair, offset, number):
 
 
 async def test_a_large_report_is_fetched_only_if_pieces_cannot_reach_the_twin(pair):
-    pair.receiver.on_fetch = partial(waiting_reports, Shared(pair.queue, pair, pair, FAST))
+    pair.receiver.on_fetch = partial(waiting_reports, Shared(pair.queue, pair, pair, FAST), StuckServices(NO))
     await pair.add("photo", to=f"{TWIN}/reports", kind=Message.RESPONSE, payload=PHOTO)
     assert uids(await fetch(pair, source=TWIN)) == []
     pair.route = always(OFFLINE)

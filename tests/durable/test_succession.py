@@ -18,7 +18,7 @@ from rmb_peer.queues.leasing.worker_reports import LATE_HANDLERS
 from rmb_peer.sdk import Service
 from tests.durable.test_generations import cancel_in_order
 from tests.support.processes import background, environment
-from tests.support.stepped_sites import KEEP_S, LIST, job_of, settle, stepped_sites
+from tests.support.stepped_sites import EVERY_ENDING, KEEP_S, LIST, job_of, settle, stepped_sites
 from tests.support.waiting import until
 
 
@@ -149,7 +149,7 @@ async def test_the_handler_of_a_retried_dead_letter_is_waited_for(lab):
     await lab.respond(code=500)
     await lab.hub.take_input()
     await settle(lab.shop, lab.hub)
-    assert await lab.shop.dead("retry", "--all")
+    assert await lab.shop.dead("retry", *EVERY_ENDING)
     await settle(lab.shop, lab.hub)
     lab.old = await lab.step("a", "take", 30)
     await lab.send("new")

@@ -1,12 +1,8 @@
 """The groups of dead letters, and the command that retries one."""
 
 import json
-import shlex
 
-import pytest
-
-from rmb_peer.commands import dead
-from rmb_peer.inspection.dead_groups import GROUPS_MAX, OTHER, letter_groups, selection_text
+from rmb_peer.inspection.dead_groups import GROUPS_MAX, OTHER, letter_groups
 from rmb_peer.inspection.dead_letter import Letter
 
 NAMES = {7: "lisbon", 8: "8@acme"}
@@ -42,21 +38,6 @@ def test_the_number_of_groups_is_bounded_and_every_letter_is_counted():
     assert (len(groups), groups[0][:2]) == (GROUPS_MAX + 1, (50, OTHER))
 
 
-@pytest.mark.parametrize(("dst", "site"), [(7, "lisbon"), (8, 8), ("porto", "porto")])
-def test_the_selection_is_one_that_retry_accepts(dst, site):
-    words = shlex.split(selection_text(letter(dst=[dst], cmd="new order"), NAMES))
-    arguments = dead.build_parser().parse_args(["retry", *words])
-    assert (arguments.all, arguments.site, arguments.command) == (True, [site], None)
-
-
-@pytest.mark.parametrize(
-    "fields", [{"dst": "a`rmb-peer dead purge --all`"}, {"dst": "-x"}, {"dst": "a\n"}, {"dst": "$(x)"}, {"dst": [7, 9]}]
-)
-def test_other_texts_stay_out_of_the_command(fields):
-    assert selection_text(letter(**{"dst": [7], "cmd": "a"} | fields), NAMES) == "1-0"
-
-
 def test_a_site_with_a_long_id_has_its_name_too():
     one = letter(dst=[2077926231], cmd="a")
     assert letter_groups([one], {2077926231: "faro"})[0].site == "faro"
-    assert selection_text(one, {2077926231: "faro"}).startswith("--all --site faro ")

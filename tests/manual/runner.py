@@ -54,7 +54,25 @@ async def finishes_an_order(reader):
         return await client.send(HOME, "order.place", {"id": 17}, wait="finished", timeout_s=120)
 
 
+async def offers_its_status(reader):
+    """Under the rules of the example before it, only `lisbon` may read the status."""
+    await reader.bring_up("lisbon porto")
+    settings = reader.world.site(HOME) / "gateway.toml"
+    before = settings.read_text()
+    settings.write_text((reader.directory / "example.toml").read_text())
+    try:
+        await reader.run("rmb-peer reload")
+        call = f"rmb-peer call {HOME} site.status --config "
+        assert '"healthy"' in await reader.run(call + str(reader.world.site("lisbon")))
+        denied = await reader.start("command", call + str(reader.world.site("porto")))
+        return await denied.end() == 1 and "403" in denied.output
+    finally:
+        settings.write_text(before)
+        await reader.run("rmb-peer reload")
+
+
 KEEPS_RUNNING = {
+    r"serve site\.status": ("service", offers_its_status),
     r"store_once|store-order": ("service", finishes_an_order),
     GATEWAY: ("gateway", "now connected"),
     r"^rmb-relay (--domain b\.|--join)": ("second relay", "listening"),
@@ -84,7 +102,7 @@ EXIT_CODES = {r"bao repair .*--plan": 1}
 """Where the documented exit code is not 0."""
 
 PRINTS = {
-    r"dead retry .*--until": "retried: 1",
+    r"dead retry --all$": "retried: ",
     r"BRPOP answers": '"hello"',
     r"^curl .*articles": "in stock",
     r"^remaphore -r": "right,0,done",
@@ -99,6 +117,7 @@ LISTS = {
     "msgbus.system.subscribe": ("topic_subscription",),
     "msgbus.system.publish": ("topic_publication",),
     "msgbus.system.cancel": ("cancellation",),
+    "msgbus.system.where": ("where_query",),
 }
 """The schemas of what `redis-cli` pushes, which succeeds with any text."""
 

@@ -505,7 +505,7 @@ async def a_signed_request_was_saved(reader, code):
     reader.write("request.json", proof if isinstance(proof, str) else proof.decode())
 
 
-@before(r"dead (list --unacknowledged$|retry 1|acknowledge)", source="when-a-message-fails")
+@before(r"dead (list --unacknowledged$|retry (1|--all)|acknowledge)", source="when-a-message-fails")
 async def an_order_has_failed(reader, code):
     await reader.bring_up("lisbon")
     order = {"dst": ["lisbon"], "cmd": "order.new", "json": {"id": 17}, "keep": 600}

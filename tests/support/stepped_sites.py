@@ -22,6 +22,7 @@ from rmb_peer.commands.shared.store import with_store
 from rmb_peer.durable import wire
 from rmb_peer.durable.accepting.intake import Offer
 from rmb_peer.durable.base import Outcome
+from rmb_peer.durable.endings import Ending
 from rmb_peer.durable.local_messages import durable_uid
 from rmb_peer.durable.receiving.reports import Reply
 from rmb_peer.durable.receiving.signers import SIGNER_BYTES, Signers
@@ -58,6 +59,8 @@ from tests.support.services import emptied
 SHOP, HUB = 1, 2
 KEEP_S = 7200
 LIST = "msgbus.work"
+EVERY_ENDING = "--all", "--ending", ",".join(one.value.label for one in Ending if one.value.letter_at)
+"""The flags of `dead retry` for the letters of all durable messages, also those that the repair leaves."""
 SIGNERS = Signers(b"s" * SIGNER_BYTES, b"s" * SIGNER_BYTES)
 
 
@@ -164,6 +167,7 @@ class Site:
         async with asyncio.TaskGroup() as tasks:
             search = CancelSearch(self.store, self.lists.removed)
             durable = {"end_durable": self.durable.cancelled, "remove_replaced": self.durable.receiver.remove_replaced}
+            durable["forget_failure"] = self.durable.forget_failure
             command = new_cancel_command(search, tasks, cancelled=self.cancelled, **durable)
             while sender.at_relay:
                 arrival = Arrival(envelope, Address(sender.twin), "request", 600, (), 0, sender.at_relay.pop(0))
@@ -254,7 +258,7 @@ class Site:
         failed = self._inspect(lambda store: store._failed_durable(store.dead_totals()))
         remedy = " ".join(problem.remedy for problem in _published_problems({"failed_durable": failed}))
         found = re.findall(rf"([^.`]*)`rmb-peer dead ({action}[^`]*)`", remedy)
-        return [(shlex.split(words), "Only if" in sentence) for sentence, words in found]
+        return [(shlex.split(words), "may be done" in sentence) for sentence, words in found]
 
     async def dead(self, *words, exit_code=None):
         """Run `rmb-peer dead`, and return the ids of the letters that it has retried. Check `exit_code`, if given."""

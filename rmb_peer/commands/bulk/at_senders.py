@@ -41,7 +41,7 @@ def ask_senders(prog: str, store: StoreReader, arguments: argparse.Namespace) ->
         for twin, chosen in by_twin.items():
             ask(store, twin, chosen)
         is_safe = is_confirmed(prog, store, arguments.redis)
-        end_s = time.monotonic() + arguments.timeout
+        end_s = time.monotonic() + arguments.timeout * store.gateway_state()["running"]
         while time.monotonic() < end_s and any(store.failures.progress(twin).asked for twin in by_twin):
             time.sleep(POLL_S)
     sites = [_site(store, site_text(twin, names), chosen, arguments.dry_run) for twin, chosen in by_twin.items()]

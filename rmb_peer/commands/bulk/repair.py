@@ -7,6 +7,7 @@ from rmb_peer.commands.bulk.at_senders import ask_senders, print_sites
 from rmb_peer.commands.bulk.chosen import carry_out, chosen_letters
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.commands.shared.store import print_json
+from rmb_peer.durable.endings import Ending
 from rmb_peer.durable.resending.retry import NOT_FAILURES, OUTDATED, Retry
 from rmb_peer.inspection.dead_offers import Left, left_by_repair
 from rmb_peer.inspection.dead_versions import RejectedReplacements
@@ -44,9 +45,10 @@ def retry_letters(prog: str, store: StoreReader, arguments: argparse.Namespace) 
     is_repair = arguments.all and not arguments.ending
     acknowledged = store.dead_totals().text(FAILED_FIELD)
     for letter in chosen_letters(prog, store, arguments, missing, "reading"):
-        why = left_by_repair(letter, acknowledged) if is_repair else None
-        if why and not (why == "may be done" and arguments.may_be_done):
-            left[why] += 1
+        kind = left_by_repair(letter, acknowledged) if is_repair else None
+        is_copy_wanted = letter.ending is Ending.SECOND_COPY and (arguments.take_over or arguments.any_sender)
+        if kind and not is_copy_wanted and not (kind == "may be done" and arguments.may_be_done):
+            left[kind] += 1
         elif replacements.outdates(letter):
             on_stay(letter.id, OUTDATED)
         else:
@@ -59,8 +61,8 @@ def retry_letters(prog: str, store: StoreReader, arguments: argparse.Namespace) 
     if arguments.json:
         print_json(result | ({"left": left} if left else {}) | ({"sites": sites} if sites else {}))
     else:
-        for why, count in left.items():
-            print(f"left: {count} {_LEFT_TEXTS[why]}")
+        for kind, count in left.items():
+            print(f"left: {count} {_LEFT_TEXTS[kind]}")
         if sites:
             print("\nThe senders of the messages that handlers here have failed:")
             print_sites(store, sites, arguments.dry_run)

@@ -12,7 +12,7 @@ LATE_S = 5
 """A scheduled price may start this late. The product's two seconds hold for an idle site."""
 
 _MAY_WAKE = {
-    "bug": {"durable_failed"},
+    "bug": {"handler_failed"},
     "disk": {"disk_exhausted", "store_failing", "store_unsuitable"},
     "power": {"RmbDown"},
     "stock": {"calls_failing"},
@@ -61,6 +61,7 @@ class History:
         scheduled, price_starts: when each scheduled price is due, by id; for each shop, the ids it ran, and when.
         receipts, hub: for each shop, the numbers that its NATS server confirmed, and those in the hub's stream.
         closings, reports: when the last shop of each night began to signal, and when the nightly job ran.
+        tracked: the key and state of each row of `where` at the shops, before the repair of the bug and at the end.
         repairs: what did not recover by itself.
     """
 
@@ -78,6 +79,7 @@ class History:
     hub: dict[str, list[int]] = field(default_factory=dict)
     closings: list[float] = field(default_factory=list)
     reports: list[float] = field(default_factory=list)
+    tracked: list[list[tuple[str, str]]] = field(default_factory=list)
     repairs: list[str] = field(default_factory=list)
     pages: list[Page] = field(default_factory=list)
     bug_key: str = ""
@@ -108,6 +110,21 @@ def _repeats(event, time, attempt, next_time, next_attempt):
     if event.site != "office" or not (event.start - RUNNING_S <= time <= event.end and event.start <= next_time):
         return False
     return event.kind == "power" or (event.kind == "database" and next_attempt > attempt)  # the handler asked for it
+
+
+def tracking(history):
+    """A power cut or a full disk can cost the journal a finished message, so only most of those need a row."""
+    ran = {key for _, key, _ in history.runs}
+    if len(history.tracked) != 2:
+        yield "the rows were not read twice"
+    for rows, expected in zip(history.tracked, ({(history.bug_key, "failed")}, set()), strict=False):
+        handled = {key for key, state in rows if state == "handled"}
+        if (found := {row for row in rows if row[1] != "handled"}) != expected:
+            yield f"the open rows are {sorted(found)}, and not {sorted(expected)}"
+        if handled - ran:
+            yield f"{sorted(handled - ran)} are listed as handled, but no handler has had them"
+        if len(handled) < len(history.accepted) / 2:
+            yield f"only {len(handled)} of {len(history.accepted)} are listed as handled"
 
 
 def prices(history):
@@ -196,7 +213,7 @@ def _wakes(event, page, wake_s):
     return is_meanwhile and page.site == event.site and page.code in _MAY_WAKE.get(event.kind, ())
 
 
-CHECKS = (orders, handlers, prices, calls, bridge, nightly, unattended, quiet, woken)
+CHECKS = (orders, handlers, tracking, prices, calls, bridge, nightly, unattended, quiet, woken)
 
 
 def judge(history):

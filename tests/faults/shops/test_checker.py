@@ -17,7 +17,7 @@ STARTS = {
     ("deployment", "faro"): 500,
     ("upgrade", "relay"): 600,
     ("disk", "porto"): 700,
-    ("bug", "faro"): 800,
+    ("bug", "office"): 800,
     ("stock", "faro"): 1000,
 }
 
@@ -38,8 +38,9 @@ def good_week():
         hub={"faro": [1, 2, 3]},
         closings=[400, 900],
         reports=[401, 901],
-        pages=[Page("durable_failed", "faro", 825), Page("calls_failing", "faro", 1025)],
+        pages=[Page("handler_failed", "office", 825), Page("calls_failing", "faro", 1025)],
         bug_key="bug",
+        tracked=[[(ORDER, "handled"), ("bug", "failed")], [(ORDER, "handled"), ("bug", "handled")]],
     )
 
 
@@ -67,7 +68,11 @@ CASES = {
     "a repeat before a power cut": ("handlers", repeated(98, 99)),
     "a repeat by a dead line": ("handlers", repeated(299, 340)),
     "a third run of the bug's order": ("handlers", lambda week: week.runs.append((830, "bug", 1))),
-    "an unreadable log": ("handlers", lambda week: week.runs.clear()),
+    "a run that the log lacks": ("handlers", lambda week: week.runs.pop(1)),
+    "an order that stays open": ("tracking", lambda week: week.tracked[1].append((PHOTO, "delivered"))),
+    "a failure without a row": ("tracking", lambda week: week.tracked[0].pop()),
+    "a handled row without a run": ("tracking", lambda week: week.tracked[1].append(("other", "handled"))),
+    "no finished rows": ("tracking", lambda week: week.tracked[1].clear()),
     "an old price": ("prices", lambda week: week.prices.append(("faro", {"tea": 2}, {"tea": 3}))),
     "no prices": ("prices", lambda week: week.prices.clear()),
     "an early price": ("prices", lambda week: week.price_starts.update(faro=[(7, 309.9)])),
@@ -96,7 +101,7 @@ CASES = {
     "a page long after a full disk": ("quiet", paged("disk_exhausted", "porto", 760)),
     "a page for a closed shop": ("quiet", paged("RmbDown", "faro", 425)),
     "a page for another site": ("quiet", paged("RmbDown", "faro", 125)),
-    "another page beside the bug": ("quiet", paged("service_stuck", "faro", 825)),
+    "another page beside the bug": ("quiet", paged("durable_failed", "faro", 825)),
     "a silent bug": ("woken", lambda week: week.pages.pop(0)),
     "a call that the bad deployment fails": (None, failed("stock", 1010)),
     "a sale beside the failing calls": ("calls", failed("till", 1010)),

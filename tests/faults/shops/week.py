@@ -1,6 +1,7 @@
 """The days of the week. Outages last a given time; every other step waits for a condition."""
 
 import errno
+import json
 import signal
 import sys
 import time
@@ -186,27 +187,37 @@ class Week:
         self._expect("both relays export the sites", lambda: self.pager.query('sum(up{job="rmb-sites"}) == 2'))
 
     def _meet_bug(self):
-        """One order fails in today's handler. Prometheus can learn that only through a relay."""
-        self._bug = checker.Event("bug", MOBILE, time.time())
+        """One order fails in today's handler. That wakes the operator once, for the office."""
+        self._bug = checker.Event("bug", "office", time.time())
         self.history.events.append(self._bug)
         self.history.bug_key = f"order-{MOBILE}-bug"
         _log("an order meets the bug")
         self.traffic.order(MOBILE, "bug", count=0)
-        firing = 'ALERTS{level="wake", alertstate="firing", code="durable_failed"}'
+        firing = 'ALERTS{level="wake", alertstate="firing", code="handler_failed"}'
         _wait(lambda: self.pager.query(firing), self.history.wake_s + PATIENCE_S)
 
     def settle(self):
         """Repair the bug, which is the operator's only action, and wait until all work is done."""
         self._deploy_office(has_bug=False)
         self._await_deliveries(but={self.history.bug_key})  # first, because the retry would also repair other failures
-        self.world.run(MOBILE, "rmb-peer dead retry --all --site office")
+        self._track(still_open=1)
+        self.world.run("office", "rmb-peer dead retry --all")
         self._await_deliveries(but=set())
+        self._track(still_open=0)
         self._expect("all alerts end", lambda: not self.pager.query('ALERTS{level="wake"}'))
         self._bug.end = self._bug.recovered = time.time()
         commands = [(relay, "rmb-relay status --check") for relay in RELAYS]
         commands += [(site, "rmb-peer status --check") for site in SITES]
         commands += [(site, "rmb-peer bridge status --config rmb-gateway/gateway.toml") for site in SITES]
         in_parallel(lambda pair: self._expect(f"{pair[0]} is healthy", lambda: self.world.run(*pair)), commands)
+
+    def _track(self, still_open):
+        def rows(state):
+            outputs = (self.world.run(shop, f"rmb-peer where --state {state} --json") for shop in SHOPS)
+            return [(row["key"], row["state"]) for text in outputs for row in map(json.loads, text.splitlines())]
+
+        _wait(lambda: len(rows("open")) == still_open)  # the last reports are on their way
+        self.history.tracked.append(rows("all"))
 
     def _await_deliveries(self, but):
         def is_bridged():

@@ -20,7 +20,7 @@ from tests.support.partners import share
 from tests.support.processes import run_here
 from tests.support.stepped.stories import eventually, story
 
-RETRY = "rmb-peer dead retry --at-senders"
+RETRY = "rmb-peer dead retry --all"
 
 
 async def order(site, payload, *, to="hq", command="order", **fields):
@@ -112,24 +112,34 @@ async def test_a_sender_resends_only_what_is_safe(network):
     await order(shop, "new", key="4711", one_way={"supersede": True})
     assert await serve(hq, "order") == "new"
     reload(depot, deny=(f"hq:{wire.RESEND_COMMAND}",))
-    problem = await warning(hq, 6)
+    problem = await warning(hq, 5)
+    until = offered(problem.remedy, "rmb-peer dead acknowledge --only handler")[-2:]
     await order(shop, "later")
     await fail(hq)
-    await warning(hq, 7)
+    await warning(hq, 6)
 
-    code, result = await ask(hq, problem, "--timeout", "60")
+    code, result = await ask(hq, problem, *until, "--timeout", "60")
     assert (code, result["depot"]["left"]) == (1, {"denied": 1})
-    assert [result["shop"][name] for name in ("resent", "gone", "left")] == [2, 1, {"acknowledged": 1, "told": 1}]
+    assert [result["shop"][name] for name in ("resent", "gone", "left")] == [2, 0, {"acknowledged": 1, "told": 1}]
     assert [await serve(hq, "order") for _ in range(2)] == ["retried there", "to both"]
     mixed = await warning(hq, 4)
     assert mixed.remedy.startswith("remove the cause") and "ask the operator of" in mixed.remedy
-    again = await dead(hq, *offered(problem.remedy, RETRY)[2:], "--dry-run")
-    assert "not asked for: 1. Run `rmb-peer status`" in again.err
+    again = await dead(hq, "retry", "--at-senders", *until, "--dry-run")
+    assert "not asked for: 1" in again.err
     await paste(hq, problem, "rmb-peer dead acknowledge --only handler")
     await warning(hq, 1)
     assert (await dead(hq, "acknowledge")).code == 0
     await healthy(hq)
     assert not any([await site.redis.llen("msgbus.order") for site in (hq, depot)])
+
+
+@pytest.mark.parametrize(
+    ("sites", "severity"), [(["depot@globex", "7@acme"], "warning"), (["depot@globex", "shop"], "error")]
+)
+def test_only_the_failed_messages_of_own_sites_wake_somebody(sites, severity):
+    senders = [{"site": site, "count": 1, "asked": False, "left": {}} for site in sites]
+    facts = {"command": "order", "count": 2, "error": "bug", "until": "1-0", "senders": senders, "more_senders": 0}
+    assert [problem.severity for problem in handler_problems([facts])] == [severity]
 
 
 def test_the_first_advice_is_the_operator_if_all_were_left():
