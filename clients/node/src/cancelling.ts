@@ -1,14 +1,11 @@
 // Cancels a sent message. Confirmations have no `ref`, so each cancellation polls a list of its own.
-import { randomUUID } from "node:crypto";
-import { setTimeout as sleep } from "node:timers/promises";
 import { briefly, type Connection } from "./connection.js";
-import { gatewayTooOld, LACKS_FEATURE, inRange, isPermanent, RmbError, unavailable } from "./errors.js";
+import { gatewayTooOld, LACKS_FEATURE, isPermanent, RmbError, unavailable } from "./errors.js";
+import { Polling } from "./polling.js";
 import type { Response } from "./receiver.js";
 
 export const CANCELLATIONS = "msgbus.system.cancel";
 
-const FIRST_PAUSE_MS = 5;
-const PAUSE_MS_MAX = 200;
 const NOT_TAKEN = "the local gateway has not confirmed the cancellation in time; it stays queued";
 const SILENT = "the site has not responded in time; an offline site gets the cancellation when it returns";
 
@@ -53,49 +50,34 @@ interface Confirmation {
   err?: Response["err"];
 }
 
-export class Cancellation {
-  #confirm = `rmb-call.lib.${randomUUID()}`; // the gateway lets lists with this prefix expire
-  #deadline: number;
-  #pauseMs = FIRST_PAUSE_MS;
-
-  constructor(private readonly connection: Connection, { timeoutSeconds = 5 }: CancelOptions) {
-    this.#deadline = performance.now() + 1000 * inRange("timeoutSeconds", timeoutSeconds, 0.001, 86_400);
+export class Cancellation extends Polling {
+  constructor(connection: Connection, { timeoutSeconds = 5 }: CancelOptions) {
+    super(connection, timeoutSeconds);
   }
 
   /** `refs` names the client's messages with the target's key that have no receipt. */
   async run(target: Target, refs: string[] = []): Promise<CancelResult[]> {
-    await this.#waitForGateway();
-    await this.#push(JSON.stringify({ ...target, refs, confirm: this.#confirm }));
+    await this.waitForGateway();
+    await this.#push(JSON.stringify({ ...target, refs, confirm: this.list }));
     return this.#results("uid" in target ? target.uid : null);
   }
 
   /** Calls `enqueue` before its first `await`, so that no later send comes first. */
   async runInOrder({ key, dst }: KeyTarget, enqueue: Enqueue): Promise<CancelResult[]> {
-    await enqueue(JSON.stringify({ dst, cancel: key, confirm: this.#confirm, ret: this.#confirm }), this.#deadline);
+    await enqueue(JSON.stringify({ dst, cancel: key, confirm: this.list, ret: this.list }), this.deadline);
     return this.#results(null);
   }
 
   async #results(uid: string | null): Promise<CancelResult[]> {
     const results = await this.#collect();
-    await briefly(this.connection.command("del", this.#confirm));
+    await briefly(this.connection.command("del", this.list));
     if (results.length) return results.map(finalResult);
     return [{ uid, site: null, outcome: "unconfirmed", detail: NOT_TAKEN, mayHaveRun: true }];
   }
 
-  /** This also replaces a dead connection before the push. */
-  async #waitForGateway(): Promise<void> {
-    for (;;) {
-      try {
-        return await this.connection.step("clock", [this.#confirm]);
-      } catch (error) {
-        if (isPermanent(error) || !(await this.#pause())) throw unavailable(error);
-      }
-    }
-  }
-
   async #push(entry: string): Promise<void> {
     try {
-      await this.connection.step("cancel", [this.#confirm], entry);
+      await this.connection.step("cancel", [this.list], entry);
     } catch (error) {
       throw unavailable(error, true);
     }
@@ -103,9 +85,9 @@ export class Cancellation {
 
   async #collect(): Promise<Confirmed[]> {
     let results: Confirmed[] = [];
-    while (!isComplete(results) && (await this.#pause())) {
+    while (!isComplete(results) && (await this.pause())) {
       try {
-        results = latestResults(await this.connection.command<Buffer[]>("lrange", this.#confirm, 0, -1));
+        results = latestResults(await this.connection.command<Buffer[]>("lrange", this.list, 0, -1));
       } catch (error) {
         if (!isPermanent(error)) continue;
         const { code, message } = unavailable(error);
@@ -113,14 +95,6 @@ export class Cancellation {
       }
     }
     return results;
-  }
-
-  /** Returns false if the timeout had passed. */
-  async #pause(): Promise<boolean> {
-    if (performance.now() >= this.#deadline) return false;
-    await sleep(this.#pauseMs);
-    this.#pauseMs = Math.min(2 * this.#pauseMs, PAUSE_MS_MAX);
-    return true;
   }
 }
 

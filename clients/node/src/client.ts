@@ -7,6 +7,7 @@ import { recogniseAcrossBundles } from "./marks.js";
 import { decode, type Format } from "./payload.js";
 import type { Response } from "./receiver.js";
 import { serverOf } from "./server.js";
+import type { Row, WhereOptions } from "./tracking.js";
 
 const SEND_OPTIONS: (keyof SendOptions)[] = ["keepSeconds", "key", "orderingKey", "notBefore", "replace", "supersede", "file", "timeoutSeconds", "signal", "traceparent"];
 /** The options that get no warning, or no further one. OpenTelemetry injects the last two beside `traceparent`. */
@@ -55,6 +56,9 @@ export type Caller = Pick<Client, "call" | "callMany" | "send">;
 
 /** A `Caller` that can also cancel. */
 export type Canceller = Caller & Pick<Client, "cancel" | "cancelKey">;
+
+/** The method of a `Client` that asks where messages are. */
+export type Tracker = Pick<Client, "where">;
 
 /** Calls commands at other sites. Share one client: it opens two connections, at the first request. */
 export class Client {
@@ -110,6 +114,14 @@ export class Client {
     const target = keyTarget(site, key);
     const [result] = await (options.inOrder ? this.#exchanges.cancelInOrder(target, options) : this.#exchanges.cancel(target, options));
     return result;
+  }
+
+  /**
+   * Yields the state of this site's one-way messages, with a row for each message and site.
+   * A message that moves on meanwhile can have a second row. No row does not mean that a message has not run.
+   */
+  where(options: WhereOptions = {}): AsyncGenerator<Row, void> {
+    return this.#exchanges.where(options);
   }
 
   /** Fails the open requests with error 499, and closes the connections. */

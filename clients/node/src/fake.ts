@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { CancelKeyOptions, CancelOptions, CancelResult } from "./cancelling.js";
 import { durableFields, keyTarget, outcomeOf, uidTarget } from "./client.js";
-import type { CallOptions, Canceller, Outcome, Receipt, SendOptions, Site } from "./client.js";
+import type { CallOptions, Canceller, Outcome, Receipt, SendOptions, Site, Tracker } from "./client.js";
 import { RmbError, ServiceError } from "./errors.js";
 import { sizeOf } from "./files.js";
 import type { Handler } from "./handling.js";
@@ -13,9 +13,10 @@ import type { ServedRequest } from "./job.js";
 import { decode, fieldsOf, type PayloadFields } from "./payload.js";
 import { type SentMessage, SentMessages } from "./sent.js";
 import { resultFor } from "./testing.js";
+import type { Row, WhereOptions } from "./tracking.js";
 
 /** Runs each request once. A `ServiceError` becomes an `RmbError`; other exceptions pass through. A group counts as one site. */
-export class FakeClient implements Canceller {
+export class FakeClient implements Canceller, Tracker {
   #sent = new SentMessages();
 
   /** Every site has these handlers, by command. */
@@ -52,6 +53,11 @@ export class FakeClient implements Canceller {
   async cancelKey(site: Site, key: string, options: CancelKeyOptions = {}): Promise<CancelResult> {
     const target = keyTarget(site, key);
     return Promise.resolve(options.inOrder ? this.#sent.cancelInOrder(target) : this.#sent.cancel(target));
+  }
+
+  /** A message is "delivered" while its handler runs, and never "waiting". */
+  async *where(options: WhereOptions = {}): AsyncGenerator<Row, void> {
+    yield* await Promise.resolve(this.#sent.rows(options));
   }
 
   /** Runs the messages that wait for their time: all, or those that are due at `until`. It stops at the first error. */

@@ -1,6 +1,6 @@
 export type { CancelKeyOptions, CancelOptions, CancelResult } from "./cancelling.js";
 export { Client } from "./client.js";
-export type { Caller, CallOptions, Canceller, Outcome, Receipt, SendOptions, Site } from "./client.js";
+export type { Caller, CallOptions, Canceller, Outcome, Receipt, SendOptions, Site, Tracker } from "./client.js";
 export { RetryLater, RmbError, ServiceError } from "./errors.js";
 export { FakeClient } from "./fake.js";
 export type { Handler } from "./handling.js";
@@ -9,4 +9,5 @@ export type { ServeOptions } from "./options.js";
 export { Payload } from "./payload.js";
 export { connect } from "./server.js";
 export { runHandler } from "./testing.js";
+export type { Row, State, WhereOptions } from "./tracking.js";
 export { serve } from "./worker.js";

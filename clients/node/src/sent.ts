@@ -1,8 +1,10 @@
 // What two gateways would know of a fake client's durable messages. A key never expires.
 import { isDeepStrictEqual } from "node:util";
 import type { CancelResult, KeyTarget, Target } from "./cancelling.js";
-import { RmbError } from "./errors.js";
+import { messageOf, RmbError } from "./errors.js";
+import { queryOf, type Row, type State, STATES, type WhereOptions } from "./tracking.js";
 
+const OPEN = STATES.slice(0, 4);
 const HAS_RUN = "the last message with this key has already run";
 const STILL_SUPERSEDES = "Earlier messages with this key are cancelled, unless they equal this one";
 
@@ -29,7 +31,7 @@ export class SentMessages {
   #generations = new Map<string, number>();
   #lastRun = new Map<string, SentMessage>(); // a key's last message, if it has run and only cancellations have followed
   #keysThatRan = new Set<string>();
-  #failed = new Set<SentMessage>();
+  #rows = new Map<SentMessage, Row>(); // in the order of sending, without repeats
 
   /** Lets a message wait, unless it is a repeat. Throws if either gateway would reject it. */
   add(message: SentMessage, keepSeconds: number): void {
@@ -49,6 +51,7 @@ export class SentMessages {
     }
     if (first && !this.#take(first)) throw new RmbError(409, "a worker has already had the message that this one was to replace");
     this.#waiting.add(message);
+    this.#setState(message, "scheduled");
     this.#byUid.set(uid, message);
     if (key) this.#byKey.set(nameOf(site, key), message);
   }
@@ -58,6 +61,7 @@ export class SentMessages {
     const name = nameOf(site, key);
     const last = this.#byKey.get(name);
     if (last) this.#take(last);
+    if (last && this.#hasFailed(last)) this.#setState(last, "cancelled");
     this.#byKey.delete(name);
     this.#lastRun.delete(name);
     this.#generations.set(name, (this.#generations.get(name) ?? 0) + 1);
@@ -78,16 +82,47 @@ export class SentMessages {
   async run(message: SentMessage): Promise<void> {
     if (!this.#take(message)) return;
     if (message.key) this.#keysThatRan.add(nameOf(message.site, message.key));
+    this.#setState(message, "delivered");
     try {
       await message.run();
+      this.#setState(message, "handled");
     } catch (error) {
-      this.#failed.add(message);
+      this.#setState(message, "failed", messageOf(error));
       throw error;
     }
   }
 
-  /** Ends a message's wait. Returns false if it was not waiting. */
+  /** Returns the rows that a gateway would select. */
+  rows(options: WhereOptions): Row[] {
+    const { key, states, sites, command, older_than_s } = queryOf(options);
+    const wanted = states?.length ? states : key ? STATES : OPEN;
+    if (![...wanted].every((state) => STATES.includes(state))) throw new RmbError(400, `states must be a list with some of: ${STATES.join(", ")}`);
+    return (key ? this.#latestRows(key) : [...this.#rows.values()])
+      .filter((row) => wanted.includes(row.state) && (!command || row.command === command))
+      .filter((row) => !sites?.length || sites.map(String).includes(row.site))
+      .filter((row) => !older_than_s || Number(row.since) <= Date.now() - 1000 * older_than_s)
+      .map((row) => ({ ...row }));
+  }
+
+  #latestRows(key: string): Row[] {
+    const bySite = new Map([...this.#rows.values()].filter((row) => row.key === key).map((row) => [row.site, row]));
+    const workAt = (site: string) => (this.#keysThatRan.has(nameOf(site, key)) ? "may be done" : "not run");
+    return [...bySite.values()].map((row) => (row.state === "cancelled" ? { ...row, work: workAt(row.site) } : row));
+  }
+
+  #setState(message: SentMessage, state: State, why = ""): void {
+    const { site, key = "", uid, command, dueMs } = message;
+    const work = state === "failed" ? "failed" : "";
+    this.#rows.set(message, { site, state, since: new Date(), why, work, key, uid, command, due: dueMs ? new Date(dueMs) : null });
+  }
+
+  #hasFailed(message: SentMessage): boolean {
+    return this.#rows.get(message)?.state === "failed";
+  }
+
+  /** Ends a message's wait, which cancels it unless it then runs. Returns false if it was not waiting. */
   #take(message: SentMessage): boolean {
+    if (this.#waiting.has(message)) this.#setState(message, "cancelled");
     return this.#waiting.delete(message);
   }
 
@@ -129,7 +164,7 @@ export class SentMessages {
 
   #repeatsLastVersion(message: SentMessage): boolean {
     const last = this.#byKey.get(nameOf(message.site, message.key));
-    return last?.supersede === true && !this.#failed.has(last) && isEqual(message, last);
+    return last?.supersede === true && !this.#hasFailed(last) && isEqual(message, last);
   }
 }
 
