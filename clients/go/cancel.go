@@ -117,7 +117,7 @@ type cancellation struct {
 }
 
 func (c cancellation) pushDirectly(ctx context.Context, target message) error {
-	if err := c.awaitGateway(ctx); err != nil {
+	if err := c.awaitGateway(ctx, c.confirmList); err != nil {
 		return err
 	}
 	target["confirm"] = c.confirmList
@@ -151,9 +151,9 @@ func (c cancellation) results(ctx context.Context, target message) ([]CancelResu
 }
 
 // awaitGateway also replaces a dead connection before the push.
-func (c cancellation) awaitGateway(ctx context.Context) error {
+func (o *outbox) awaitGateway(ctx context.Context, list string) error {
 	for {
-		err := c.link.step(ctx, []string{c.confirmList}, "clock").Err()
+		err := o.link.step(ctx, []string{list}, "clock").Err()
 		switch {
 		case err == nil:
 			return nil
@@ -172,11 +172,16 @@ func (c cancellation) collect(ctx context.Context) (results []CancelResult) {
 		if err == nil {
 			results = latestResults(entries)
 		}
-		if 2*delay <= shortPause {
-			delay *= 2
-		}
+		delay = nextPollPause(delay)
 	}
 	return results
+}
+
+func nextPollPause(last time.Duration) time.Duration {
+	if 2*last > shortPause {
+		return last
+	}
+	return 2 * last
 }
 
 // latestResults returns one result for each site. The newest entry comes first.

@@ -49,7 +49,7 @@ type sentMessage struct {
 	isWaiting     bool
 	holdsKey      bool
 	hasRun        bool
-	hasFailed     bool
+	row           Row
 }
 
 // Send runs the handler, unless the message is a repeat or its time is still to come.
@@ -185,6 +185,7 @@ func (g *FakeGateway) add(one *sentMessage) error {
 	}
 	one.isWaiting = one.first == one
 	one.holdsKey = one.isWaiting && one.Key != ""
+	one.setState("scheduled")
 	g.sent = append(g.sent, one)
 	return nil
 }
@@ -205,7 +206,10 @@ func (g *FakeGateway) runIfDue(ctx context.Context, one *sentMessage, until time
 	g.mutex.Lock()
 	wasWaiting := one.isWaiting
 	one.isWaiting = false
-	one.hasRun = one.hasRun || wasWaiting
+	if wasWaiting {
+		one.hasRun = true
+		one.setState("delivered")
+	}
 	g.mutex.Unlock()
 	if !wasWaiting {
 		return nil
@@ -213,7 +217,10 @@ func (g *FakeGateway) runIfDue(ctx context.Context, one *sentMessage, until time
 	_, err := g.run(withoutCancel{ctx}, one.command, one.payload, one.request, time.Now().Add(one.keep()))
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
-	one.hasFailed = err != nil
+	one.setState("handled")
+	if err != nil {
+		one.row.State, one.row.Work, one.row.Why = "failed", "failed", err.Error()
+	}
 	return err
 }
 
@@ -259,7 +266,7 @@ func (m *sentMessage) repeats(first *sentMessage) bool {
 }
 
 func (m *sentMessage) repeatsVersion(last *sentMessage) bool {
-	return last != nil && last.Supersede && !last.hasFailed && m.equals(last)
+	return last != nil && last.Supersede && last.row.State != "failed" && m.equals(last)
 }
 
 func (m *sentMessage) equals(other *sentMessage) bool {
@@ -268,6 +275,9 @@ func (m *sentMessage) equals(other *sentMessage) bool {
 }
 
 func (m *sentMessage) remove() {
+	if m.isWaiting || m.row.State == "failed" {
+		m.setState("cancelled")
+	}
 	m.isWaiting = false
 	m.holdsKey = false
 }
