@@ -1,19 +1,17 @@
 package rmbpeer;
 
 import static rmbpeer.RmbException.CANCELLED;
-import static rmbpeer.RmbException.UNAVAILABLE;
 
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.concurrent.CompletableFuture;
 import org.json.JSONArray;
 import org.json.JSONObject;
 import redis.clients.jedis.Protocol.Command;
 import redis.clients.jedis.exceptions.JedisException;
 
-/** Cancels a sent message. Confirmations have no {@code ref}, so it polls a list of its own. */
-final class Cancellation {
+/** Cancels a sent message. It has one result for each site. */
+final class Cancellation extends Polling<List<CancelResult>> {
   static final String LIST = "msgbus.system.cancel";
 
   private static final String NOT_TAKEN =
@@ -24,57 +22,49 @@ final class Cancellation {
   /** Has {@code uid}, or {@code key}, {@code dst} and {@code refs}. */
   final JSONObject target;
   final CancelOptions options;
-  /** One result for each site, or an RmbException. */
-  final CompletableFuture<List<CancelResult>> results = new CompletableFuture<>();
 
-  private final String confirmList = Receiver.newList();
   private final Map<String, CancelResult> bySite = new LinkedHashMap<>();
-  private final long deadlineNanos;
   private boolean isPushed;
 
   Cancellation(JSONObject target, CancelOptions options) {
+    super(options.timeout);
     this.target = target;
     this.options = options;
-    deadlineNanos = System.nanoTime() + options.timeout.toNanos();
   }
 
   /** Returns the entry for the request list. The sender pushes it, and then calls advance. */
   Call asRequest() {
     var request = new JSONObject(target, "dst")
         .put("cancel", target.get("key"))
-        .put("confirm", confirmList)
-        .put("ret", confirmList);
+        .put("confirm", list)
+        .put("ret", list);
     return Call.pushOnly(request, options.timeout);
   }
 
-  /** Does the next step. The sender's thread repeats this until there are results. */
+  @Override
   void advance(Link link, Script script) {
-    try {
-      if (!isPushed && !options.inOrder) {
-        push(link, script);
-      } else if (poll(link) || isLate()) {
-        deleteList(link);
-        results.complete(finalResults());
-      }
-    } catch (RuntimeException error) {
-      results.completeExceptionally(error);
+    if (!isPushed && !options.inOrder) {
+      push(link, script);
+    } else if (poll(link) || isLate()) {
+      deleteList(link);
+      results.complete(finalResults());
     }
   }
 
   /** Ends the wait. A cancellation that was pushed still takes effect. */
+  @Override
   void abandon(String message) {
     results.completeExceptionally(new RmbException(CANCELLED, message, true));
   }
 
   private void push(Link link, Script script) {
     try {
-      script.step(link, List.of(confirmList), "clock"); // this also replaces a dead connection
+      script.step(link, List.of(list), "clock"); // this also replaces a dead connection
       isPushed = true;
-      script.step(link, List.of(confirmList), "cancel", target.put("confirm", confirmList));
+      script.step(link, List.of(list), "cancel", target.put("confirm", list));
     } catch (JedisException error) {
       if (isPushed || isLate()) {
-        String message = "cannot use the gateway's Redis; is it running? " + error.getMessage();
-        throw new RmbException(UNAVAILABLE, message, isPushed);
+        throw unavailable(error, isPushed);
       }
     }
   }
@@ -82,7 +72,7 @@ final class Cancellation {
   /** Returns whether each site has its outcome. */
   private boolean poll(Link link) {
     try {
-      var entries = (List<?>) link.run(Command.LRANGE, confirmList, 0, -1);
+      var entries = (List<?>) link.run(Command.LRANGE, list, 0, -1);
       for (int index = entries.size() - 1; index >= 0; index--) { // the oldest is the last
         resultsIn((byte[]) entries.get(index)).forEach(result -> receive((JSONObject) result));
       }
@@ -110,18 +100,6 @@ final class Cancellation {
         fields.optString("detail", null),
         fields.optBoolean("may_have_run", true)); // a gateway before 0.11.0 omits it
     bySite.merge(result.site(), result, (earlier, later) -> isOpen(earlier) ? later : earlier);
-  }
-
-  private void deleteList(Link link) {
-    try {
-      link.run(Command.DEL, confirmList);
-    } catch (JedisException error) {
-      Log.CLIENT.debug("the list of a cancellation is left to expire: " + error.getMessage());
-    }
-  }
-
-  private boolean isLate() {
-    return System.nanoTime() - deadlineNanos >= 0;
   }
 
   private List<CancelResult> finalResults() {

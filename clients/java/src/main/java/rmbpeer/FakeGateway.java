@@ -50,11 +50,12 @@ public final class FakeGateway {
     try {
       FakeTransport.ask(
           sites, message.site(), message.command(), message.payload(), message.file());
+      sent.finish(message);
     } catch (Throwable error) {
       if (error instanceof RmbException known && !known.mayHaveRun()) {
-        sent.reject(message); // the function plays a gateway
+        sent.reject(message, error); // the function plays a gateway
       } else {
-        sent.fail(message);
+        sent.fail(message, error);
       }
       throw error;
     }

@@ -16,7 +16,7 @@ record FakeTransport(Responder responder, SentMessages sent) implements Transpor
     Object respond(Call call) throws Exception;
   }
 
-  /** No message waits, so none can be cancelled. */
+  /** No message waits, so none can be cancelled, and none has a row. */
   FakeTransport(FakeSites sites) {
     this(call -> ask(sites, call), new SentMessages());
   }
@@ -70,6 +70,15 @@ record FakeTransport(Responder responder, SentMessages sent) implements Transpor
   @Override
   public void cancel(Cancellation cancellation) {
     cancellation.results.complete(List.of(sent.cancel(cancellation)));
+  }
+
+  @Override
+  public void where(Query query) {
+    try {
+      query.results.complete(new Query.Page(sent.rows(query.options), null));
+    } catch (RmbException error) {
+      query.results.completeExceptionally(error);
+    }
   }
 
   private void respond(Call call) {

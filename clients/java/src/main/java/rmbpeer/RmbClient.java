@@ -18,6 +18,7 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
+import java.util.stream.Stream;
 import org.json.JSONObject;
 
 /**
@@ -34,7 +35,7 @@ public final class RmbClient implements AutoCloseable {
   private static final long CHECKED_BYTES_PER_SECOND = 10_000_000;
 
   private final Set<Call> open = ConcurrentHashMap.newKeySet();
-  private final Set<Cancellation> cancellations = ConcurrentHashMap.newKeySet();
+  private final Set<Polling<?>> pollings = ConcurrentHashMap.newKeySet();
   private final Unconfirmed unconfirmed = new Unconfirmed();
   // Runs the application's callbacks, which may block. Idle threads end by themselves.
   private final Executor callbacks =
@@ -59,7 +60,7 @@ public final class RmbClient implements AutoCloseable {
 
   /**
    * A client for tests. It has no network, and gives each call and message to the function at once.
-   * For repeated keys, times and cancellations, use a {@link FakeGateway}.
+   * For repeated keys, times, cancellations and {@link #where}, use a {@link FakeGateway}.
    */
   public static RmbClient fake(FakeSites sites) {
     return new RmbClient(new FakeTransport(sites));
@@ -185,13 +186,31 @@ public final class RmbClient implements AutoCloseable {
     return cancelSent(target, options).get(0);
   }
 
+  public Stream<Row> where() {
+    return where(WhereOptions.DEFAULT);
+  }
+
+  /**
+   * Returns the state of this site's one-way messages, with a row for each message and site. The
+   * stream asks for further pages as you read it, so it can throw too. A message that moves on
+   * meanwhile can have a second row. No row does not mean that a message has not run.
+   */
+  public Stream<Row> where(WhereOptions options) {
+    requirePositive(options.timeout);
+    return Stream.iterate(
+            page(options, ""),
+            Objects::nonNull,
+            last -> last.next() == null ? null : page(options, last.next()))
+        .flatMap(page -> page.rows().stream());
+  }
+
   /** Cancels the open calls, deletes the reply list and disconnects. Waits up to two seconds. */
   @Override
   public synchronized void close() {
     if (!isClosed) {
       isClosed = true;
       open.forEach(call -> transport.abandon(call, CANCELLED, "the client is closed"));
-      cancellations.forEach(cancellation -> cancellation.abandon("the client is closed"));
+      pollings.forEach(polling -> polling.abandon("the client is closed"));
       transport.close();
     }
   }
@@ -266,20 +285,29 @@ public final class RmbClient implements AutoCloseable {
     transport.add(call);
   }
 
-  private synchronized void submit(Cancellation cancellation) {
+  private synchronized void submit(Polling<?> polling, Runnable start) {
     if (isClosed) {
       throw new RmbException(CANCELLED, "the client is closed", false);
     }
-    cancellations.add(cancellation);
-    cancellation.results.whenComplete((results, error) -> cancellations.remove(cancellation));
-    transport.cancel(cancellation);
+    pollings.add(polling);
+    polling.results.whenComplete((results, error) -> pollings.remove(polling));
+    start.run();
   }
 
   private List<CancelResult> cancelSent(JSONObject target, CancelOptions options) {
     requirePositive(options.timeout);
     var cancellation = new Cancellation(target, options);
-    submit(cancellation);
-    return await(cancellation.results, () -> cancellation.abandon("the wait was interrupted"));
+    return poll(cancellation, () -> transport.cancel(cancellation));
+  }
+
+  private Query.Page page(WhereOptions options, String after) {
+    var query = new Query(options, after);
+    return poll(query, () -> transport.where(query));
+  }
+
+  private <T> T poll(Polling<T> polling, Runnable start) {
+    submit(polling, start);
+    return await(polling.results, () -> polling.abandon("the wait was interrupted"));
   }
 
   private List<JSONObject> await(Call call) {

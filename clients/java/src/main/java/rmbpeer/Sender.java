@@ -83,6 +83,11 @@ final class Sender implements Transport {
   }
 
   @Override
+  public void where(Query query) {
+    thread.execute(() -> follow(query, FIRST_POLL_MS));
+  }
+
+  @Override
   public FileCopy handOver(Path file, Duration timeout) {
     Path directory = new FilesOut(link, thread).directory(timeout);
     var copy = new FileCopy(directory.resolve(UUID.randomUUID().toString()));
@@ -126,11 +131,16 @@ final class Sender implements Transport {
     schedule(0);
   }
 
-  private void follow(Cancellation cancellation, int pauseMs) {
-    if (!cancellation.results.isDone()) {
-      cancellation.advance(link, script);
-      Runnable again = () -> follow(cancellation, Math.min(2 * pauseMs, PAUSE_MS));
+  private void follow(Polling<?> polling, int pauseMs) {
+    if (polling.results.isDone()) {
+      return;
+    }
+    try {
+      polling.advance(link, script);
+      Runnable again = () -> follow(polling, Math.min(2 * pauseMs, PAUSE_MS));
       thread.schedule(again, pauseMs, TimeUnit.MILLISECONDS);
+    } catch (RuntimeException error) {
+      polling.results.completeExceptionally(error);
     }
   }
 

@@ -3,18 +3,24 @@ package rmbpeer;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.Arrays;
+import java.util.Collection;
 import java.util.Comparator;
 import java.util.HashMap;
 import java.util.HashSet;
+import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Set;
 import org.json.JSONObject;
 
 /** What two gateways would know of a fake's durable messages. A key never expires. No I/O. */
 final class SentMessages {
   private static final long KEEP_SECONDS_MAX = Duration.ofDays(30).toSeconds();
+  private static final List<String> STATES =
+      List.of("waiting", "scheduled", "delivered", "failed", "handled", "cancelled");
+  private static final List<String> OPEN = STATES.subList(0, 4);
   private static final String HAS_RUN = "the last message with this key has already run";
   private static final String STILL_SUPERSEDES =
       "Earlier messages with this key are cancelled, unless they equal this one";
@@ -48,6 +54,11 @@ final class SentMessages {
       return List.of(site, key);
     }
 
+    Row row(String state, Instant since, String why, String work) {
+      Instant time = due.equals(Instant.EPOCH) ? null : due;
+      return new Row(site, state, since, why, work, key, uid, command, time);
+    }
+
     boolean repeats(Message first) {
       return !replaces || first.replaces && hasContentOf(first);
     }
@@ -66,7 +77,8 @@ final class SentMessages {
   /** A key's last message, if it has run and only cancellations have followed. */
   private final Map<List<String>, Message> lastRun = new HashMap<>();
   private final Set<Message> started = new HashSet<>();
-  private final Set<Message> failed = new HashSet<>();
+  /** In the order of sending, without repeats. */
+  private final Map<Message, Row> rows = new LinkedHashMap<>();
 
   /** Lets a message wait, unless it is a repeat. Throws if either gateway would reject it. */
   synchronized void add(Message message) {
@@ -95,6 +107,7 @@ final class SentMessages {
       throw new RmbException(409, reason, false);
     }
     waiting.add(message);
+    setState(message, "scheduled", "", "");
     byUid.put(message.uid, message);
     if (!message.key.isEmpty()) {
       byKey.put(message.siteAndKey(), message);
@@ -102,7 +115,7 @@ final class SentMessages {
   }
 
   private boolean repeatsVersion(Message message, Message last) {
-    return last.supersedes && !failed.contains(last) && message.hasContentOf(last);
+    return last.supersedes && !hasFailed(last) && message.hasContentOf(last);
   }
 
   /** The earliest comes first. */
@@ -112,17 +125,61 @@ final class SentMessages {
 
   /** Gives a message to a worker. Returns false if it was not waiting. */
   synchronized boolean start(Message message) {
-    return take(message) && started.add(message);
+    if (!take(message)) {
+      return false;
+    }
+    setState(message, "delivered", "", "");
+    return started.add(message);
   }
 
-  synchronized void fail(Message message) {
-    failed.add(message);
+  synchronized void finish(Message message) {
+    setState(message, "handled", "", "");
+  }
+
+  synchronized void fail(Message message, Throwable error) {
+    setState(message, "failed", Objects.toString(error.getMessage(), error.toString()), "failed");
   }
 
   /** Undoes {@link #start}, because no worker has had the message. */
-  synchronized void reject(Message message) {
+  synchronized void reject(Message message, Throwable error) {
     started.remove(message);
     freeKey(message);
+    setState(message, "failed", error.getMessage(), "not run");
+  }
+
+  /** Returns the rows that a gateway would select. */
+  synchronized List<Row> rows(WhereOptions query) {
+    if (!STATES.containsAll(query.states)) {
+      throw new RmbException(400, "states must have some of: " + String.join(", ", STATES), false);
+    }
+    List<String> defaults = query.key.isEmpty() ? OPEN : STATES;
+    List<String> states = query.states.isEmpty() ? defaults : query.states;
+    Instant latest = Instant.now().minus(query.olderThan);
+    return (query.key.isEmpty() ? rows.values() : latestRows(query.key)).stream()
+        .filter(row -> states.contains(row.state()) && !row.since().isAfter(latest))
+        .filter(row -> query.sites.isEmpty() || query.sites.contains(row.site()))
+        .filter(row -> query.command.isEmpty() || query.command.equals(row.command()))
+        .toList();
+  }
+
+  private Collection<Row> latestRows(String key) {
+    var bySite = new LinkedHashMap<String, Row>();
+    rows.forEach((message, row) -> {
+      if (message.key.equals(key)) {
+        String ofKey = hasVersionRun(message.site, key) ? "may be done" : "not run";
+        String work = row.state().equals("cancelled") ? ofKey : row.work();
+        bySite.put(message.site, message.row(row.state(), row.since(), row.why(), work));
+      }
+    });
+    return bySite.values();
+  }
+
+  private void setState(Message message, String state, String why, String work) {
+    rows.put(message, message.row(state, Instant.now(), why, work));
+  }
+
+  private boolean hasFailed(Message message) {
+    return rows.get(message).state().equals("failed");
   }
 
   private boolean hasVersionRun(String site, String key) {
@@ -130,12 +187,18 @@ final class SentMessages {
         && started.stream().anyMatch(one -> one.site.equals(site) && one.key.equals(key));
   }
 
-  /** Ends a message's wait. Returns false if it was not waiting. */
+  /** Ends a message's wait, which cancels it unless it then runs. False if it was not waiting. */
   private boolean take(Message message) {
+    if (waiting.contains(message)) {
+      setState(message, "cancelled", "", "");
+    }
     return waiting.remove(message);
   }
 
   private void freeKey(Message message) {
+    if (hasFailed(message)) {
+      setState(message, "cancelled", "", "");
+    }
     byKey.remove(message.siteAndKey());
   }
 

@@ -9,6 +9,8 @@ interface Transport {
 
   void cancel(Cancellation cancellation);
 
+  void where(Query query);
+
   /** Copies the file of a message to where it is taken from. */
   FileCopy handOver(Path file, Duration timeout);
 
