@@ -7,6 +7,7 @@ namespace RmbPeer;
 use Closure;
 use DateTimeInterface;
 use InvalidArgumentException;
+use Iterator;
 use Redis;
 use RmbPeer\Internal\Cancellation;
 use RmbPeer\Internal\Connection;
@@ -14,13 +15,14 @@ use RmbPeer\Internal\Entry;
 use RmbPeer\Internal\Exchange;
 use RmbPeer\Internal\FileCopy;
 use RmbPeer\Internal\OldGateway;
+use RmbPeer\Internal\Query;
 use RmbPeer\Internal\RedisUrl;
 use RmbPeer\Internal\Socket;
 use RmbPeer\Internal\Unconfirmed;
 use SensitiveParameter;
 
 /** Calls commands at other sites. A payload is a `Payload`, or any value for `json_encode`. Times are in seconds. */
-final class Client implements Superseder
+final class Client implements Superseder, Tracker
 {
     private readonly Connection $connection;
     private readonly Unconfirmed $unconfirmed;
@@ -172,6 +174,24 @@ final class Client implements Superseder
     {
         $cancellation = Cancellation::ofKey($site, $key, $inOrder);
         return (new Exchange($this->connection, $timeout))->cancel($cancellation, $this->unconfirmed->refs($key))[0];
+    }
+
+    /** @inheritDoc */
+    public function where(
+        ?string $key = null,
+        array $states = [],
+        array $sites = [],
+        ?string $command = null,
+        float $olderThan = 0,
+        float $timeout = 30,
+    ): Iterator {
+        $query = new Query($key, $states, $sites, $command, $olderThan);
+        for ($after = ''; $after !== null; $after = $page['next']) {
+            $page = (new Exchange($this->connection, $timeout))->page($query->fields($after));
+            foreach ($page['rows'] as $fields) {
+                yield Query::row($fields);
+            }
+        }
     }
 
     /**

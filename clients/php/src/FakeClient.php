@@ -5,15 +5,17 @@ declare(strict_types=1);
 namespace RmbPeer;
 
 use DateTimeInterface;
+use Iterator;
 use LogicException;
 use RmbPeer\Internal\Cancellation;
 use RmbPeer\Internal\FileCopy;
+use RmbPeer\Internal\Query;
 use RmbPeer\Internal\SentMessage;
 use RmbPeer\Internal\SentMessages;
 use Throwable;
 
 /** Runs handlers without a network. A `ServiceError` becomes an `RmbError`; other exceptions pass through. */
-final class FakeClient implements Superseder
+final class FakeClient implements Superseder, Tracker
 {
     /** @var list<array{site: string, command: string, payload: Payload, options: array}> */
     public array $requests = [];
@@ -80,6 +82,18 @@ final class FakeClient implements Superseder
         return $this->remembered()->cancel(Cancellation::ofKey($site, $key, $inOrder));
     }
 
+    /** A message is 'delivered' while its handler runs, and never 'waiting'. */
+    public function where(
+        ?string $key = null,
+        array $states = [],
+        array $sites = [],
+        ?string $command = null,
+        float $olderThan = 0,
+        float $timeout = 30,
+    ): Iterator {
+        yield from $this->remembered()->rows(new Query($key, $states, $sites, $command, $olderThan));
+    }
+
     /** Run the messages that wait for their time: all, or those that are due at `until`. */
     public function runScheduled(?DateTimeInterface $until = null): void
     {
@@ -90,7 +104,7 @@ final class FakeClient implements Superseder
 
     private function remembered(): SentMessages
     {
-        $advice = 'this fake runs every message at once: to replace or cancel one, pass likeGateway: true';
+        $advice = 'this fake runs every message at once: to replace, cancel or find one, pass likeGateway: true';
         return $this->likeGateway ? $this->sent : throw new LogicException($advice);
     }
 
@@ -109,8 +123,9 @@ final class FakeClient implements Superseder
         $key = $this->sent->workersKey($message);
         try {
             $this->run($message->command, $message->payload, $key, $message->traceparent, $message->content);
+            $message->setState('handled');
         } catch (Throwable $error) {
-            $message->hasFailed = true;
+            $message->setState('failed', $error->getMessage());
             if (!$error instanceof RmbError) { // as with a gateway, a service's error does not change the receipt
                 throw $error;
             }

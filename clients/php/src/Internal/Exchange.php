@@ -9,11 +9,15 @@ use InvalidArgumentException;
 use RmbPeer\CancelResult;
 use RmbPeer\RmbError;
 
-/** @internal Pushes one request per destination, or a cancellation, at most once, and collects the responses. */
+/** @internal Pushes one request per destination, a cancellation or a query, at most once. Collects the responses. */
 final class Exchange
 {
     private const REQUESTS = 'msgbus.system.local';
     private const CANCELLATIONS = 'msgbus.system.cancel';
+    private const QUERIES = 'msgbus.system.where';
+    /** After a first write, Redis runs a script even if it is out of memory. */
+    private const PUSH_QUERY = "redis.call('DEL', KEYS[2]) return redis.call('LPUSH', KEYS[1], ARGV[1])";
+    private const NO_PAGE = 'the local gateway has not responded: it is stopped, busy, or older than 0.12.0';
     private const IN_FAILOVER = ['READONLY', 'MASTERDOWN', 'LOADING', 'NOREPLICAS'];
     private const REPORT_SECONDS_MAX = 10; // only the gateway's timeout errors name the cause, and silent members
     private const FIRST_START_SECONDS = 3; // a new gateway names its directory just after its Redis has started
@@ -118,6 +122,36 @@ final class Exchange
             return $cancellation->results();
         } finally {
             $this->replies->delete();
+        }
+    }
+
+    /** Return the gateway's response to a query: its `rows`, and `next`. */
+    public function page(array $query): array
+    {
+        $list = $this->replies->key;
+        $entry = Entry::json(['where' => $query, 'ret' => $list]);
+        $push = fn () => $this->connection->command('EVAL', self::PUSH_QUERY, 2, self::QUERIES, $list, $entry);
+        do {
+            $this->waitForGateway();
+        } while (!$this->push($push));
+        do {
+            $page = $this->replies->read(min(2, $this->deadline->secondsLeft()))[0] ?? null;
+        } while (!$page && !$this->deadline->hasPassed());
+        $this->replies->delete();
+        if (isset($page['err'])) {
+            throw new RmbError($page['err']['code'], $page['err']['message'], mayHaveRun: false);
+        }
+        return $page ?? throw $this->withdrawQuery($entry);
+    }
+
+    /** Return the error for its timeout. */
+    private function withdrawQuery(string $entry): RmbError
+    {
+        try {
+            $this->connection->command('LREM', self::QUERIES, 1, $entry);
+            return new RmbError(RmbError::TIMEOUT, self::NO_PAGE, mayHaveRun: false);
+        } catch (RedisFailure $failure) {
+            return self::unavailable('cannot reach the gateway', $failure, mayHaveRun: false);
         }
     }
 

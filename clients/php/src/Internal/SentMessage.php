@@ -7,6 +7,7 @@ namespace RmbPeer\Internal;
 use DateTimeInterface;
 use RmbPeer\Payload;
 use RmbPeer\RmbError;
+use RmbPeer\Row;
 
 /** @internal A durable message of a fake client, made from the arguments of `send`. */
 final class SentMessage
@@ -19,7 +20,9 @@ final class SentMessage
     public readonly bool $isBeyondKeep;
     /** The content of its file. */
     public readonly ?string $content;
-    public bool $hasFailed = false;
+    public string $state;
+    private int $since;
+    private string $why;
 
     /** @throws RmbError if it is malformed */
     public function __construct(
@@ -40,6 +43,7 @@ final class SentMessage
         $this->uid = bin2hex(random_bytes(16));
         $this->due = $notBefore?->getTimestamp() ?? 0;
         $this->isBeyondKeep = $this->due > microtime(true) + $keep;
+        $this->setState('scheduled');
         if ($keep > self::KEEP_MAX) {
             throw new RmbError(400, 'keep must be within 30 days', mayHaveRun: false);
         }
@@ -51,6 +55,26 @@ final class SentMessage
         }
     }
 
+    public function setState(string $state, string $why = ''): void
+    {
+        [$this->state, $this->since, $this->why] = [$state, time(), $why];
+    }
+
+    public function row(string $workIfCancelled = ''): Row
+    {
+        return Query::row([
+            'site' => $this->site,
+            'state' => $this->state,
+            'since' => $this->since,
+            'why' => $this->why,
+            'work' => ['failed' => 'failed', 'cancelled' => $workIfCancelled][$this->state] ?? '',
+            'key' => (string) $this->key,
+            'uid' => $this->uid,
+            'command' => $this->command,
+            'due' => $this->due,
+        ]);
+    }
+
     public function repeats(self $first): bool
     {
         return !$this->replace || ($first->replace && $this->equals($first));
@@ -58,7 +82,7 @@ final class SentMessage
 
     public function repeatsVersion(?self $last): bool
     {
-        return $last?->supersede && !$last->hasFailed && $this->equals($last);
+        return $last?->supersede && $last->state !== 'failed' && $this->equals($last);
     }
 
     private function equals(self $other): bool

@@ -6,6 +6,7 @@ namespace RmbPeer\Internal;
 
 use RmbPeer\CancelResult;
 use RmbPeer\RmbError;
+use RmbPeer\Row;
 
 /** @internal What two gateways would know of a fake client's durable messages. A key never expires. No I/O. */
 final class SentMessages
@@ -72,14 +73,33 @@ final class SentMessages
             return false;
         }
         $this->hasRun["$message->site $message->key"] = (string) $message->key !== '';
+        $message->setState('delivered');
         return true;
     }
 
-    /** End a message's wait. Return false if it was not waiting. */
+    /** @return list<Row> those that a gateway would select */
+    public function rows(Query $query): array
+    {
+        $rows = [];
+        foreach ($this->byUid as $uid => $message) {
+            if ($query->key === null) {
+                $rows[$message->uid] = $message->row();
+            } elseif ($query->key === $message->key && $uid === $message->uid) { // the latest one stays
+                $hasRun = $this->hasRun["$message->site $message->key"] ?? false;
+                $rows[$message->site] = $message->row($hasRun ? 'may be done' : 'not run');
+            }
+        }
+        return $query->select($rows);
+    }
+
+    /** End a message's wait, which cancels it unless it then runs. Return false if it was not waiting. */
     private function take(SentMessage $message): bool
     {
         $wasWaiting = isset($this->waiting[$message->uid]);
         unset($this->waiting[$message->uid]);
+        if ($wasWaiting) {
+            $message->setState('cancelled');
+        }
         return $wasWaiting;
     }
 
@@ -109,8 +129,11 @@ final class SentMessages
     /** Remove the waiting message of a site and key, and free the key. */
     private function beginGeneration(string $name): void
     {
-        if (isset($this->byKey[$name])) {
-            $this->take($this->byKey[$name]);
+        $last = $this->byKey[$name] ?? null;
+        if ($last?->state === 'failed') {
+            $last->setState('cancelled');
+        } elseif ($last) {
+            $this->take($last);
         }
         unset($this->byKey[$name], $this->finished[$name]);
         $this->generations[$name] = ($this->generations[$name] ?? 0) + 1;
