@@ -14,6 +14,7 @@ from typing import cast
 
 from rmb_peer.protocol.cancellation import CANCELLED, CANCELLED_TEXT
 from rmb_peer.queues.codec.cancel_messages import CancelResult
+from rmb_peer.queues.codec.tracking import Row
 from rmb_peer.sdk.calls import TIMEOUT_S_DEFAULT, Answer, Call, Outcome, check_timeout
 from rmb_peer.sdk.cancelling import CANCEL_S_DEFAULT, check_in_order, checked_cancellation
 from rmb_peer.sdk.client import Client
@@ -25,6 +26,7 @@ from rmb_peer.sdk.payloads import Payload
 from rmb_peer.sdk.pending_calls import Caller
 from rmb_peer.sdk.service import Service
 from rmb_peer.sdk.sync import SyncClient
+from rmb_peer.sdk.tracking import checked_query
 from rmb_peer.testing.sent_messages import SentMessage, SentMessages
 
 _CALLER = 1
@@ -33,8 +35,9 @@ _UNUSED_URL = "redis://localhost"
 
 
 class FakeClient(Caller):
-    """Stands in for a `Client` in `call`, `call_many`, `send` and `cancel`. Every site has the commands of one service.
+    """Stands in for a `Client` in `call`, `call_many`, `send`, `cancel` and `where`.
 
+    Every site has the commands of one service.
     Each request runs once, and `send` waits for its handler. A retry is error 503, and an unknown command 404.
     A handler gets a temporary copy of a message's file, which `close` deletes.
     """
@@ -129,6 +132,24 @@ class FakeClient(Caller):
             results = [self._sent.cancel_key(site, key) for site in dict.fromkeys(sites)]
         return [replace(one, site=_NAMED_SITE) if isinstance(one.site, str) else one for one in results]
 
+    async def where(
+        self,
+        key: str | None = None,
+        *,
+        states: Sequence[str] = (),
+        sites: Sequence[int | str] = (),
+        command: str | None = None,
+        older_than_s: float = 0,
+        timeout_s: float = TIMEOUT_S_DEFAULT,
+    ) -> AsyncGenerator[Row, None]:
+        """Yield the state of the messages of `send`, like `Client.where`.
+
+        A message is "delivered" while its handler runs, and never "waiting".
+        """
+        self._check_like_gateway()
+        for row in self._sent.rows(checked_query(key, states, sites, command, older_than_s, timeout_s)):
+            yield row
+
     async def close(self) -> None:
         self._commands.close()
         if self._files is not None:
@@ -145,16 +166,16 @@ class FakeClient(Caller):
 
     def _check_like_gateway(self) -> None:
         if not self._like_gateway:
-            raise ValueError("this fake runs every message at once: to replace or cancel one, pass like_gateway=True")
+            advice = "to replace, cancel or find one, pass like_gateway=True"
+            raise ValueError(f"this fake runs every message at once: {advice}")
 
     async def _finish(self, message: SentMessage, timeout_s: float, *, is_repeat: bool = False) -> None:
         """Run a message's handler unless it has started, wait for it, and raise its error."""
-        if message.run is None:
-            message.run = asyncio.create_task(self._outcome(message.site, message.request, timeout_s))
-        await asyncio.wait([message.run])
-        if message.run.cancelled():
+        run = message.run or message.start(asyncio.create_task(self._outcome(message.site, message.request, timeout_s)))
+        await asyncio.wait([run])
+        if run.cancelled():
             raise _error(message.site, CANCELLED, CANCELLED_TEXT, is_local=True)
-        if isinstance(outcome := message.run.result(), CallError):
+        if isinstance(outcome := run.result(), CallError):
             raise _error(message.site, outcome.code, outcome.text, is_local=True) if is_repeat else outcome
 
     def _request(self, call: Call, life_s: float) -> Request:

@@ -4,12 +4,13 @@ import asyncio
 import math
 import secrets
 import time
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import NamedTuple
 
 from rmb_peer.queues.codec.cancel_messages import HAS_RUN, CancelResult
 from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX, STILL_SUPERSEDES
+from rmb_peer.queues.codec.tracking import Query, Row
 from rmb_peer.sdk.calls import Outcome
 from rmb_peer.sdk.errors import BAD_REQUEST, CallError, ServiceError
 from rmb_peer.sdk.handling import Request
@@ -29,6 +30,9 @@ class SentMessage:
         file_hash: the hash of its file, which counts as a part of its payload.
         run: the task of its handler, once that has started.
         follows_run: whether a handler has had an earlier version with its key.
+        key: its key as the sender wrote it, or empty.
+        is_cancelled: whether a cancellation or a later version has ended it.
+        since_s: the Unix time of its last change of state.
     """
 
     site: int | str
@@ -38,6 +42,9 @@ class SentMessage:
     file_hash: bytes = b""
     run: asyncio.Task[Outcome] | None = None
     follows_run: bool = False
+    key: str = ""
+    is_cancelled: bool = False
+    since_s: float = field(default_factory=time.time)
 
     @property
     def content(self) -> tuple[bytes, bytes]:
@@ -48,6 +55,16 @@ class SentMessage:
     def due_s(self) -> float:
         """Its Unix time, or 0."""
         return 0 if self.not_before is None else self.not_before.timestamp()
+
+    def start(self, run: asyncio.Task[Outcome]) -> asyncio.Task[Outcome]:
+        """Record the task of its handler, and return it."""
+        self.run, self.since_s = run, time.time()
+        run.add_done_callback(lambda _: setattr(self, "since_s", time.time()))
+        return run
+
+    def mark_cancelled(self) -> None:
+        """Give it the state "cancelled"."""
+        self.is_cancelled, self.since_s = True, time.time()
 
 
 class _Generation(NamedTuple):
@@ -70,12 +87,22 @@ class SentMessages:
     def __init__(self) -> None:
         self._by_uid: dict[str, SentMessage] = {}  # the uid of a repeat leads to the first message
         self._by_key: dict[tuple[int | str, str | None], SentMessage] = {}
+        self._all: list[SentMessage] = []  # in the order of sending, without repeats
         self._generations: dict[tuple[int | str, str | None], _Generation] = {}  # by the key without a suffix
 
     def waiting(self) -> list[SentMessage]:
         """Return the messages that no handler has had, in the order in which they would run."""
         distinct = dict.fromkeys(self._by_uid.values())
         return sorted((one for one in distinct if one.run is None), key=lambda one: one.due_s)
+
+    def rows(self, query: Query) -> list[Row]:
+        """Return the rows that a gateway would select."""
+        messages = self._all
+        if query.key:
+            messages = list({str(one.site): one for one in messages if one.key == query.key}.values())
+        sites = set(map(str, query.sites))
+        rows = (_row_of(one, is_by_key=bool(query.key)) for one in messages if not sites or str(one.site) in sites)
+        return [row for row in rows if query.selects(row, time.time())]
 
     def add(self, message: SentMessage, keep_s: int, *, supersedes: bool = False) -> SentMessage:
         """Store a message under its key's present suffix and return it, or return the earlier one that it repeats.
@@ -92,6 +119,7 @@ class SentMessages:
                 text += f". {STILL_SUPERSEDES}"
             raise ServiceError(BAD_REQUEST, text)
         if key is not None:
+            message.key = key
             message.request = replace(message.request, key=self._key_for(message, key, supersedes))
             message.follows_run = self._generation(message.site, key).follows_run
         request = message.request
@@ -103,6 +131,8 @@ class SentMessages:
                 raise ServiceError(_KEY_USED, "a worker has already had the message that it was to replace")
             self._remove(holder)
             holder = message
+        if holder is message:
+            self._all.append(message)
         self._by_uid[request.uid] = holder
         if request.key is not None:
             self._by_key[message.site, request.key] = holder
@@ -153,6 +183,8 @@ class SentMessages:
         last = self._by_key.get((site, ended.key))
         follows_run = ended.follows_run or (last is not None and last.run is not None)
         result = ended.finished or self.cancel_key(site, key)
+        if last is not None and _has_failed(last):
+            last.mark_cancelled()
         finished = result if result.outcome == "finished" and not version else None
         suffix = "#" + secrets.token_hex(8)
         start = key.encode()[: KEY_BYTES_MAX - len(suffix)].decode(errors="ignore")
@@ -164,11 +196,29 @@ class SentMessages:
             self._remove(message)
             return CancelResult(message.request.uid, message.site, "removed", may_have_run=message.follows_run)
         message.run.cancel()
+        message.mark_cancelled()
         return CancelResult(message.request.uid, message.site, "stopped")
 
     def _remove(self, message: SentMessage) -> None:
+        message.mark_cancelled()
         self._by_uid = {uid: one for uid, one in self._by_uid.items() if one is not message}
         self._by_key.pop((message.site, message.request.key), None)
+
+
+def _row_of(message: SentMessage, *, is_by_key: bool) -> Row:
+    run, why, work = message.run, "", ""
+    if message.is_cancelled or (run is not None and run.cancelled()):
+        state = "cancelled"
+        if is_by_key:
+            work = "may be done" if run or message.follows_run else "not run"
+    elif run is None:
+        state = "scheduled"
+    elif _has_failed(message):
+        state, why, work = "failed", str(run.exception() or run.result()), "failed"
+    else:
+        state = "handled" if run.done() else "delivered"
+    names = message.key, message.request.uid, message.request.command
+    return Row(str(message.site), state, int(message.since_s), why, work, *names, math.ceil(message.due_s) or None)
 
 
 def _version_of(message: SentMessage) -> bytes:

@@ -61,3 +61,19 @@ def test_by_default_every_message_runs_at_once():
         with pytest.raises(ValueError, match="like_gateway"):
             client.send("porto", "remind", 2, key="k", supersede=True)
     assert seen == [1, 14]
+
+
+def test_where_shows_the_latest_version_at_each_site():
+    service = Service("redis://localhost")
+    service.add("remind", lambda _: None)
+    later = datetime.now(UTC) + timedelta(days=1)
+    with FakeSyncClient(service, like_gateway=True) as client:
+        for site in ("porto", 7):
+            client.send(site, "remind", 1, key="k", not_before=later)
+        latest = client.send("porto", "remind", 2, key="k", replace=True).uid
+        assert [(row.site, row.state) for row in client.where("k")] == [("porto", "handled"), ("7", "scheduled")]
+        assert [row.uid for row in client.where("k", sites=["porto"])] == [latest]
+        assert [row.site for row in client.where(sites=[7])] == ["7"]
+        assert [row.site for row in client.where(states=["cancelled"])] == ["porto"]
+    with FakeSyncClient(service) as client, pytest.raises(ValueError, match="like_gateway"):
+        list(client.where())
