@@ -15,6 +15,8 @@ from rmb_peer.protocol.errors import BadRequest, CommandRefused, InvalidSignatur
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.protocol.names import COMMAND_CHARS_MAX, RELAY_CHARS_MAX, RELAYS_MAX, check_command
 from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin
+from rmb_peer.queues.codec import tracking
+from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX
 from rmb_peer.queues.keys import LOCAL_REPLIES, LOCAL_REQUESTS, OUTBOX, SEEN_PREFIX
 from tests.support.envelopes import U32, texts
 from tests.support.records import twins
@@ -24,7 +26,7 @@ from tests.support.vectors import identity_of
 NAMES = {"local_request", "incoming_request", "outgoing_response", "incoming_response", "error", "registry_record"}
 NAMES |= {"topic_publication", "topic_subscription", "topic_message", "ordered_request", "ordered_message"}
 NAMES |= {"short_request", "short_response", "durable_request", "cancellation", "cancel_confirmation"}
-NAMES |= {"ordered_cancellation"}
+NAMES |= {"ordered_cancellation", "where_query", "where_response"}
 NAMES |= {"stream_credit"}
 
 
@@ -275,6 +277,32 @@ def test_limits_are_those_of_the_core() -> None:
     assert str(LIFETIME_S_MAX) in SCHEMAS["outgoing_response"]["description"]
     relays = SCHEMAS["registry_record"]["properties"]["relays"]
     assert (relays["maxItems"], relays["items"]["maxLength"]) == (RELAYS_MAX, RELAY_CHARS_MAX)
+
+
+@pytest.mark.parametrize(
+    "filters",
+    [
+        *(shown["where"] for shown in SCHEMAS["where_query"]["examples"]),
+        tracking.Query(states=list(tracking.STATES), sites=[])._asdict(),
+        dict.fromkeys(tracking.Query._fields),
+        *({"limit": limit} for limit in (0, 1, 1.0, tracking.ROWS_MAX, tracking.ROWS_MAX + 1)),
+        *({"key": "k" * length} for length in (KEY_BYTES_MAX, KEY_BYTES_MAX + 1)),
+        *({"states": ["open"]}, {"sites": ["@shops"]}, {"older_than_s": -1}, {"state": "failed"}),
+    ],
+)
+def test_the_gateway_accepts_the_queries_that_the_contract_allows(filters: dict[str, Any]) -> None:
+    if faults("where_query", example("where_query", where=filters)):
+        with pytest.raises(BadRequest):
+            tracking.read_query(filters)
+    else:
+        tracking.read_query(filters)
+
+
+def test_responses_to_queries_follow_the_contract() -> None:
+    rows = [tracking.Row("7", state, None) for state in tracking.STATES]
+    for entry in (tracking.page_json(rows, None), tracking.page_json([], "2 1"), tracking.rejection_json(BadRequest())):
+        assert faults("where_response", json.loads(entry)) == []
+    assert SCHEMAS["where_response"]["properties"]["rows"]["items"]["required"] == list(tracking.Row._fields)
 
 
 # --- registry records -------------------------------------------------------------------------------------------------
