@@ -9,6 +9,7 @@ from tests.clients import (
     serving,
     stopping,
     superseding,
+    tracking,
     urls,
     values,
 )
@@ -43,6 +44,11 @@ BEHAVIOURS = (
     superseding.plain_cancellation_works_on_a_full_redis,
     superseding.older_gateway_gives_the_advice_to_upgrade,
     superseding.cancellation_in_order_stays_queued_once,
+    # where
+    tracking.where_follows_a_message,
+    tracking.fake_says_where_a_message_is,
+    tracking.where_works_on_a_full_redis,
+    tracking.where_reads_all_pages_or_times_out,
     # files
     files.handler_gets_a_copy_of_the_file,
     files.handler_does_not_run_without_its_whole_file,

@@ -19,7 +19,17 @@ class Flaky extends Error {}
 let client;
 const ran = [];
 
-function note(payload, { file }) {
+async function where({ older_than_s, ...filters }, timeoutSeconds) {
+  const rows = [];
+  const seconds = (date) => date && Math.floor(date / 1000);
+  for await (const row of client.where({ ...filters, olderThanSeconds: older_than_s, timeoutSeconds })) {
+    rows.push({ ...row, since: seconds(row.since), due: seconds(row.due) });
+  }
+  return rows;
+}
+
+async function note(payload, { file }) {
+  if (payload === "counts") payload = (await where({ states: ["delivered"] })).length;
   ran.push(file ? readFileSync(file, "utf8") : payload);
   if (payload === "fails") throw new ServiceError(422, "failed");
 }
@@ -85,6 +95,8 @@ async function carryOut(order) {
       const results = order.uid ? await client.cancel(order.uid, options) : [await client.cancelKey(site, order.key, options)];
       return { results: results.map((one) => ({ ...one, may_have_run: one.mayHaveRun })) };
     }
+    case "where":
+      return { rows: await where(order.filters, order.timeout) };
     case "unawaited": {
       const start = (step) => carryOut({ ...order, ...step });
       return { outcomes: await Promise.all(order.steps.map(start)) };

@@ -4,7 +4,7 @@
 
 declare(strict_types=1);
 
-use RmbPeer\{Caller, Client, FakeClient, Interrupted, Job, Outcome, Payload, RetryLater, RmbError, ServiceError, Superseder, Worker};
+use RmbPeer\{Caller, Client, FakeClient, Interrupted, Job, Outcome, Payload, RetryLater, RmbError, Row, ServiceError, Superseder, Tracker, Worker};
 
 require __DIR__ . '/vendor/autoload.php';
 
@@ -84,15 +84,24 @@ function cancel(Superseder $client, object $order): array
     return ['results' => array_map(fn ($one) => (array) $one + ['may_have_run' => $one->mayHaveRun], $results)];
 }
 
+function where(Tracker $client, object $order): array
+{
+    $filters = array_diff_key((array) $order->filters, ['older_than_s' => 0]);
+    $rows = $client->where(...$filters, olderThan: $order->filters->older_than_s ?? 0, timeout: $order->timeout);
+    $show = fn (Row $row) => ['since' => $row->since?->getTimestamp(), 'due' => $row->due?->getTimestamp()] + (array) $row;
+    return ['rows' => array_map($show, iterator_to_array($rows))];
+}
+
 function open(#[SensitiveParameter] string $url, ArrayObject $ran): Superseder
 {
-    $handlers = ['manual' => function (Payload $payload, Job $job) use ($ran): void {
-        $ran->append($job->file ? file_get_contents($job->file) : $payload->json());
+    $handlers = ['manual' => function (Payload $payload, Job $job) use ($ran, &$fake): void {
+        $value = $payload->json() === 'counts' ? iterator_count($fake->where(states: ['delivered'])) : $payload->json();
+        $ran->append($job->file ? file_get_contents($job->file) : $value);
         if ($payload->json() === 'fails') {
             throw new ServiceError(422, 'failed');
         }
     }];
-    return $url === 'fake' ? new FakeClient($handlers, likeGateway: true) : new Client($url);
+    return $url === 'fake' ? $fake = new FakeClient($handlers, likeGateway: true) : new Client($url);
 }
 
 function due(FakeClient $client, object $order, ArrayObject $ran): array
@@ -176,6 +185,7 @@ while ($line = fgets(STDIN)) {
             'open' => null,
             'close' => $client instanceof Client ? $client->close() : null,
             'cancel' => cancel($client, $order),
+            'where' => where($client, $order),
             'due' => due($client, $order, $ran),
             'call' => call($client, $order),
             'many' => many($client, $order),

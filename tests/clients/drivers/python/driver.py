@@ -13,6 +13,7 @@ from datetime import datetime
 from pathlib import Path
 
 from rmb_peer.sdk import Call, CallError, Client, RetryLater, RmbSdkError, Service, ServiceError, StoreUnavailable
+from rmb_peer.testing.fakes import FakeClient
 
 VALUES = {
     "time": lambda: datetime.fromisoformat("2030-01-02T10:00:00+01:00"),
@@ -50,8 +51,31 @@ def described(error):
 
 class Operations:
     async def open(self, url, **_):
-        self.client = Client(url, cancel_abandoned=True, wait_for_gateway=True)
+        self.client = self._fake() if url == "fake" else Client(url, cancel_abandoned=True, wait_for_gateway=True)
         return {}
+
+    def _fake(self):
+        async def note(request):
+            payload = request.json()
+            self.ran.append(
+                len([row async for row in fake.where(states=["delivered"])]) if payload == "counts" else payload
+            )
+            if payload == "fails":
+                raise ServiceError(422, "failed")
+
+        self.ran = []
+        service = Service()
+        service.add("manual", note)
+        fake = FakeClient(service, like_gateway=True)
+        return fake
+
+    async def due(self, not_before, **_):
+        await self.client.run_scheduled(datetime.fromisoformat(not_before))
+        ran, self.ran = self.ran, []
+        return {"ran": ran}
+
+    async def where(self, filters, timeout, **_):
+        return {"rows": [row._asdict() async for row in self.client.where(**filters, timeout_s=timeout)]}
 
     async def close(self, **_):
         await self.client.close()

@@ -29,6 +29,13 @@ type operation struct {
 	CancelWhen                                          string    `json:"cancel_when"`
 	OrderingKey                                         string    `json:"ordering_key"`
 	NotBefore                                           time.Time `json:"not_before"`
+	Filters                                             filters
+}
+
+type filters struct {
+	rmb.WhereOptions
+	Key          *string
+	OlderSeconds float64 `json:"older_than_s"`
 }
 
 var (
@@ -36,7 +43,11 @@ var (
 	ran    []json.RawMessage
 )
 
-func note(_ context.Context, request *rmb.Request) (any, error) {
+func note(ctx context.Context, request *rmb.Request) (any, error) {
+	if string(request.Data) == `"counts"` {
+		rows, _ := client.(rmb.Tracker).Where(ctx, &rmb.WhereOptions{States: []string{"delivered"}})
+		request.Data, _ = json.Marshal(len(rows))
+	}
 	if request.File != "" {
 		request.Data, _ = json.Marshal(textOfFile(request))
 	}
@@ -93,6 +104,14 @@ func (o operation) run() object {
 			shown = append(shown, object{"uid": one.UID, "site": one.Site, "outcome": one.Outcome, "may_have_run": one.MayHaveRun})
 		}
 		return report(object{"results": shown}, err)
+	case "where":
+		rows, err := o.where(ctx)
+		shown := []object{}
+		for _, row := range rows {
+			shown = append(shown, object{"site": row.Site, "state": row.State, "since": unixOrNil(row.Since), "why": row.Why,
+				"work": row.Work, "key": row.Key, "uid": row.UID, "command": row.Command, "due": unixOrNil(row.Due)})
+		}
+		return report(object{"rows": shown}, err)
 	case "due":
 		err := client.(*rmb.FakeGateway).RunScheduled(ctx, o.NotBefore)
 		defer func() { ran = nil }()
@@ -116,6 +135,22 @@ func (o operation) cancel(ctx context.Context) ([]rmb.CancelResult, error) {
 	}
 	result, err := client.CancelKey(ctx, o.Site, o.Key, options)
 	return []rmb.CancelResult{result}, err
+}
+
+func (o operation) where(ctx context.Context) ([]rmb.Row, error) {
+	options := o.Filters.WhereOptions
+	options.OlderThan, options.Timeout = duration(o.Filters.OlderSeconds), duration(o.Timeout)
+	if o.Filters.Key != nil {
+		return client.(rmb.Tracker).WhereKey(ctx, *o.Filters.Key, &options)
+	}
+	return client.(rmb.Tracker).Where(ctx, &options)
+}
+
+func unixOrNil(moment time.Time) any {
+	if moment.IsZero() {
+		return nil
+	}
+	return moment.Unix()
 }
 
 func (o operation) callAtOnce(ctx context.Context) object {

@@ -53,6 +53,7 @@ public class Driver {
       case "calls" -> Map.of("results", calls(order));
       case "many" -> Map.of("outcomes", many(order).stream().map(Driver::shown).toList());
       case "cancel" -> Map.of("results", cancel(order).stream().map(Driver::shownResult).toList());
+      case "where" -> Map.of("rows", client.where(whereOptions(order)).map(Driver::shownRow).toList());
       case "due" -> {
         fake.runScheduled(OffsetDateTime.parse(order.getString("not_before")).toInstant());
         var payloads = List.copyOf(ran);
@@ -153,11 +154,36 @@ public class Driver {
   }
 
   static Object note(Object payload) {
-    ran.add(payload);
+    ran.add("counts".equals(payload) ? client.where(WhereOptions.DEFAULT.withStates("delivered")).count() : payload);
     if ("fails".equals(payload)) {
       throw new ServiceException(422, "failed");
     }
     return null;
+  }
+
+  static WhereOptions whereOptions(JSONObject order) {
+    JSONObject filters = order.getJSONObject("filters");
+    var options = WhereOptions.DEFAULT
+        .withStates(texts(filters.optJSONArray("states")))
+        .withSites(texts(filters.optJSONArray("sites")))
+        .withCommand(filters.optString("command", null))
+        .withOlderThan(Duration.ofSeconds(filters.optLong("older_than_s")))
+        .withTimeout(Duration.ofMillis((long) (1000 * order.getDouble("timeout"))));
+    return filters.has("key") ? options.withKey(filters.getString("key")) : options;
+  }
+
+  static String[] texts(JSONArray array) {
+    return array == null ? new String[0] : array.toList().toArray(String[]::new);
+  }
+
+  static Map<String, Object> shownRow(Row row) {
+    return Map.of(
+        "site", row.site(), "state", row.state(), "since", seconds(row.since()), "why", row.why(), "work", row.work(),
+        "key", row.key(), "uid", row.uid(), "command", row.command(), "due", seconds(row.due()));
+  }
+
+  static Object seconds(Instant time) {
+    return time == null ? JSONObject.NULL : time.getEpochSecond();
   }
 
   static Map<String, Object> shownResult(CancelResult result) {
