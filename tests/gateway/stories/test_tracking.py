@@ -12,6 +12,7 @@ from rmb_peer.queues import keys
 from tests.gateway.stories.steps import WEEK_S, comes, healthy, pop, restart, serve, sites
 from tests.gateway.stories.test_membership import partners
 from tests.gateway.stories.test_retry_at_senders import fail
+from tests.support.partners import share
 from tests.support.processes import run_here
 from tests.support.stepped.stories import clock, eventually, story
 
@@ -70,7 +71,8 @@ async def test_each_site_has_its_own_row_sentence_and_exit_code(network):
 @pytest.mark.release
 @story
 async def test_only_a_missing_worker_is_reported_to_its_senders(network):
-    hq, depot, *_ = await partners(network)
+    hq, depot, ours, theirs = await partners(network)
+    await share(ours, theirs, hq)
     shop, closed = await sites(network, "shop", "closed", stuck_age=STUCK_S)
     clock().is_coarse = True
     await restart(hq, stuck_age=STUCK_S)
