@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues.codec import json_fields, lenient_json
-from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.display.error_text import abridged, without_wire_prefix
 
 GROUPS_MAX = 200
 """Number of groups after which letters of any further one are counted as `OTHER`."""
@@ -71,7 +71,7 @@ def letter_groups(letters: Iterable[Letter], names: Mapping[int, str]) -> list[L
         fields = fields_of(letter)
         sites = ",".join(_named(site, names) for site in sites_of(letter, fields))
         texts = sites, str(fields.get("cmd", "")), without_wire_prefix(letter.reason)
-        site, command, reason = (text[:TEXT_CHARS_MAX] for text in texts)
+        site, command, reason = (abridged(text, TEXT_CHARS_MAX) for text in texts)
         ending, work = ending_texts(letter)
         key: tuple[str, ...] = site, command, ending, _VARYING.sub("", reason)
         if key not in counts and len(counts) >= GROUPS_MAX:

@@ -4,9 +4,11 @@ import re
 from collections.abc import Mapping
 
 from rmb_peer.durable.backlog import WaitingMessage
+from rmb_peer.durable.lanes import without_lane
 from rmb_peer.protocol.site_names import is_site_label, twin_label
+from rmb_peer.queues.codec.durable_fields import FILES_ORDERING_KEY
 from rmb_peer.runtime.display.amounts import bytes_text
-from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.display.error_text import abridged, without_wire_prefix
 
 
 def site_text(destination: int | str, names: Mapping[int, str]) -> str:
@@ -33,7 +35,9 @@ def queue_label(site: str, twin: int | None) -> str:
 
 def reason_text(error: str | None) -> str:
     """Return why messages wait, given the last error of their queue."""
-    return without_wire_prefix(error) if error else "no error so far"
+    if not error:
+        return "no error so far"
+    return re.sub(f"^ordering key {FILES_ORDERING_KEY!r}: ", "messages with files: ", without_wire_prefix(error))
 
 
 def failure_text(message: Mapping[str, object], reason: str, names: Mapping[int, str]) -> str:
@@ -42,7 +46,7 @@ def failure_text(message: Mapping[str, object], reason: str, names: Mapping[int,
     match message.get("dst"):
         case [int() | str() as destination] | (int() | str() as destination):
             command += f" for {site_text(destination, names)}"
-    return f"{command[:200]} ({without_wire_prefix(reason)[:300]})"
+    return f"{command[:200]} ({abridged(without_wire_prefix(reason), 300)})"
 
 
 def files_text(size_bytes: int, sent_bytes: int) -> str:
@@ -54,4 +58,5 @@ def position_text(message: WaitingMessage, names: Mapping[int, str]) -> str:
     """Describe where a message waits, and why."""
     behind = f", behind {message.ahead} earlier" if message.ahead else ""
     file = f", with a file ({files_text(message.file.size_bytes, message.file.sent_bytes)})" if message.file else ""
-    return f"stored here for {site_text(message.destination, names)}{behind}{file}: {reason_text(message.error)}"
+    reason = reason_text(without_lane(message.error or ""))
+    return f"stored here for {site_text(message.destination, names)}{behind}{file}: {reason}"

@@ -126,9 +126,10 @@ def handler_problems(facts: Sequence[Mapping[str, Any]]) -> Iterator[Problem]:
         senders += [f"{one['more_senders']} more sites"] * bool(one["more_senders"])
         left = {sender["site"]: sender["left"] for sender in one["senders"] if sender["left"]}
         reasons = "".join(f"Left at {site}: {outcomes_text(counts)}. " for site, counts in left.items())
+        error = "\n".join(map(printable, one["error"].split("\n")))
         cause = (
             f"The handler of {one['command']!r} has failed one-way messages: {one['count']}, "
-            f"from {', '.join(senders)}. {reasons}The latest error: {printable(one['error'])}"
+            f"from {', '.join(senders)}. {reasons}The latest error: {error}"
         )
         selection = f"{_command_flag(one['command'])} --until {one['until']}"
         retry = f"`{REPAIR}`"

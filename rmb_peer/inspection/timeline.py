@@ -191,7 +191,8 @@ def _verdict(
         return "unknown", "nothing is known of it"
     replied = [event for event in events if event.code == "reply-taken"]
     if replied and (code := str(replied[-1].fields.get("err") or "")):
-        return "failed", f"it ended here with error {code}"
+        text = replied[-1].fields.get("text")
+        return "failed", f"it ended here with error {code}{f': {text}' if text else ''}"
     if replied:
         return "answered", "a service here answered it"
     if any(event.fields.get("outcome") == "removed" for event in events):

@@ -116,7 +116,8 @@ async def test_an_expiry_during_the_pause_has_the_last_error(redis):
 
 async def test_no_reason_damages_the_request(redis):
     await redis.lpush("msgbus.x", request())
-    reasons = {rb"\"now\":%1\u0000": '"now":%1\0', "€".encode() * 200: "€" * 166 + "?", b"\xe9": "?", rb"\ud800": ""}
+    cut = "€" * 40 + "?…" + "€" * 125
+    reasons = {rb"\"now\":%1\u0000": '"now":%1\0', "€".encode() * 200: cut, b"\xe9": "?", rb"\ud800": ""}
     for sent, stored in reasons.items():
         assert await give_back(redis, 0, error=ERROR.replace(b"no database", sent)) == 1
         await Janitor(redis).sweep()

@@ -21,6 +21,7 @@ from rmb_peer.durable.local_messages import failure_report, journal_ending, key_
 from rmb_peer.durable.wire import command_of, key_digest
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.base import DeadLetter
+from rmb_peer.runtime.display.error_text import abridged
 
 UNKNOWN = UNKNOWN_OUTCOME
 
@@ -125,7 +126,7 @@ def inherit(change: Change, twin: int, retry: Record, outcome: Record) -> Messag
 
 def failure_reason(twin: int, report: Message) -> str:
     """Return how the reason of a delivered message's dead letter begins."""
-    return f"failed at twin {twin} with error {report.error_code}: {report.error_text[:_TEXT_CHARS_MAX]}"
+    return f"failed at twin {twin} with error {report.error_code}: {abridged(report.error_text, _TEXT_CHARS_MAX)}"
 
 
 def note_error(change: Change, twin: int, report: Message, *, is_cancelled: bool, **fields: str) -> None:
@@ -142,7 +143,7 @@ def _store_outcome(change: Change, twin: int, record: Record, report: Message, m
         return
     outcome = Message(kind=report.kind)
     if report.HasField("error_code"):
-        text = report.error_text[:_TEXT_CHARS_MAX]
+        text = abridged(report.error_text, _TEXT_CHARS_MAX)
         outcome = failure_report(record.message, report.error_code, text, no_response=report.no_response and bool(mark))
     outcome.uid = report.uid
     outcome.command = command_of(record.message)

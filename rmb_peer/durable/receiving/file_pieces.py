@@ -9,9 +9,11 @@ from typing import Protocol
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.files.arriving import ArrivingFiles, is_last
+from rmb_peer.durable.local_messages import journal_key
 from rmb_peer.durable.receiving.signers import Signers
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message
 from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.records.journal import Journal
 
 TOGETHER_MAX = 64
 """The most files that are stored in one turn."""
@@ -61,11 +63,13 @@ class FilePieces:
         store: RetryingStore,
         rejections: Callable[[int, Sequence[Message]], Awaitable[list[int]]],
         store_batch: StoreBatch,
+        journal: Journal,
     ) -> None:
         self._files = files
         self._store = store
         self._rejections = rejections
         self._store_batch = store_batch
+        self._journal = journal
 
     async def take(self, source: int, waiting: Sequence[FilePiece]) -> None:
         """Fill in the first piece's acknowledgement, and those of the next ones that get a result with it."""
@@ -92,6 +96,8 @@ class FilePieces:
             if first.ack.stop != Ack.FULL:
                 return
             first.ack.ClearField("stop")  # it is no repeat after all
+        if not is_last(pieces[0]) and not files.has_begun(source, messages[0]):
+            self._journal.note(messages[0].uid, "arriving", source=str(source), **journal_key(messages[0]))
         verdicts = await files.take(source, pieces[: [*is_unneeded, True].index(True, 1)], first.ack)
         if any(verdicts):
             await store(verdicts)

@@ -42,7 +42,7 @@ def numbers_of(live: Mapping[str, Any]) -> dict[str, float]:
     return {
         "sent": counts.get("taken", 0),
         "queued": counts.get("queued", 0),
-        "failed": sum(counts.get(code, 0) for code in _FAILURES),
+        "failed": sum(counts.get(code, 0) for code in _FAILURES) + live["error_responses"],
         "in_flight": live["in_flight"],
     }
 

@@ -11,7 +11,9 @@ local function keep_failed(request, response, queue)
   if copy_s then
     redis.call("SET", "rmb:tries:failed:" .. name, request, "EX", copy_s)
   elseif not is_owed and not redis.call("ZSCORE", keys.CANCELLED, name) then -- such as a retried dead letter
-    local reason = "the worker failed, and the sender awaits no report: " .. tostring(failure.message):sub(1, 1000)
+    local text = tostring(failure.message)
+    if #text > 1000 then text = text:sub(1, 247) .. "…" .. text:sub(-750) end -- a traceback names its error at its end
+    local reason = "the worker failed, and the sender awaits no report: " .. text
     redis.call("XADD", "rmb:dead", "*", "kind", "unfinished", "reason", reason, "raw", request, "uid", uid,
       "list", queue, "group", "durable-response")
   end

@@ -1,4 +1,4 @@
-"""Cleanup of error messages for display: removes the prefix `other: ` that RMB adds to errors with code 500."""
+"""Cleanup of error messages for display."""
 
 import re
 
@@ -12,6 +12,24 @@ def without_wire_prefix(text: str) -> str:
     responses (spec rmb 5.9), so call this only to print or log an error.
     """
     return _PREFIX.sub("", text)
+
+
+def abridged(text: str, chars_max: int) -> str:
+    """Return at most `chars_max` characters of an error, with an ellipsis where it is cut.
+
+    It keeps the beginning and the last line, which is where a traceback names its error.
+    """
+    if len(text) <= chars_max:
+        return text
+    head, _, last = text.rstrip().rpartition("\n")
+    if not head:
+        return _start(text, chars_max)
+    last = _start(last, max(chars_max * 3 // 4, chars_max - len(head) - 1))
+    return f"{_start(head, chars_max - len(last) - 1)}\n{last}"
+
+
+def _start(text: str, chars_max: int) -> str:
+    return text if len(text) <= chars_max else f"{text[: chars_max - 1]}…"
 
 
 def clock_hint(text: str, seconds: float, timeout_s: float) -> str:
