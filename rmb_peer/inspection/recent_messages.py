@@ -1,12 +1,15 @@
 """The newest requests that a gateway has sent or received, with their outcomes, read from its event journal."""
 
+from collections import Counter
 from dataclasses import dataclass
 from typing import Literal
 
 from rmb_peer.inspection.search import Trace, in_order
+from rmb_peer.inspection.site_copies import by_site
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.inspection.timeline import Verdict, timeline
-from rmb_peer.inspection.wanted import plain_key
+from rmb_peer.inspection.wanted import Match, plain_key
+from rmb_peer.protocol.groups import is_marked_group
 from rmb_peer.protocol.site_names import names_a_site
 from rmb_peer.queues.keys import COMMAND_PREFIX
 from rmb_peer.queues.records.journal_chunks import Event
@@ -15,6 +18,8 @@ COUNT_DEFAULT = 20
 
 CHUNKS_MAX = 200
 """Maximum number of batches of journal events that are read to list recent messages."""
+
+_STATES = {"delivered": "handled", "under way": "in progress"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +32,7 @@ class RecentMessage:
         direction: "out" if a local program sent it, "in" if another site did.
         twins: the first destinations of an outgoing request, or the sender of an incoming one.
         peers: for each of `twins`, its site name, or else its id as text. If the destination is a name that the
-            gateway has not resolved, `twins` is empty and this holds that name.
+            gateway has not resolved, or a group, `twins` is empty and this holds that name.
         command: the command; empty if the request was rejected before that was recorded.
         verdict, summary: its outcome, as in `Timeline`.
         key: its idempotency key as its program wrote it; empty for none.
@@ -93,10 +98,19 @@ def _message(trace: Trace, names: dict[int, str], now_s: float) -> RecentMessage
         addresses = list(map(str, destinations)) if isinstance(destinations, list) else []
     ids = {name: twin for twin, name in names.items()}
     twins = tuple(ids.get(one) or int(one) for one in addresses if one in ids or one.isdecimal())
-    peers = tuple(names.get(twin, str(twin)) for twin in twins) or tuple(filter(names_a_site, addresses))
+    unresolved = tuple(one for one in addresses if names_a_site(one) or is_marked_group(one))
+    peers = tuple(names.get(twin, str(twin)) for twin in twins) or unresolved
     outcome = timeline(trace, now_s)
+    summary = outcome.summary
+    if not incoming and any(event.code == "accepted" for event in trace.events):
+        summary = _counted_sites(trace, now_s) or summary
     direction: Literal["out", "in"] = "in" if incoming else "out"
     key = next((plain_key(str(one.fields["key"])) for one in trace.events if "key" in one.fields), "")
-    return RecentMessage(
-        trace.uid, first.at_ms / 1000, direction, twins, peers, command, outcome.verdict, outcome.summary, key
-    )
+    return RecentMessage(trace.uid, first.at_ms / 1000, direction, twins, peers, command, outcome.verdict, summary, key)
+
+
+def _counted_sites(trace: Trace, now_s: float) -> str:
+    """Say how many sites of a durable message are in each state; return "" if it has only one."""
+    verdicts = Counter(timeline(copy, now_s).verdict for _, copy in by_site(Match(trace.uid, True), trace))
+    counts = ", ".join(f"{count} {_STATES.get(verdict, verdict)}" for verdict, count in sorted(verdicts.items()))
+    return f"{verdicts.total()} sites: {counts}" if verdicts.total() > 1 else ""

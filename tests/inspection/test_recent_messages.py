@@ -61,3 +61,20 @@ async def test_a_rejected_incoming_call_shows_its_command(store_of_worker: str) 
         await redis.xadd(keys.JOURNAL, {"c": pack(events)})
         row = json.loads((await run_here(main, "where", "--json", "--redis", store_of_worker)).out)
     assert (row["direction"], row["command"], row["summary"]) == ("in", "stock.set", "rejected here (twin 7): no rule")
+
+
+async def test_a_message_to_a_group_counts_its_sites(store_of_worker: str) -> None:
+    events = [
+        ("taken", {"cmd": "price", "dst": ["@shops"]}),
+        *(("accepted", {"twin": twin}) for twin in (7, 8, 9)),
+        *(("delivered", {"twin": twin, "awaited": True}) for twin in (7, 8, 9)),
+        ("finished", {"source": "7"}),
+    ]
+    async with emptied(store_of_worker) as redis:
+        await redis.xadd(keys.JOURNAL, {"c": pack([(1, "u", *event) for event in events])})
+        row = json.loads((await run_here(main, "where", "--json", "--redis", store_of_worker)).out)
+    assert (row["peers"], row["verdict"], row["summary"]) == (
+        ["@shops"],
+        "under way",
+        "3 sites: 1 handled, 2 in progress",
+    )
