@@ -11,11 +11,13 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from fnmatch import fnmatch
 
 import pytest
+from aiohttp import request
 
+from relay.cli import main as relay_main
 from rmb_peer.commands import app, dev
 from rmb_peer.gateway.configuration.config import load_site
 from tests.integration.test_dev import processes_of
-from tests.support.processes import background, run_peer, start_peer
+from tests.support.processes import background, run_here, run_peer, start_peer
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [
@@ -67,6 +69,14 @@ async def test_two_days_of_a_network(here):
     (here / "office/.gitignore").write_text("node_modules")
     async with running_dev("--sites", "office,shop", "--off", "office") as (process, shown):
         assert "rmb-peer --config office\n" in shown
+        pages = dict(re.findall(r"(\w+) (http://[\d.:]+)", shown))
+        shop_token = await run_peer("status", "--token", "--config", "shop")
+        relay_token = await run_here(relay_main, "status", "--token", "--data", "rmb-dev-relay")
+        for name, token in (("shop", shop_token), ("relay", relay_token)):
+            async with request(
+                "GET", pages[name], headers={"Authorization": f"Bearer {token.out.decode().strip()}"}
+            ) as page:
+                assert page.status == 200
         assert "already running" in (await run_peer("dev", "--sites", "office")).err
         assert (await run_peer("send", "office", "note", "waited", "--config", "shop")).code == 0
         called = await run_peer("call", "office", "note", "--config", "shop", "--timeout", "3")

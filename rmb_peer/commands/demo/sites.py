@@ -9,6 +9,7 @@ from typing import NoReturn
 from rmb_peer.commands.demo.network import READY_S_MAX, Network
 from rmb_peer.commands.demo.part import Part, PartFailed, output_of, together
 from rmb_peer.commands.demo.site_directories import (
+    HOST,
     RELAY_DATA,
     check_not_cloned,
     check_usable,
@@ -60,8 +61,10 @@ class SiteNetwork:
             check_usable(name, None)
         self._address = relay_address(report)
         flags = ["--network", NETWORK, "--domain", self._address, "--listen", self._address]
+        flags += ["--admin-listen", f"{HOST}:0"]
         self._relay = await self._add("relay", ["relay", *flags, "--data", str(RELAY_DATA)])
         listening = await self._relay.until("listening", RELAY_READY_S_MAX)
+        self._relay_page = listening.fields["admin"]
         for name in self._names:
             check_usable(name, listening.fields["tls_pin"])
         await together(map(self._join, self._names))  # first, so that each gateway starts with all names
@@ -72,9 +75,13 @@ class SiteNetwork:
         first = self._names[0]
         lines = [f"Relay:  network {NETWORK} at {self._address}, with its data in ./{RELAY_DATA}"]
         lines.append(f"Sites:  {', '.join(f'./{name} ({self._state(name)})' for name in self._names)}")
+        pages = {name: load_site(config_of_site(name)).http for name in self._names} | {"the relay": self._relay_page}
+        lines.append(f"Pages:  {', '.join(f'{name} http://{address}' for name, address in pages.items() if address)}")
         lines.append(f"Use a site in its directory, or with --config. In another terminal, in {Path.cwd()}:")
         lines.append(f"  rmb-peer serve upper --config {first} -- tr a-z A-Z")
         lines.append(f"  rmb-peer call {first} upper hello --config {self._names[-1]}")
+        lines.append(f"  rmb-peer status --token --config {first}    # its page's password, with any user name")
+        lines.append(f"  rmb-relay status --token --data {RELAY_DATA}    # that of the relay's page")
         if self._stopped:
             lines.append(f"To start a site that is off: rmb-peer --config {min(self._stopped)}")
         return [*lines, "Ready. Ctrl-C stops the network; the directories stay."]
