@@ -10,7 +10,7 @@ from relay.network.problem_phrases import PHRASES, UNKNOWN
 from rmb_peer.monitoring.status_page.view import Cell, Sites, Table, Tone
 from rmb_peer.protocol.problem_reports import Reported
 from rmb_peer.runtime.display.durations import span_text
-from rmb_peer.runtime.problem_levels import wakes
+from rmb_peer.runtime.problem_levels import urgency, wakes
 
 HEADS = ("site", "state", "since", "groups", "twin", "version")
 
@@ -66,7 +66,8 @@ class Fleet:
         """Add sites. Those that were added before are skipped."""
         for site in (one for one in sites if one.twin not in self.twins):
             is_urgent = site.condition == "problems" and any(wakes(*one) for one in _problems(site))
-            insort(self._sites["wakes" if is_urgent else site.condition], site, key=lambda one: one.name or "~")
+            kind = "wakes" if is_urgent else site.condition
+            insort(self._sites[kind], site, key=lambda one: (not one.left_with, one.name or "~"))
             self.twins.add(site.twin)
             self._groups.update(site.groups)
 
@@ -115,16 +116,22 @@ def _row(kind: str, site: ListedSite, now_s: float) -> tuple[Cell, ...]:
     since_s = site.contact.at_s if site.contact and kind == "offline" else None
     if site.condition == "problems":
         problems = _problems(site)
-        phrases = [f"{PHRASES.get(code, UNKNOWN)} ({code})" for code, _ in problems[:PROBLEMS_SHOWN]]
-        text = "; ".join(phrases + [f"{len(problems) - PROBLEMS_SHOWN} more"] * (len(problems) > PROBLEMS_SHOWN))
+        text = _listed([f"{PHRASES.get(one.code, UNKNOWN)} ({one.code}, {urgency(*one)})" for one in problems])
         since_s = site.since.get(problems[0].code)
     elif kind == "elsewhere":
         text += f": {', '.join(site.elsewhere[:2])}"
     elif kind == "offline":
         text = text if site.contact else "Has never connected"
         text += f" here; it may reach {', '.join(site.elsewhere[:2])}" if site.elsewhere else ""
+        if site.left_with:
+            text += f". Its last report: {_listed([f'{PHRASES.get(one, UNKNOWN)} ({one})' for one in site.left_with])}"
     name, twin, groups, _, version, *_ = site.cells(now_s)
     return Cell(name), Cell(text, tone), *map(Cell, (_ago(since_s, now_s), groups, twin, version))
+
+
+def _listed(phrases: list[str]) -> str:
+    more = len(phrases) - PROBLEMS_SHOWN
+    return "; ".join(phrases[:PROBLEMS_SHOWN] + [f"{more} more"] * (more > 0))
 
 
 def _ago(at_s: float | None, now_s: float) -> str:

@@ -9,8 +9,9 @@ from relay.directory.store import PAGE, DirectoryStore
 from relay.directory.takeovers import read_clones
 from relay.registry.reader import WATCH_POLL_S, RegistryReader
 from relay.signin.invitations import Invitations
+from relay.store import keys
 from relay.store.answers import answer_of
-from relay.store.client import Store
+from relay.store.client import Store, is_available
 from rmb_peer.protocol.directory.facts import (
     SITES,
     Fact,
@@ -47,6 +48,7 @@ class ListedSite(NamedTuple):
         clones: the addresses of its gateways, if several take turns.
         problems: what it reports; `None` if it sends no reports, or is not connected.
         since: when it first reported each code of `problems`, in Unix seconds. Earlier relays do not record it.
+        left_with: the codes in its last report, if it is not connected.
     """
 
     twin: int
@@ -60,6 +62,7 @@ class ListedSite(NamedTuple):
     clones: Sequence[str] = ()
     problems: Sequence[Reported] | None = None
     since: Mapping[str, int] = {}
+    left_with: Sequence[str] = ()
 
     @property
     def is_expected(self) -> bool:
@@ -92,11 +95,11 @@ class ListedSite(NamedTuple):
         """Return the JSON object of `rmb-relay sites`."""
         at_s, version, is_connected = self.contact[:3] if self.contact else (None, None, False)
         fields: dict[str, Any] = {"name": self.name, "twin": self.twin, "groups": self.groups, "state": self.state}
-        keys = {"account": encode_account(self.account), "fingerprint": fingerprint(self.account)}
+        identity = {"account": encode_account(self.account), "fingerprint": fingerprint(self.account)}
         fields |= {"relays": self.relays, "clones": list(self.clones)}
         fields |= {"problems": None if self.problems is None else [one._asdict() for one in self.problems]}
         fields |= {"condition": self.condition, "problems_since": dict(self.since)}
-        return fields | {"version": version, "connected": is_connected, "last_contact": at_s} | keys
+        return fields | {"version": version, "connected": is_connected, "last_contact": at_s} | identity
 
 
 async def facts_in(directory: DirectoryStore, channel: str, limit: int = PAGE) -> AsyncIterator[list[Fact | None]]:
@@ -173,6 +176,8 @@ class SiteListing:
         contacts = await read_contacts(self._store, twins, self._now_s())
         reports = await read_reports(self._store, [twin for twin, one in contacts.items() if one.is_connected])
         since = await read_since(self._store, [twin for twin, problems in reports.items() if problems])
+        absent = [twin for twin, one in contacts.items() if not one.is_connected]
+        left = await read_since(self._store, absent if is_available(self._store, keys.PROBLEMS_SINCE) else ())
         clones = await read_clones(self._store, self._now_s())
         about = await answer_of(Invitations(self._store, self._now_s).about())
         here = about and relay_of_url(about.url)
@@ -192,6 +197,6 @@ class SiteListing:
                 continue
             relays = sorted(record.relays) if record else []
             seen = contacts.get(twin), [relay for relay in relays if relay != here], clones.get(twin, ())
-            reported = reports.get(twin), since.get(twin, {})
+            reported = reports.get(twin), since.get(twin, {}), tuple(left.get(twin, ()))
             listed.append(ListedSite(twin, name, part.groups_of(twin), state, account, relays, *seen, *reported))
         return listed

@@ -53,18 +53,27 @@ def test_the_worst_sites_come_first_with_words_and_times():
         h={"problems": [LOW, FAILED], "since": {LOW.code: 1, FAILED.code: NOW_S - 180}},
         i={"clones": ["10.0.0.1", "10.0.0.2"]},
     ).summary(NOW_S)
+    both = "Durable messages have failed (durable_failed, wakes somebody); Disk space is low (disk_low, warning)"
     others = "2 are offline, 1 sends no reports, 1 uses another relay, 1 is suspended"
     assert (sites.tone, sites.headline) == ("bad", f"3 of 9 sites have problems, {others}")
     assert [(name.text, state.tone, state.text, since.text) for name, state, since, *_ in sites.table.rows] == [
-        ("h", "bad", "Durable messages have failed (durable_failed); Disk space is low (disk_low)", "3 min ago"),
-        ("i", "bad", "Two gateways take turns as this site (network_site_cloned)", ""),
-        ("g", "wait", f"{UNKNOWN} (of_a_later_release)", ""),
+        ("h", "bad", both, "3 min ago"),
+        ("i", "bad", "Two gateways take turns as this site (network_site_cloned, wakes somebody)", ""),
+        ("g", "wait", f"{UNKNOWN} (of_a_later_release, warning)", ""),
         ("e", "wait", "Offline", "10 min ago"),
         ("f", "wait", "Has never connected here; it may reach far", ""),
         ("d", "", "Connected, but sends no reports", ""),
         ("c", "", "Uses another relay: far", ""),
         ("b", "", "Suspended", ""),
         ("a", "good", "No problems", ""),
+    ]
+
+
+def test_a_site_that_went_off_with_a_problem_says_so():
+    rows = fleet_of(a=GONE, b={**GONE, "left_with": [FAILED.code]}).table({}, NOW_S).rows
+    assert [row[1].text for row in rows] == [
+        "Offline. Its last report: Durable messages have failed (durable_failed)",
+        "Offline",
     ]
 
 

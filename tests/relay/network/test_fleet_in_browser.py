@@ -41,7 +41,7 @@ async def test_two_sites_with_trouble_are_on_the_first_screen(tmp_path, monkeypa
 
         async def shows_age():
             await backdate()  # after 30 s, the age is rounded to 13 min
-            return "failed (durable_failed)12 min ago" in await tab.run("byId('listed').textContent")
+            return "failed (durable_failed, wakes somebody)12 min ago" in await tab.run("byId('listed').textContent")
 
         await backdate()
         async with clients[0] as first, clients[1] as second:
@@ -83,5 +83,6 @@ async def test_two_sites_with_trouble_are_on_the_first_screen(tmp_path, monkeypa
             await tab.until("!byId('more').hidden")
             await tab.run("byId('more').click()")
             await tab.until(f"{NAMES}.length === 50")
+        await tab.until("byId('listed').textContent.includes('officeOffline. Its last report: Disk space is low')")
         async with aiohttp.request("GET", f"http://{relay.app.admin_address}/page/sites") as stranger:
             assert stranger.status == 401
