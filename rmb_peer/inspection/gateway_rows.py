@@ -26,17 +26,22 @@ def gateway_rows(store: StoreReader, query: Query) -> Iterator[Row]:
         NoGateway, RedisError: the query has no response.
         BadRequest: it is invalid.
     """
-    if not store.gateway_state()["running"]:
-        raise NoGateway("the gateway is not running")
-    reply_list = f"rmb-where.{uuid.uuid4().hex}"
     after: str | None = ""
     while after is not None:
-        entry = query_json(query._replace(after=after), reply_list)
-        store.call("EVAL", _PUSH, 1, keys.QUERIES, entry)
-        end_s = time.monotonic() + PAGE_S_MAX
-        while (popped := store.call("BRPOP", reply_list, 1)) is None:  # within the timeout of the connection
-            if time.monotonic() > end_s or store.gateway_state()["stale"]:
-                store.call("LREM", keys.QUERIES, 1, entry)
-                raise NoGateway(NO_RESPONSE)
-        rows, after = read_page(popped[1])
+        rows, after = gateway_page(store, query._replace(after=after))
         yield from rows
+
+
+def gateway_page(store: StoreReader, query: Query) -> tuple[list[Row], str | None]:
+    """Return the rows of one page, and the `after` of the next; `None` at the end. Raise like `gateway_rows`."""
+    if not query.after and not store.gateway_state()["running"]:
+        raise NoGateway("the gateway is not running")
+    reply_list = f"rmb-where.{uuid.uuid4().hex}"
+    entry = query_json(query, reply_list)
+    store.call("EVAL", _PUSH, 1, keys.QUERIES, entry)
+    end_s = time.monotonic() + PAGE_S_MAX
+    while (popped := store.call("BRPOP", reply_list, 1)) is None:  # within the timeout of the connection
+        if time.monotonic() > end_s or store.gateway_state()["stale"]:
+            store.call("LREM", keys.QUERIES, 1, entry)
+            raise NoGateway(NO_RESPONSE)
+    return read_page(popped[1])

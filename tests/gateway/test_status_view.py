@@ -60,7 +60,12 @@ def test_open_connections_are_shown() -> None:
 def test_numbers() -> None:
     """Every way to fail counts."""
     counts = {"taken": 5, "queued": 2, "expired": 1, "refused": 1, "answered": 3}
-    assert numbers_of(live(counts=counts, in_flight=4)) == {"sent": 5, "queued": 2, "failed": 2, "in_flight": 4}
+    assert numbers_of(live(counts=counts, in_flight=4, error_responses=3)) == {
+        "sent": 5,
+        "queued": 2,
+        "failed": 5,
+        "in_flight": 4,
+    }
 
 
 def test_a_site_of_a_network_shows_its_groups_and_partners() -> None:
@@ -74,4 +79,4 @@ def test_a_site_of_a_network_shows_its_groups_and_partners() -> None:
 def test_the_warning_for_a_mistyped_durable_command_says_how_to_cancel_it() -> None:
     queue = Queue("msgbus.ordr", "service", 1, 60.0).with_lifetimes([(NOW_S - 60, NOW_S + 86_400)], NOW_S)
     (card,) = view_of(live(), 7, (True, {"relay_ms": 1.0}), [queue], None).cards
-    assert (card.code, card.level) == ("service_waiting", "look") and "`rmb-peer cancel UID`" in card.remedy
+    assert (card.code, card.level) == ("service_waiting", "warning") and "`rmb-peer cancel UID`" in card.remedy

@@ -14,10 +14,13 @@ from rmb_peer.durable.generations import journal_hash
 from rmb_peer.durable.key_lookup import unfinished
 from rmb_peer.durable.queues import queue_script
 from rmb_peer.durable.wire import failure_text, rejection_text
+from rmb_peer.gateway.monitoring.status_searches import read_search
 from rmb_peer.inspection.answer import SHOWN_MAX, search
+from rmb_peer.inspection.durable_messages import reason_text
 from rmb_peer.inspection.search import in_order
 from rmb_peer.inspection.sentences import moment_text
 from rmb_peer.inspection.store_reader import StoreReader
+from rmb_peer.inspection.wanted import SIMILAR_MAX
 from rmb_peer.protocol.cancellation import REPLACED_TEXT
 from rmb_peer.protocol.causes import OFFLINE
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
@@ -126,10 +129,17 @@ def test_an_exact_key_beats_those_that_begin_with_it(site):
         site.queue(f"u{number}", f"order-47{number}", payload=b"")
     answer = site.search("order-47")
     assert answer.headline == f"order-47 was handled by lab at {THEN}"
-    assert answer.notes[0].startswith("Other keys begin with order-47: order-47")
+    assert answer.notes[0].startswith("Similar keys: order-47")
     assert site.search("order-4729").orders[0].present.uid == "u29"
     many = site.search("order")
-    assert (many.orders, many.notes[0].endswith(" and more.")) == ((), True)
+    assert (len(many.orders) > SIMILAR_MAX, many.notes[0].startswith("More keys are similar.")) == (True, True)
+    assert all(order.sentence.endswith("because lab is offline") for order in many.orders)
+
+
+def test_a_number_finds_a_whole_word_of_a_key(site):
+    for key in ("order-13", "order-113", "order-130"):
+        site.finish(f"uid of {key}", key)
+    assert [order.key for order in site.search("13").orders] == ["order-13"]
 
 
 def test_versions_are_one_order_and_sites_are_not(site):
@@ -163,13 +173,41 @@ def unsent(code, why):
         ),
         ([TO_LAB, ("expired", {"twin": 7})], "for lab failed at {}: no answer in time; it may have run"),
         ([TO_LAB, ("delivered", {"twin": 7})], "reached lab at {}, but is not reported as handled yet"),
-        ([TO_LAB, TO_NORTH, BUG_AT_NORTH, DONE_AT_LAB], "for north failed at {}: a bug"),
-        ([TO_LAB, TO_NORTH, ("delivered", {"twin": 8}), DONE_AT_LAB], "was handled by lab at {}"),
+        ([ARRIVED, ("reply-taken", {"err": 1, "text": "a bug"})], "from north failed here at {} with error 1: a bug"),
+        (
+            [("arriving", {"source": "8", "key": "k"})],
+            "from north began to arrive here at {}, but its file is not complete yet",
+        ),
     ],
 )
 def test_the_sentence_says_how_it_has_ended(site, events, sentence):
     site.note("u", events)
     assert site.search("k").headline == f"k {sentence.format(THEN)}"
+
+
+@pytest.mark.parametrize(
+    ("event", "sentence"),
+    [
+        (BUG_AT_NORTH, "for north failed at {}: a bug"),
+        (("delivered", {"twin": 8}), "reached north at {}, but is not reported as handled yet"),
+    ],
+)
+def test_each_site_has_its_own_sentence(site, event, sentence):
+    site.note("u", [TO_LAB, TO_NORTH, event, DONE_AT_LAB])
+    sentences = {order.site: order.sentence for order in site.search("k").orders}
+    assert sentences == {"lab": f"k was handled by lab at {THEN}", "north": f"k {sentence.format(THEN)}"}
+
+
+@pytest.mark.parametrize("has_key", [True, False])
+def test_the_page_shows_that_a_failed_message_was_handled_since(site, has_key):
+    site.note("first", [TO_NORTH if has_key else ("accepted", {"twin": 8}), BUG_AT_NORTH])
+    site.finish("second", "k", 8, THEN_S + 7 * 3600)
+    if not has_key:
+        site.redis.zadd(durable_keys.RETRIES, {"first second failed 8 order": 0})
+    (order,) = read_search("first", StoreReader(site.redis))["orders"]
+    assert "was handled by north" in order["sentence"]
+    assert [one["uid"] for one in order["messages"]] == ["second", "first"]
+    assert order["messages"][1]["steps"][0]["when"].startswith(time.strftime("%Y-%m-%d %H:%M", time.localtime(THEN_S)))
 
 
 REPLACED = unsent(499, failure_text(REPLACED_TEXT, False))
@@ -195,7 +233,7 @@ HANDLED = [TO_LAB, DONE_AT_LAB]
 def test_the_latest_version_does_not_hide_one_that_has_run(site, first, last, remark):
     site.note("first", first)
     site.note("last", last, THEN_S + 120)
-    (order,) = site.search("k").orders
+    (order,) = (one for one in site.search("k").orders if one.site == "lab" or ARRIVED in first)
     assert order.sentence.partition("; an earlier version ")[2] == remark.format(THEN)
 
 
@@ -210,6 +248,7 @@ def test_a_replaced_version_is_not_called_a_failure_to_send(site):
 def test_a_message_that_has_not_left_says_why(site, more):
     site.queue("u", "k", **more)
     assert site.search("k").headline == f"k has waited here since {THEN}, because lab is offline"
+    assert "ordering key" not in site.search("k").orders[0].present.summary + reason_text(more.get("error"))
 
 
 async def test_one_member_of_a_group_does_not_hide_another(site, store_of_worker):
@@ -217,10 +256,8 @@ async def test_one_member_of_a_group_does_not_hide_another(site, store_of_worker
     await asyncio.to_thread(site.note, "u", [TO_LAB, TO_NORTH, BUG_AT_NORTH])
     await asyncio.to_thread(site.finish, "resent", "k", 8, THEN_S + 60)
     ended = await run_here(main, "where", "k", "--redis", store_of_worker)
-    assert (ended.code, f"lab is offline; the copy for north failed at {THEN}: a bug" in ended.out.decode()) == (
-        3,
-        True,
-    )
+    shown = ended.out.decode()
+    assert (ended.code, "because lab is offline" in shown, "was handled by north" in shown) == (3, True, True)
 
 
 def test_a_common_ref_gives_the_newest(site):

@@ -8,11 +8,12 @@ from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.inspection.durable_messages import queue_label, with_names
 from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.inspection.recent_messages import RecentMessage
-from rmb_peer.inspection.store_reader import DurableQueue
+from rmb_peer.inspection.store_reader import DurableQueue, clock_text
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, shortened
 from rmb_peer.queues import keys
+from rmb_peer.queues.codec.tracking import NO_ROW, Row
 from rmb_peer.runtime.display.durations import span_text
-from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.display.error_text import abridged, without_wire_prefix
 
 ROWS_MAX = 100
 """Maximum number of rows in a table; a gateway may have thousands of lists or peers."""
@@ -23,6 +24,7 @@ STALE_S = 60.0
 TEXT_CHARS_MAX = 300
 """Maximum length shown of a text that another site or a local program chose."""
 
+_STATE_TONES: Mapping[str, Tone] = {"handled": "good", "failed": "bad", "cancelled": ""}
 _OUTCOME_TONES: Mapping[str, Tone] = {"answered": "good", "delivered": "good", "failed": "bad"}
 
 
@@ -81,14 +83,39 @@ def dead_group_tables(activity: Activity, queues: Sequence[Queue], now_s: float)
             Cell(one.site or "-"),
             Cell(one.command or "-"),
             Cell(str(one.letters)),
+            Cell(one.work or "-"),
             Cell(with_names(one.reason, activity.names)),
             _ago(one.at_s, now_s),
         )
         for one in activity.groups
     )
     note = _dead_note(sum(one.letters for one in activity.groups), queues, "list")
-    heads = ("site", "command", "letters", "reason", "newest")
+    heads = ("site", "command", "letters", "work", "reason", "newest")
     return [Table("Dead letters by site, command and reason", heads, rows, "", note)] if rows else []
+
+
+def one_way_table(found: Sequence[Row], *, is_complete: bool) -> Table:
+    """Return the table of `rmb-peer where --state`. `is_complete` says whether the gateway has searched all places."""
+    rows = []
+    for row in {(one.site, one.uid): one for one in found}.values():  # a message that moves on is read again
+        notes = row.work * (row.work != row.state), f"due {clock_text(row.due)[:16]}" if row.due else "", row.why
+        rows.append(
+            (
+                Cell(_short(row.key or row.uid) or "-", find=row.uid, site=row.site),
+                Cell(_short(row.site)),
+                Cell(_short(row.command)),
+                Cell(row.state, _STATE_TONES.get(row.state, "wait")),
+                Cell(clock_text(row.since)[:19] if row.since else "-"),
+                Cell(_short("; ".join(filter(None, notes))) or "-"),
+            )
+        )
+    note = ""
+    if len(rows) > ROWS_MAX or not is_complete:
+        extent = f"More than {ROWS_MAX} rows match" if len(rows) > ROWS_MAX else "Only some messages were searched"
+        note = f"{extent}, so this list is incomplete. Choose a state or a site, or use rmb-peer where --state."
+    empty = f"No message matches{'' if is_complete else ' so far'}. {NO_ROW}."
+    heads = ("key or uid", "site", "command", "state", "since", "why")
+    return Table("One-way messages", heads, tuple(rows[:ROWS_MAX]), empty, note)
 
 
 def oldest_cell(queue: Queue) -> Cell:
@@ -104,7 +131,7 @@ def _recent(messages: Sequence[RecentMessage], names: Mapping[int, str], now_s: 
             Cell(_short(one.key) or "-"),
             _ago(one.at_s, now_s),
             Cell(
-                one.verdict if _OUTCOME_TONES.get(one.verdict) == "good" else with_names(_short(one.summary), names),
+                one.verdict if one.verdict == "answered" else with_names(_short(one.summary), names),
                 _OUTCOME_TONES.get(one.verdict, "wait"),
             ),
         )
@@ -175,4 +202,4 @@ def _ago(at_s: float, now_s: float) -> Cell:
 
 
 def _short(text: str) -> str:
-    return text if len(text) <= TEXT_CHARS_MAX else f"{text[:TEXT_CHARS_MAX]}…"
+    return abridged(text, TEXT_CHARS_MAX)

@@ -96,7 +96,7 @@ class StoredToken:
 
     async def admits(self, headers: Mapping[str, str]) -> bool:
         """See `Access`."""
-        if not _presents(headers, self._token) and time.monotonic() >= self._next_s:
+        if time.monotonic() >= self._next_s:  # also for the known token, which may have been replaced
             self._next_s = time.monotonic() + REREAD_S
             await self.sync()
         return _presents(headers, self._token)

@@ -2,11 +2,10 @@
 "use strict";
 
 const byId = (id) => document.getElementById(id);
-const drawn = new Map();
 
-// Control characters, such as bidirectional overrides, are shown as their codes.
-const visible = (text) =>
-  String(text).replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, (c) => `\\u{${c.codePointAt(0).toString(16)}}`);
+// Control characters, such as bidirectional overrides, are shown as their codes. Line breaks and joined emoji stay.
+const CONTROL = /(\r?\n|\p{Extended_Pictographic}[\ufe0f\p{Emoji_Modifier}]?\u200d(?=\p{Extended_Pictographic}))|[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
+const visible = (text) => String(text).replace(CONTROL, (c, kept) => kept ?? `\\u{${c.codePointAt(0).toString(16)}}`);
 
 function make(name, properties = {}, ...children) {
   const node = document.createElement(name);
@@ -24,14 +23,77 @@ const whole = (text) => make("span", { className: "whole" }, text);
 const unbroken = (text) => text.split(WHOLE).map((part, index) => (index % 2 ? whole(part) : part));
 const SHORT_CHARS_MAX = 20; // such a cell stays on one line
 
-// Unchanged elements are not replaced, so that text selection and keyboard focus survive.
-function draw(id, value, nodes) {
-  const text = JSON.stringify(value);
-  if (drawn.get(id) === text) return;
-  drawn.set(id, text);
+// Only the nodes that differ are replaced, so that selected text stays, and a screen reader repeats nothing.
+function update(parent, wanted) {
+  const nodes = [...wanted.childNodes];
+  nodes.forEach((node, index) => {
+    const old = parent.childNodes[index];
+    if (!old) parent.append(node);
+    else if (old.cloneNode().isEqualNode(node.cloneNode())) update(old, node);
+    else old.replaceWith(node);
+  });
+  while (parent.childNodes.length > nodes.length) parent.lastChild.remove();
+}
+
+function draw(id, nodes) {
   const focused = document.activeElement.id;
-  byId(id).replaceChildren(...nodes(value));
+  update(byId(id), make("div", {}, ...nodes));
   if (focused) byId(focused)?.focus({ preventScroll: true });
+}
+
+const SILENT_MS_MAX = 15000; // the program sends an event every 2 s
+const REQUEST_MS_MAX = 45000;
+const requests = new Set();
+const abort = (request) => request.abort(new Error("the program does not answer"));
+
+// Returns the JSON of a response, if it has any.
+async function ask(path, options = {}) {
+  const request = new AbortController();
+  const timer = setTimeout(abort, REQUEST_MS_MAX, request);
+  requests.add(request);
+  try {
+    const answer = await fetch(path, { ...options, signal: request.signal });
+    if (answer.status === 401) logOut();
+    if (!answer.ok) throw new Error(await answer.text());
+    return answer.headers.get("Content-Type") === "application/json" ? await answer.json() : null;
+  } finally {
+    clearTimeout(timer);
+    requests.delete(request);
+  }
+}
+
+const REST = 20, REST_MS_MAX = 60000; // a query is repeated after this many times its duration
+
+// A query whose result follows the program, unless it takes longer than `repeatedMsMax`.
+function liveQuery(id, render, repeatedMsMax) {
+  let path = null, asked = 0, due = Infinity;
+  async function run() {
+    const number = ++asked, began = performance.now();
+    due = Infinity;
+    if (!path) return;
+    let nodes, read = "";
+    try {
+      const found = await ask(path);
+      [nodes, read] = [render(found), `As of ${found.read_at}.`];
+    } catch (error) {
+      nodes = [make("p", { className: "state bad" }, `The search failed: ${error.message}`)];
+    }
+    if (number !== asked) return; // a later query has overtaken it
+    const took = performance.now() - began;
+    if (took <= repeatedMsMax) due = performance.now() + Math.min(REST * took, REST_MS_MAX);
+    else if (read) read += " This search is slow, so it is not repeated by itself.";
+    if (!byId(id).querySelector("a:active")) draw(id, nodes);
+    draw(`${id}-read`, [read]);
+  }
+  return {
+    start(newPath) {
+      path = newPath;
+      draw(id, path ? [make("p", { className: "note" }, "Looking …")] : []);
+      draw(`${id}-read`, []);
+      run();
+    },
+    refresh(isUrgent) { if (isUrgent || (!document.hidden && performance.now() >= due)) run(); },
+  };
 }
 
 const amount = (value) =>
@@ -74,9 +136,7 @@ function chart({ title, unit, values, step_s: step }) {
 async function retry(name) {
   let note = make("p", { className: "state good" }, `${name} is tried at once.`);
   try {
-    const answer = await fetch(`page/retry?name=${encodeURIComponent(name)}`,
-      { method: "POST", headers: { "RMB-Page": "1" } });
-    if (!answer.ok) throw new Error(await answer.text());
+    await ask(`page/retry?name=${encodeURIComponent(name)}`, { method: "POST", headers: { "RMB-Page": "1" } });
   } catch (error) {
     note = make("p", { className: "state bad" }, `${name} is not tried: ${error.message}`);
   }
@@ -103,30 +163,34 @@ async function copy(code) {
 }
 
 function quoted(text, id) {
-  const code = make("code", {}, text);
+  const code = make("code", {}, text.replaceAll("\n", "\\u{a}")); // a pasted line break would run the command
   if (!/^(rmb-peer|rmb-relay|redis-cli) /.test(text)) return code;
   const button = make("button", { id, "aria-label": `Copy: ${visible(text)}` }, "Copy");
   button.addEventListener("click", () => copy(code));
   return make("span", { className: "command" }, code, button);
 }
 
+const LEVELS = { "wakes somebody": "wake", "can wait": "look", warning: "warning" };
+
 // Only the remedy is searched for commands. The cause may quote another site.
 function card({ level, code, cause, remedy }, number) {
   const parts = remedy.replace(/^[a-z]+ /, (word) => word[0].toUpperCase() + word.slice(1))
     .replace(/(`rmb-[^`]*`)[,.]/g, "$1") // after a command's box, a comma or full stop could begin a line
     .split(/`([^`]*)`/);
-  return make("li", { className: level },
-    make("p", {}, make("b", {}, level === "wake" ? "Act now" : "Can wait"), " ", ...unbroken(cause), " ", make("small", {}, code)),
+  return make("li", { className: LEVELS[level] },
+    make("p", {}, make("b", {}, level[0].toUpperCase() + level.slice(1)), " ", ...unbroken(cause), " ", make("small", {}, code)),
     make("p", { className: "remedy" }, ...parts.map((part, index) => (index % 2 ? quoted(part, `copy-${number}-${index}`) : part))));
 }
 
-function problems([cards, lines]) {
+function problems(cards, lines) {
   const notes = lines.filter((line) => !cards.some((one) => one.line === line));
   return [...cards.map(card), ...notes.map((line) => make("li", {}, ...unbroken(line)))];
 }
 
-function timelineLink(parts, uid, id) {
-  const link = make("a", { id, href: `#${new URLSearchParams({ message: uid })}` }, ...parts);
+const hashOf = (message, site) => `#${new URLSearchParams(site ? { message, site } : { message })}`;
+
+function timelineLink(parts, place, uid, site) {
+  const link = make("a", { id: `${place}-${uid}-${site}`, href: hashOf(uid, site) }, ...parts);
   link.addEventListener("click", () => { if (link.hash === location.hash) followLink(); }); // no hashchange follows
   return link;
 }
@@ -138,11 +202,11 @@ function table({ title, heads, rows, empty, note }) {
     section.append(make("p", { className: "note" }, empty));
     return section;
   }
-  const cell = ({ text, tone, retry: name, find: uid }, index) => {
+  const cell = ({ text, tone, retry: name, find: uid, site }, index) => {
     const parts = unbroken(text);
     return make("td", { className: tone, "data-head": heads[index] },
-      make("span", { dir: "auto", className: text.length <= SHORT_CHARS_MAX ? "whole" : "" },
-        ...(uid ? [timelineLink(parts, uid, `${title}-${uid}`)] : parts), ...(name ? [retryButton(name)] : [])));
+      make("span", { dir: "auto", className: text.length <= SHORT_CHARS_MAX && !text.includes("\n") ? "whole" : "" },
+        ...(uid ? [timelineLink(parts, title, uid, site)] : parts), ...(name ? [retryButton(name)] : [])));
   };
   section.append(make("div", { className: "wide" }, make("table", {},
     make("thead", {}, make("tr", {}, ...heads.map((head) => make("th", { scope: "col" }, head)))),
@@ -156,7 +220,7 @@ let sites = null, isExpanded = false, asked = 0;
 function choices(id, any, values) {
   const chosen = byId(id).value;
   const all = chosen && !values.includes(chosen) ? [...values, chosen] : values;
-  draw(id, all, () => [make("option", { value: "" }, any), ...all.map((value) => make("option", { value }, value))]);
+  draw(id, [make("option", { value: "" }, any), ...all.map((value) => make("option", { value }, value))]);
   if (byId(id).value !== chosen) byId(id).value = chosen;
 }
 
@@ -167,11 +231,7 @@ async function listSites() {
   const number = ++asked;
   let found = sites.table;
   try {
-    if (isFiltered) {
-      const answer = await fetch(`page/sites?${wanted}`);
-      if (!answer.ok) throw new Error(await answer.text());
-      found = await answer.json();
-    }
+    if (isFiltered) found = await ask(`page/sites?${wanted}`);
   } catch (error) {
     found = { ...found, rows: [], note: "", empty: `The filter failed: ${error.message}` };
   }
@@ -179,8 +239,8 @@ async function listSites() {
   const troubled = found.rows.filter((row) => ["bad", "wait"].includes(row[1].tone)).length;
   const rows = isExpanded || isFiltered ? found.rows : found.rows.slice(0, Math.max(troubled, SITES_FIRST));
   byId("more").hidden = rows.length === found.rows.length;
-  byId("extent").textContent = visible(found.note);
-  draw("listed", { ...found, rows, note: "" }, (shown) => [table(shown)]);
+  draw("extent", [found.note]);
+  draw("listed", [table({ ...found, rows, note: "" })]);
 }
 
 byId("filter").addEventListener("input", listSites);
@@ -189,14 +249,13 @@ byId("more").addEventListener("click", () => { isExpanded = true; listSites(); }
 
 function tell(tone, text, detail = "") {
   byId("state").className = `state ${tone}`;
-  // Only a change is drawn, since a screen reader would announce it again.
-  draw("state", [text, detail], () => [visible(text), ...(detail ? [make("small", { "aria-live": "off" }, detail)] : [])]);
+  draw("state", [text, ...(detail ? [make("small", { "aria-live": "off" }, detail)] : [])]);
 }
 
 function show(view) {
   document.title = `${["bad", "wait"].includes(view.tone) ? "! " : ""}${visible(view.title)}`;
-  byId("title").textContent = visible(view.title);
-  byId("about").textContent = visible(view.about);
+  draw("title", [view.title]);
+  draw("about", [view.about]);
   tell(view.tone, view.state, view.detail);
   sites = view.sites;
   byId("sites").hidden = !sites;
@@ -205,65 +264,67 @@ function show(view) {
     choices("condition", "Any state", sites.states);
     listSites();
   }
-  draw("charts", view.charts, (charts) => charts.map(chart));
+  draw("charts", view.charts.map(chart));
   // A button or link that is replaced while it is pressed loses its click.
-  if (!document.querySelector("#problems :active")) draw("problems", [view.cards, view.problems], problems);
-  if (!document.querySelector("td button:active, td a:active")) draw("tables", view.tables, (tables) => tables.map(table));
+  if (!document.querySelector("#problems :active")) draw("problems", problems(view.cards, view.problems));
+  if (!document.querySelector("td button:active, td a:active")) draw("tables", view.tables.map(table));
   const appears = byId("search").hidden && view.can_search;
-  byId("search").hidden = !view.can_search;
-  if (appears) followLink();
+  byId("search").hidden = byId("sent").hidden = !view.can_search;
+  if (appears) {
+    listSent();
+    followLink();
+  }
 }
+
+const sent = liveQuery("rows", (found) => [table(found.table)], Infinity);
+const listSent = () => sent.start(`page/messages?${new URLSearchParams(new FormData(byId("select")))}`);
+
+byId("select").addEventListener("change", listSent);
+byId("select").addEventListener("submit", (event) => event.preventDefault());
 
 const toneOf = (verdict) => ({ answered: "good", delivered: "good", failed: "bad" })[verdict] || "wait";
 
-function message({ uid, verdict, summary, steps }) {
-  const began = steps.length ? steps[0].at_s : 0;
-  const step = ({ at_s: at, text, details, tone }) => {
+function message({ uid, summary, steps }) {
+  const step = ({ at_s: at, when, text, details, tone }) => {
     const more = Object.entries(details).filter(([key, value]) => value !== null && key !== "key_hash");
     const item = make("li", { className: tone },
-      make("time", { datetime: new Date(at * 1000).toISOString() },
-        `${new Date(at * 1000).toLocaleTimeString()}  +${(at - began).toFixed(3)} s`),
-      make("br"), make("b", {}, text));
+      make("time", { datetime: new Date(at * 1000).toISOString() }, when), make("br"), make("b", {}, text));
     if (more.length) item.append(make("small", {}, more.map(([key, value]) => `${key}: ${value}`).join(", ")));
     return item;
   };
   return make("article", { className: "message" }, make("h3", {}, uid),
-    make("p", { className: "note" }, `${verdict}: ${summary}`),
+    make("p", { className: "note" }, summary),
     make("ol", { className: "steps" }, ...steps.map(step)));
 }
 
-// One order is shown with its steps, and several as a list of links.
-function result({ headline, orders, notes }) {
+const inAddress = (name) => new URLSearchParams(location.hash.slice(1)).get(name);
+
+// One order is shown with its steps, and several as a list of links. The address may select those of one site.
+function result({ headline, orders: all, notes }) {
+  const ofSite = all.filter(({ site }) => [inAddress("site"), `twin ${inAddress("site")}`].includes(site));
+  const orders = ofSite.length ? ofSite : all;
   const [only] = orders.length === 1 ? orders : [];
-  const link = ({ sentence, uid }) => make("li", {}, timelineLink([sentence], uid, `found-${uid}`));
+  const link = ({ sentence, uid, site }) => make("li", {}, timelineLink([sentence], "found", uid, site));
   return [
-    make("p", { className: `state ${toneOf(only?.verdict)}` }, headline),
+    make("p", { className: `state ${toneOf(only?.verdict)}` }, only?.sentence ?? headline),
     ...(orders.length > 1 ? [make("ul", {}, ...orders.map(link))] : []),
     make("p", { className: "note" }, notes.join(" ")),
     ...(only ? only.messages.map(message) : []),
   ];
 }
 
-async function find(name) {
-  const found = byId("found");
-  found.replaceChildren(make("p", { className: "note" }, "Looking …"));
-  try {
-    const answer = await fetch(`page/where?name=${encodeURIComponent(name)}`);
-    if (!answer.ok) throw new Error(await answer.text());
-    found.replaceChildren(...result(await answer.json()));
-  } catch (error) {
-    found.replaceChildren(make("p", { className: "state bad" }, `The search failed: ${error.message}`));
-  }
-}
+const search = liveQuery("found", result, 2000); // a slower one has walked through a large backlog
+const find = (name) => search.start(name && `page/where?name=${encodeURIComponent(name)}`);
 
-// An address that ends in #message=UID shows that message's timeline.
+// An address that ends in #message=TEXT shows the search for that text.
 function followLink() {
-  const uid = new URLSearchParams(location.hash.slice(1)).get("message");
-  if (!uid || byId("search").hidden) return;
-  byId("name").value = uid;
+  if (byId("search").hidden) return;
+  const name = inAddress("message");
+  find(name);
+  if (!name) return;
+  byId("name").value = name;
   byId("found").focus({ preventScroll: true });
   byId("search").scrollIntoView();
-  find(uid);
 }
 
 window.addEventListener("hashchange", followLink);
@@ -271,20 +332,63 @@ window.addEventListener("hashchange", followLink);
 byId("ask").addEventListener("submit", (event) => {
   event.preventDefault();
   const name = byId("name").value.trim();
-  if (name) find(name);
+  if (!name) return;
+  if (location.hash !== hashOf(name)) history.pushState(null, "", hashOf(name));
+  find(name);
 });
 
 document.addEventListener("keydown", (event) => {
   if (byId("search").hidden) return;
-  if (event.key === "/" && !event.ctrlKey && !event.metaKey && document.activeElement !== byId("name")) {
+  if (event.key === "/" && !event.ctrlKey && !event.metaKey && !document.activeElement.matches("input")) {
     event.preventDefault();
     byId("name").focus();
   }
 });
 
-const events = new EventSource("page/events");
-events.onmessage = (event) => show(JSON.parse(event.data));
-events.onerror = () => {
+let events = null, silence = null, isLost = false;
+
+// The reloaded page asks for the token.
+function logOut() {
+  events.close();
+  clearTimeout(silence);
+  document.body.hidden = true;
+  location.reload();
+}
+
+function lost() {
+  isLost = true;
+  document.title = `! The program does not answer: ${byId("title").textContent}`;
   tell("bad", "The program does not answer. What is below may be old; the page tries again by itself.");
-  if (events.readyState === EventSource.CLOSED) setTimeout(() => location.reload(), 5000); // rejected rather than disconnected
-};
+}
+
+// A frozen program, or a connection that is cut silently, causes no error. Only the silence shows it.
+function expectEvent() {
+  clearTimeout(silence);
+  silence = setTimeout(() => {
+    lost();
+    requests.forEach(abort);
+    connect();
+  }, SILENT_MS_MAX);
+}
+
+function heard() {
+  expectEvent();
+  for (const query of [search, sent]) query.refresh(isLost);
+  isLost = false;
+}
+
+function connect() {
+  events?.close();
+  events = new EventSource("page/events");
+  events.addEventListener("message", (event) => { heard(); show(JSON.parse(event.data)); });
+  events.addEventListener("unchanged", heard);
+  events.addEventListener("denied", logOut);
+  events.addEventListener("error", () => {
+    lost();
+    if (events.readyState !== EventSource.CLOSED) return;
+    ask("page/page.css", { headers: { Accept: "text/event-stream" } }).catch(() => {}); // was the token rejected?
+  });
+  expectEvent();
+}
+
+connect();

@@ -19,10 +19,11 @@ from rmb_peer.monitoring.offers import Selection
 from rmb_peer.monitoring.status_page.access import Access, is_from_the_page
 from rmb_peer.monitoring.status_page.history import STEP_S, History, Series
 from rmb_peer.monitoring.status_page.view import Table, View
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.runtime.concurrency.tasks import end_tasks, is_set_within
 
 LOOK_S = 2.0
-"""Seconds between the updates sent to a browser that has the status page open."""
+"""Seconds between the updates sent to a browser that has the status page open. `page.js` reports their absence."""
 
 VIEWERS_MAX = 32
 """Maximum number of viewers that may have the status page open at once. Each holds a connection."""
@@ -38,6 +39,7 @@ UNAUTHORIZED = (
     "unless it is in a --status-token-file"
 )
 
+_EVENTS = "text/event-stream"
 _FILES = {"page.css": "text/css", "page.js": "text/javascript"}
 _HEADERS = {
     "Content-Security-Policy": "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; "
@@ -64,6 +66,7 @@ class Source:
         retry: handles a table cell's "retry now" button: retries the named item immediately and returns whether it was
             waiting, or raises `SourceUnavailable`.
         sites: returns the sites that match a filter, given as the untrusted parameters of a query.
+        messages: like `find`, for the one-way messages that match such a filter. An invalid one raises `BadRequest`.
     """
 
     view: Callable[[], Awaitable[View]]
@@ -72,6 +75,7 @@ class Source:
     find: Callable[[str], Awaitable[dict[str, Any]]] | None = None
     retry: Callable[[str], Awaitable[bool]] | None = None
     sites: Callable[[Mapping[str, str]], Awaitable[Table]] | None = None
+    messages: Callable[[Mapping[str, str]], Awaitable[dict[str, Any]]] | None = None
 
 
 class StatusPage:
@@ -100,6 +104,7 @@ class StatusPage:
         app.router.add_get("/page/events", self._guarded(self._events))
         app.router.add_get("/page/where", self._guarded(self._where))
         app.router.add_get("/page/sites", self._guarded(self._sites))
+        app.router.add_get("/page/messages", self._guarded(self._messages))
         app.router.add_post("/page/retry", self._guarded(self._retry))
         app.router.add_get("/page/{file}", self._guarded(self._file))
         app.cleanup_ctx.append(self._run_sampler)
@@ -111,6 +116,8 @@ class StatusPage:
         async def answer(request: web.Request) -> web.StreamResponse:
             if await self._access.admits(request.headers):
                 return await handler(request)
+            if hdrs.AUTHORIZATION in request.headers and request.headers.get(hdrs.ACCEPT) == _EVENTS:
+                return web.Response(status=401, text=UNAUTHORIZED)  # a prompt would keep the old page open behind it
             challenge = {hdrs.WWW_AUTHENTICATE: 'Basic realm="status: any name, and the token", charset="UTF-8"'}
             return web.Response(status=401, text=UNAUTHORIZED, headers=challenge)
 
@@ -127,17 +134,17 @@ class StatusPage:
         name = request.query.get("name", "").strip()
         if self._source.find is None or not 0 < len(name) <= NAME_CHARS_MAX:
             return web.Response(status=400, text="this cannot be searched for", headers=_HEADERS)
-        try:
-            body = orjson.dumps(await self._source.find(name), default=str)
-        except SourceUnavailable as error:
-            return web.Response(status=503, text=str(error), headers=_HEADERS)
-        return web.Response(body=body, content_type="application/json", headers=_HEADERS)
+        return await _json_response(self._source.find(name))
 
     async def _sites(self, request: web.Request) -> web.StreamResponse:
         if self._source.sites is None:
             return web.Response(status=404, text="page not found")
-        body = orjson.dumps(await self._source.sites(request.query))
-        return web.Response(body=body, content_type="application/json", headers=_HEADERS)
+        return await _json_response(self._source.sites(request.query))
+
+    async def _messages(self, request: web.Request) -> web.StreamResponse:
+        if self._source.messages is None:
+            return web.Response(status=404, text="page not found")
+        return await _json_response(self._source.messages(request.query))
 
     async def _retry(self, request: web.Request) -> web.StreamResponse:
         if not is_from_the_page(request.headers):
@@ -150,17 +157,20 @@ class StatusPage:
         return web.Response(status=204, headers=_HEADERS)
 
     async def _events(self, request: web.Request) -> web.StreamResponse:
-        """Stream the status page's content to a browser as server-sent events, with an event for each change."""
+        """Stream the status page's content to a browser as server-sent events, while its token is valid."""
         if self._viewers >= VIEWERS_MAX:
             return web.Response(status=503, text=f"{VIEWERS_MAX} pages are open already", headers={"Retry-After": "10"})
-        response = web.StreamResponse(headers={**_HEADERS, hdrs.CONTENT_TYPE: "text/event-stream"})
+        response = web.StreamResponse(headers={**_HEADERS, hdrs.CONTENT_TYPE: _EVENTS})
         self._viewers += 1
         try:
             await response.prepare(request)
             sent = b""
             while not self._stopping.is_set():
                 view = await self._view_json()
-                await response.write(b": still here\n\n" if view == sent else b"data: " + view + b"\n\n")
+                if not await self._access.admits(request.headers):
+                    await response.write(b"event: denied\ndata\n\n")
+                    break
+                await response.write(b"event: unchanged\ndata\n\n" if view == sent else b"data: " + view + b"\n\n")
                 sent = view
                 await is_set_within(self._stopping, LOOK_S)
         except ConnectionError:
@@ -195,6 +205,14 @@ class StatusPage:
 
     async def _stop(self, app: web.Application) -> None:
         self._stopping.set()
+
+
+async def _json_response(result: Awaitable[object]) -> web.Response:
+    try:
+        body = orjson.dumps(await result, default=str)
+    except (BadRequest, SourceUnavailable) as error:
+        return web.Response(status=400 if isinstance(error, BadRequest) else 503, text=str(error), headers=_HEADERS)
+    return web.Response(body=body, content_type="application/json", headers=_HEADERS)
 
 
 def _file_response(name: str, content_type: str) -> web.Response:

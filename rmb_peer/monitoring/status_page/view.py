@@ -2,10 +2,10 @@
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import Literal
+from typing import Literal, get_args
 
 from rmb_peer.monitoring.offers import Selection
-from rmb_peer.runtime.problem_levels import wakes
+from rmb_peer.runtime.problem_levels import Urgency, urgency
 from rmb_peer.runtime.problems import Problem
 
 Tone = Literal["good", "bad", "wait", ""]
@@ -21,12 +21,14 @@ class Cell:
         tone: the health state that determines the colour.
         retry: if not empty, the cell has a "retry now" button, which passes this name to `Source.retry`.
         find: if not empty, the text is a link to the timeline of the message with this uid.
+        site: if not empty, that link selects the message's copy for this site.
     """
 
     text: str
     tone: Tone = ""
     retry: str = ""
     find: str = ""
+    site: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +95,7 @@ class Card:
     """
 
     line: str
-    level: Literal["wake", "look"]
+    level: Urgency
     code: str
     cause: str
     remedy: str
@@ -111,7 +113,7 @@ class View:
         charts: see `Chart`.
         tables: see `Table`.
         can_search: whether the page offers a message search.
-        cards: the problems with their levels and remedies, the waking ones first.
+        cards: the problems with their levels and remedies, the most urgent first.
         detail: a second line of the banner.
         sites: see `Sites`.
     """
@@ -130,11 +132,8 @@ class View:
 
     def with_problems(self, found: Iterable[tuple[Problem, str]]) -> "View":
         """Return this view with more problems, each given with its sentence, as in the relay's `Notice`."""
-        added = [
-            Card(line, "wake" if wakes(one.code, one.severity) else "look", one.code, one.cause, one.remedy)
-            for one, line in found
-        ]
-        cards = sorted((*self.cards, *added), key=lambda card: card.level != "wake")
+        added = [Card(line, urgency(one.code, one.severity), one.code, one.cause, one.remedy) for one, line in found]
+        cards = sorted((*self.cards, *added), key=lambda card: get_args(Urgency).index(card.level))
         return replace(self, problems=(*self.problems, *(card.line for card in added)), cards=tuple(cards))
 
     def with_selection(self, selection: Selection) -> "View":
@@ -143,7 +142,7 @@ class View:
 
     def judged(self) -> "View":
         """Return the view that a browser gets: its banner is never green above a problem that wakes somebody."""
-        waking = sum(card.level == "wake" for card in self.cards)
+        waking = sum(card.level == "wakes somebody" for card in self.cards)
         if not waking or self.tone != "good":
             return self
         count = "1 problem needs" if waking == 1 else f"{waking} problems need"

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from relay.settings.operations import OperationSettings
-from rmb_peer.gateway.monitoring.status_tables import Activity
+from rmb_peer.gateway.monitoring.status_tables import Activity, one_way_table
 from rmb_peer.gateway.monitoring.status_view import SERIES, view_of
 from rmb_peer.inspection.dead_groups import letter_groups
 from rmb_peer.inspection.dead_letter import Letter
@@ -17,10 +17,11 @@ from rmb_peer.inspection.dead_offers import failure_facts
 from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.inspection.recent_messages import RecentMessage
 from rmb_peer.monitoring.http import serve_pages
-from rmb_peer.monitoring.status_page.access import TokenFile
+from rmb_peer.monitoring.status_page.access import Access, TokenFile
 from rmb_peer.monitoring.status_page.history import STEPS, History
 from rmb_peer.monitoring.status_page.routes import Source, StatusPage
 from rmb_peer.monitoring.status_page.view import View
+from rmb_peer.queues.codec.tracking import Row
 from tests.support.federation import nodes
 from tests.support.relay import request, send
 from tests.support.rmb_rs_relay import Whim, rmb_rs_relay
@@ -51,7 +52,7 @@ LIVE: dict[str, Any] = {
     ],
 }
 QUEUES = [Queue("msgbus.calc.add", "service", 14, 2.0), Queue("rmb:outbox", "outbox", 2, 0.4)]
-STEP = {"source": "journal", "details": {"twin": 12}}
+STEP = {"when": "2027-01-15 08:00:00  +0 ms", "source": "journal", "details": {"twin": 12}}
 MESSAGE = {
     "uid": "0c9a2f6e-3d6f-4a53-9a71-0c5d7c6f1c11",
     "verdict": "answered",
@@ -61,6 +62,26 @@ MESSAGE = {
         {"at_s": NOW_S + 0.021, "code": "answered", "text": "answered", "tone": "good", **STEP},
     ],
 }
+
+ROWS = [
+    Row(
+        "oslo", "waiting", int(NOW_S) - 80, "destination offline", "", "order-4712", str(MESSAGE["uid"]), "stock.order"
+    ),
+    Row(
+        "lisbon", "delivered", int(NOW_S) - 9, "no worker there has finished it", "", "order-4713", "u5", "stock.order"
+    ),
+    Row(
+        "lisbon",
+        "failed",
+        int(NOW_S) - 600,
+        "its worker died 3 times",
+        "may be done",
+        "order-4698",
+        "u4",
+        "stock.order",
+    ),
+]
+READ_AT = "08:00:00. Times are the gateway's (UTC)"
 
 
 def sample_view(trick: str = "") -> View:
@@ -101,9 +122,10 @@ class FullHistory(History):
 
 
 @asynccontextmanager
-async def sample_page(view: View) -> AsyncIterator[str]:
-    """Serve it with an hour of numbers; the address of its port."""
-    page = StatusPage(Source(partial(_same, view), _no_numbers, (), _find), TokenFile(TOKEN_FILE, None))
+async def sample_page(view: View, access: Access | None = None, /, **parts: Any) -> AsyncIterator[str]:
+    """Serve it with an hour of numbers; the address of its port. `parts` replace those of its `Source`."""
+    source = Source(partial(_same, view), _no_numbers, (), _find, messages=_messages)
+    page = StatusPage(replace(source, **parts), access or TokenFile(TOKEN_FILE, None))
     page._history = FullHistory()
     async with serve_pages("127.0.0.1", 0, {}, "test/1", page.add_to) as address:
         yield address
@@ -133,9 +155,14 @@ async def _no_numbers() -> Mapping[str, float]:
     return {}
 
 
+async def _messages(wanted: Mapping[str, str]) -> dict[str, Any]:
+    rows = [row for row in ROWS if wanted["state"] in ("", row.state) and wanted["site"] in ("", row.site)]
+    return {"table": one_way_table(rows, is_complete=True), "read_at": READ_AT}
+
+
 async def _find(name: str) -> dict[str, Any]:
     if name not in ("my-ref", MESSAGE["uid"]):
-        return {"headline": f"This gateway has no record of {name}", "orders": [], "notes": []}
+        return {"headline": f"This gateway has no record of {name}", "orders": [], "notes": [], "read_at": READ_AT}
     sentence = "my-ref was handled by oslo at 08:00"
-    order = {"sentence": sentence, "verdict": "answered", "uid": MESSAGE["uid"], "messages": [MESSAGE]}
-    return {"headline": sentence, "orders": [order], "notes": []}
+    order = {"site": "oslo", "sentence": sentence, "verdict": "answered", "uid": MESSAGE["uid"], "messages": [MESSAGE]}
+    return {"headline": sentence, "orders": [order], "notes": [], "read_at": READ_AT}

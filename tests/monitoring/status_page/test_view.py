@@ -5,13 +5,18 @@ from rmb_peer.runtime.problems import Problem, Severity
 
 GREEN = View("title", "about", "good", "Messages flow")
 WAKING_WARNING = Problem("durable_failed", Severity.WARNING, "failed", "retry"), "first"
+WARNING = Problem("disk_low", Severity.WARNING, "low", "free"), "third"
 ERROR_THAT_CAN_WAIT = Problem("reload_rejected", Severity.ERROR, "rejected", "correct"), "second"
 
 
 def test_waking_problems_come_first_whatever_their_severity():
-    view = GREEN.with_problems([ERROR_THAT_CAN_WAIT]).with_problems([WAKING_WARNING])
-    assert [(card.level, card.remedy) for card in view.cards] == [("wake", "retry"), ("look", "correct")]
-    assert view.problems == ("second", "first")
+    view = GREEN.with_problems([WARNING, ERROR_THAT_CAN_WAIT]).with_problems([WAKING_WARNING])
+    assert [(card.level, card.remedy) for card in view.cards] == [
+        ("wakes somebody", "retry"),
+        ("can wait", "correct"),
+        ("warning", "free"),
+    ]
+    assert view.problems == ("third", "second", "first")
 
 
 def test_the_banner_is_not_green_above_a_waking_problem():

@@ -111,7 +111,7 @@ async def test_a_running_relay_shows_its_network(tmp_path, monkeypatch, capsys):
             assert [one["title"] for one in tables][2:] == titles
             assert str(porto.id) not in str(invited)
             assert rows[1] == ["porto", "Connected, but sends no reports", "", "shops", str(porto.id), "3.1"]
-            assert [card["level"] for card in view["cards"]] == ["look", "look"]
+            assert [card["level"] for card in view["cards"]] == ["can wait", "can wait"]
         await until(contact, equals=("3.1", False, True))
         await until(metrics)
         (config := tmp_path / "relay.toml").write_text(f'redis = "{relay.redis_url}"\n')
