@@ -124,7 +124,7 @@ async def test_no_shell_is_involved(redis_url: str, redis: Redis) -> None:
     [
         ("import sys; print('out'); print('bad\\nthing', file=sys.stderr); sys.exit(3)", (3, "bad\nthing")),
         ("import sys; sys.exit(9)", (9, "the program ended with exit code 9")),
-        ("import sys; sys.stderr.write('a' * 9000 + 'end'); sys.exit(1)", (1, "a" * 1997 + "end")),
+        ("import sys; sys.stderr.write('a' * 9000 + 'end'); sys.exit(1)", (1, "…" + "a" * 1994 + "end")),
         ("import os, signal; os.kill(os.getpid(), signal.SIGKILL)", (500, "the program was ended by signal 9")),
         ("print('x' * 1001)", (413, "the program's output is too large")),
         ("import time; print('wait', flush=True); time.sleep(60)", (504, "the program took too long")),
