@@ -15,7 +15,7 @@ from rmb_peer.durable.endings import Ending
 from rmb_peer.runtime.configuration.quantities import read_duration
 from rmb_peer.runtime.configuration.settings import flag_type
 from rmb_peer.runtime.display.durations import span_text
-from rmb_peer.runtime.display.error_text import without_wire_prefix
+from rmb_peer.runtime.display.error_text import abridged, without_wire_prefix
 from rmb_peer.runtime.display.printable import printable
 from rmb_peer.runtime.display.tables import print_table
 
@@ -288,8 +288,7 @@ def _row(letter: "Letter", is_wide: bool) -> tuple[str, ...]:
     from rmb_peer.inspection.dead_groups import ending_texts
     from rmb_peer.inspection.store_reader import clock_text
 
-    reason = printable(without_wire_prefix(letter.reason))
-    short = reason if len(reason) <= REASON_CHARS else reason[: REASON_CHARS - 1] + "…"
+    short = printable(abridged(without_wire_prefix(letter.reason), REASON_CHARS))
     ending = _if_wide(is_wide, *ending_texts(letter))
     return letter.id, clock_text(letter.at_s), printable(letter.kind), str(len(letter.raw)), short, *ending
 

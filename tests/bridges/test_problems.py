@@ -334,6 +334,6 @@ def test_every_code_is_tested_and_documented():
     rows = {(cause.__name__, severity) for cause, severity in SEVERITIES.items()}
     rows.add(("publisher_absent", "warning"))  # in test_absence.py
     rows.add(("name_unknown", "warning"))  # in test_waiting_entries.py
-    rows.add(("access_denies_all", "warning"))  # likewise
+    rows.add(("access_denies_all", "error"))  # likewise
     assert set(re.findall(r'\bProblem\(\s*"(\w+)"', source)) == {code for code, _ in rows}
     assert set(documented_severities("Bridge").items()) == rows

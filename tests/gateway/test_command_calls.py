@@ -54,13 +54,13 @@ def site():
 
 
 @pytest.mark.parametrize("code", [0, 1, 102, 255, 500, 502, 599])
-def test_the_third_failure_is_a_warning_and_one_success_clears_it(site, code):
+def test_the_third_failure_is_a_problem_and_one_success_clears_it(site, code):
     site.respond(code, times=2)
     assert site.failing() == []
     site.respond(code)
     site.respond(command="price")
     assert site.failing() == ["stock"]
-    assert is_healthy(site.calls.problems())
+    assert not is_healthy(site.calls.problems())
     site.respond()
     site.respond(code, times=2)
     assert site.failing() == []

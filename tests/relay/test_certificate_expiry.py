@@ -28,15 +28,15 @@ async def test_a_problem_lasts_until_the_certificate_is_renewed(tmp_path):
     def install(age_days):
         return issue(age_days, start=datetime.now(UTC) - timedelta(days=age_days), days=90).write(tmp_path)
 
-    async def warnings():
+    async def problems():
         async with aiohttp.request("GET", f"http://{relay.admin_address}/metrics") as response:
-            return re.findall(r'code="(certificate_\w+)",severity="warning"', await response.text())
+            return re.findall(r'code="(certificate_\w+)",severity="(\w+)"', await response.text())
 
     certificate, key = install(91)
     flags = ["--listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0", "--data", str(tmp_path / "relay")]
     async with RelayApp(parse_arguments([*flags, "--tls-cert", str(certificate), "--tls-key", str(key)])) as relay:
-        await until(warnings, equals=["certificate_expired"])
+        await until(problems, equals=[("certificate_expired", "error")])
         install(80)
-        await until(warnings, equals=["certificate_expiring"])
+        await until(problems, equals=[("certificate_expiring", "warning")])
         install(1)
-        await until(warnings, equals=[])
+        await until(problems, equals=[])
