@@ -47,7 +47,7 @@ type Row struct {
 	Since time.Time
 	// Why is the reason, for people.
 	Why string
-	// Work is "not run", "failed" or "may be done", if the message has failed, or if the key of WhereKey is cancelled.
+	// Work is "not run", "failed" or "may be done", if the message has failed or is cancelled.
 	Work    string
 	Key     string
 	UID     string

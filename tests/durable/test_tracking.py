@@ -3,12 +3,17 @@
 import asyncio
 import time
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
+from rmb_peer.commands.serving.conversions import error_of
+from rmb_peer.commands.serving.program import ProgramEnding
 from rmb_peer.durable import keys
+from rmb_peer.durable.endings import reported_ending
 from rmb_peer.durable.tracking import places, tracker
 from rmb_peer.protocol.errors import BadRequest
+from rmb_peer.protocol.pb.durable_pb2 import Message
 from rmb_peer.queues.codec.tracking import STATES, Query, read_query
 from rmb_peer.queues.keys import DEAD, JOURNAL
 from rmb_peer.queues.records.journal_chunks import pack
@@ -138,6 +143,20 @@ async def test_finished_messages_come_from_the_journal_once_each(sites, monkeypa
     newest_first = [f"{batch}-{number}" for batch in range(5) for number in range(batch)][::-1]
     for limit in (1, 3, 100):
         assert [row.uid for row in await rows(shop, states=STATES, limit=limit)] == newest_first
+
+
+@pytest.mark.parametrize("after", ["2 zz", "1 nan x", "3 1-1", "3 1-1 x", "0 1 x", "2 ١-١"])
+async def test_an_invented_position_is_rejected(sites, after):
+    with pytest.raises(BadRequest, match="previous page"):
+        await sites[0].durable.tracker.page(Query(states=STATES, after=after), {})
+
+
+@pytest.mark.parametrize(
+    "ending", [ProgramEnding.KILLED_BY_SIGNAL, ProgramEnding.OUTPUT_TOO_LARGE, ProgramEnding.TIMED_OUT]
+)
+def test_the_work_of_a_program_that_did_not_end_by_itself_may_be_done(ending):
+    code, text = error_of(SimpleNamespace(ending=ending, code=9, complaint="paid"))
+    assert reported_ending(Message(error_code=code, error_text=text)).value.work == "may be done"
 
 
 async def test_lookups_beside_cancellations_share_the_indexes(sites):

@@ -10,6 +10,7 @@ from tests.integration.test_network_groups import Network
 from tests.integration.test_partner_names import run
 from tests.support.partners import partner_networks
 from tests.support.processes import run_peer
+from tests.support.stepped_sites import EVERY_ENDING
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -26,7 +27,7 @@ async def test_waiting_requests_become_dead_letters(tmp_path):
         assert len(letters) == dead
 
     async def retry():
-        return (await run_peer("dead", "retry", "--all", "--redis", hub.store.url)).code
+        return (await run_peer("dead", "retry", *EVERY_ENDING, "--redis", hub.store.url)).code
 
     async with partner_networks(tmp_path) as (acme, globex), AsyncExitStack() as stack:
         ours, theirs = Network(acme, tmp_path, stack), Network(globex, tmp_path, stack)

@@ -49,7 +49,7 @@ async def test_a_restored_receiver_leads_to_dead_letters_for_exactly_what_it_los
         await put_back(b.redis, backup)
         await b.gateway.start()
     assert all("restore" in error["err"]["message"] for error in await a.pop_all(2))
-    assert (await run_here(dead.main, "retry", "--all", "--redis", a.store.url)).code == 0
+    assert (await run_here(dead.main, "retry", "--all", "--may-be-done", "--redis", a.store.url)).code == 0
     received = await b.pop_all(3, LIST)
     assert sorted(map(payload, received)) == [b"kept", b"lost 1", b"lost 2"]
     for request in received:

@@ -51,5 +51,5 @@ async def test_the_next_holder_of_a_twin_id_gets_nothing_that_waited_for_the_for
                 assert [(one["code"], "another account" in one["message"]) for one in errors] == [(410, True)] * 2
                 await until(lambda: a.redis.xlen(keys.DEAD), equals=3)  # with the response
                 assert not await c.redis.exists("msgbus.test.echo")
-                await run_here(dead.main, "retry", "--all", "--redis", a.store.url)
+                await run_here(dead.main, "retry", "--all", "--may-be-done", "--redis", a.store.url)
                 await c.pop_all(2, "msgbus.test.echo")

@@ -11,6 +11,7 @@ from rmb_peer.queues.keys import DEAD
 from rmb_peer.sdk import Client, Request, Service, ServiceError
 from tests.support.processes import run_here
 from tests.support.programs import Site, network
+from tests.support.stepped_sites import EVERY_ENDING
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -20,7 +21,7 @@ DROPPED = 3
 
 
 async def retry(site: Site, kind: str) -> None:
-    assert (await run_here(dead.main, "retry", "--all", "--kind", kind, "--redis", site.store.url)).code == 0
+    assert (await run_here(dead.main, "retry", *EVERY_ENDING, "--kind", kind, "--redis", site.store.url)).code == 0
 
 
 async def test_a_failed_message_has_one_dead_letter_with_its_content(tmp_path: Path) -> None:

@@ -87,7 +87,7 @@ async def test_the_receiver_cancels_it_and_dead_retry_keeps_its_time(net: Networ
     assert await cancelled(b, "--retries", "--site", str(a.twin)) == 1
     assert await cancelled(b, uid) == 0
     assert (await a.pop())["err"]["code"] == 499
-    assert (await run_here(dead.main, "retry", "--all", "--redis", a.store.url)).code == 0
+    assert (await run_here(dead.main, "retry", "--all", "--ending", "declined", "--redis", a.store.url)).code == 0
     await a.pop_all(2)
     ((member, score),) = await b.redis.zrange(keys.LATER, 0, -1, withscores=True)
     assert score == at_s
@@ -116,7 +116,7 @@ async def test_a_cancellation_at_the_receiver_frees_the_key(net: Network, is_run
     entries = await a.pop_all(3)
     assert [entry["err"]["code"] for entry in entries if entry["err"]] == [499]
     assert not any("duplicate" in entry for entry in entries)
-    assert (await run_here(dead.main, "retry", "--all", "--redis", a.store.url)).code == 0
+    assert (await run_here(dead.main, "retry", "--all", "--ending", "declined", "--redis", a.store.url)).code == 0
     assert (await a.pop_all(2))[1].get("duplicate")  # the corrected message has the key now
     (member,) = await b.redis.zrange(keys.LATER, 0, -1)
     assert b'"right"' in member

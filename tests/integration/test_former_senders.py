@@ -125,7 +125,7 @@ async def test_a_failed_order_has_a_letter_whose_retry_books_it_once(tmp_path):
 
             is_broken = False
             for office in offices:
-                await retry(office, "--all")
+                await retry(office, "--all", "--may-be-done")
             await until(lambda: len(booked) >= len(offices))
             await until_idle(net)
             unbooked = {name: job for name, job in (await jobs(shop)).items() if job not in booked}

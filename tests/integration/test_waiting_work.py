@@ -60,7 +60,7 @@ async def test_a_stopped_a_slow_and_a_failing_service(network):
         response = {"ref": request["ref"], "dst": request["src"], "err": {"code": 500, "message": "no database"}}
         await shop.redis.lpush(keys.LOCAL_REPLIES, json.dumps(response))
         await lists(office, "durable_failed")
-        assert "messages: 1. The latest: 'x' for shop" in office.listed()[0].cause
+        assert "messages: 1 (1 not run). The latest: 'x' for shop" in office.listed()[0].cause
         assert (await run_here(main, "dead", *action, "--redis", office.config.redis)).code == 0
         assert office.listed() == []
 
@@ -72,10 +72,10 @@ async def test_a_mistyped_site_is_a_problem_only_if_its_sender_does_not_hear_of_
     await eventually(lambda: office.redis.xlen(keys.DEAD))
     await office.send("lisbn", "x", keep=DAY_S, one_way=True)
     await lists(office, "durable_failed")
-    assert "messages: 1. The latest: 'x' for lisbn" in office.listed()[0].cause
+    assert "messages: 1 (1 not run). The latest: 'x' for lisbn" in office.listed()[0].cause
     await office.redis.set("left", keys.CALLER_GONE)
     await office.send("prto", "x", keep=DAY_S, one_way=True, receipt="accepted", ret="left")
-    await eventually(lambda: "messages: 2. The latest: 'x' for prto" in office.listed()[0].cause)
+    await eventually(lambda: "messages: 2 (2 not run). The latest: 'x' for prto" in office.listed()[0].cause)
 
 
 @pytest.mark.release

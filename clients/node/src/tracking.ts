@@ -37,7 +37,7 @@ export interface Row {
   since: Date | null;
   /** The reason, for people. */
   why: string;
-  /** What handlers have done with it, if it has failed, or if the query's key is cancelled. */
+  /** What handlers have done with it, if it has failed or is cancelled. */
   work: "not run" | "failed" | "may be done" | "";
   key: string;
   uid: string;

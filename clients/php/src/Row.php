@@ -14,7 +14,7 @@ final class Row
      * @param string $state 'waiting', 'scheduled', 'delivered', 'failed', 'handled' or 'cancelled'
      * @param ?DateTimeImmutable $since when it got into that state, if that is known
      * @param string $why the reason, for people
-     * @param string $work 'not run', 'failed' or 'may be done', if it has failed, or if the query's key is cancelled
+     * @param string $work 'not run', 'failed' or 'may be done', if it has failed or is cancelled
      * @param ?DateTimeImmutable $due the time for which it is scheduled
      */
     public function __construct(

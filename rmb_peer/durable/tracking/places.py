@@ -1,5 +1,6 @@
 """The rows of all messages, from one place after another."""
 
+import re
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
 from functools import partial
@@ -9,6 +10,7 @@ from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.lanes import is_report_queue, site_of
 from rmb_peer.durable.queues import DurableQueue, lua_source, parse_any_record
 from rmb_peer.durable.tracking.rows import delivered_row, ended_row, failed_row, waiting_row
+from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues.codec.tracking import Row
 from rmb_peer.queues.keys import DEAD, JOURNAL
 from rmb_peer.queues.records.journal_chunks import Page
@@ -20,6 +22,9 @@ JOURNAL_COUNT = 32
 Steps = AsyncGenerator[tuple[str, Row | None], None]
 """Each step has the position from which a search continues after it."""
 
+_POSITION = re.compile(
+    r"(0\S+|1) -?(inf|\d{1,19}(\.\d+)?) \S.*|2 \d{1,19}-\d{1,19}|3 \(?\d{1,19}-\d{1,19} \d{1,9}|", re.ASCII
+)
 _PAGE_AFTER = lua_source("page_after.lua")
 
 
@@ -31,7 +36,9 @@ class Places:
         self._call = queue.call
 
     async def steps(self, after: str, states: Collection[str], sites: Collection[str]) -> Steps:
-        """Read the places that can have these states. Empty `sites` stand for all."""
+        """Read the places that can have these states. Empty `sites` stand for all. Raises `BadRequest`."""
+        if not _POSITION.fullmatch(after):
+            raise BadRequest("`after` must be the `next` of the previous page")
         places: dict[str, Callable[[str], Steps]] = {}
         for name in await self._queue.destinations() if "waiting" in states else ():
             if not is_report_queue(name) and (not sites or site_of(name) in sites):

@@ -63,11 +63,13 @@ def failed_row(entry: bytes, flat: Sequence[bytes]) -> Row | None:
 def ended_row(event: Event) -> Row | None:
     """Return the row of a journal event that has the fields of `journal_ending`."""
     fields = event.fields
-    if (state := _ENDED.get(ending_named(fields.get("ending", "")))) is None:
+    ending = ending_named(fields.get("ending", ""))
+    if ending not in _ENDED:
         return None
     site = str(fields.get("source") or fields.get("twin"))
     why = fields.get("why") or fields.get("text") or ""
-    return Row(site, state, event.at_ms // 1000, why, "", fields.get("key", ""), event.uid, fields["command"])
+    names = fields.get("key", ""), event.uid, fields["command"]
+    return Row(site, _ENDED[ending], event.at_ms // 1000, why, fields.get("work") or _work(ending), *names)
 
 
 def outcome_row(site: str, outcome: Record) -> Row | None:
@@ -78,15 +80,18 @@ def outcome_row(site: str, outcome: Record) -> Row | None:
     ending = Ending.UNCONFIRMED if outcome.reference == UNKNOWN_OUTCOME else reported_ending(report)
     if (report.error_code, report.error_text) == (CANCELLED, CANCELLED_TEXT):
         ending = Ending.CANCELLED
-    work = "" if ending is Ending.FINISHED else ending.value.work
     state = _ENDED.get(ending, "failed")
-    return Row(site, state, outcome.since_s or None, report.error_text, work, "", report.uid, report.command)
+    return Row(site, state, outcome.since_s or None, report.error_text, _work(ending), "", report.uid, report.command)
 
 
 def for_people(row: Row, names: Mapping[str, str]) -> Row:
     """Return a row with site names, and with the key that its program wrote. `names` has them by twin id."""
     why = re.sub(r"\btwin (\d+)\b", lambda twin: names.get(twin[1], twin[0]), without_wire_prefix(row.why))
     return row._replace(site=names.get(row.site, row.site), why=why, key=without_suffix(row.key) or row.key)
+
+
+def _work(ending: Ending) -> str:
+    return "" if ending is Ending.FINISHED else ending.value.work
 
 
 def _row(site: str, state: str, since: int | None, why: str, record: Record) -> Row | None:

@@ -67,7 +67,7 @@ async def test_one_command_repairs_three_senders(network):
     await fail(hq, 9)
     problem = await warning(hq, 9)
     await comes(hq, "handler_failed")
-    assert "depot@globex (3)" in problem.cause and "error 500: no `table`\\nhere" in problem.cause
+    assert "depot@globex (3)" in problem.cause and "error 500: no `table`\nhere" in problem.cause
 
     assert (await ask(hq, problem, "--dry-run"))[1]["shop"]["resent"] == 0
     code, result = await ask(hq, problem, "--timeout", "0.1")  # it would wait for the closed site in real time

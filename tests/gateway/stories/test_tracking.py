@@ -27,10 +27,10 @@ async def where(site, *words):
     return await run_here(main, "where", *words, "--redis", site.config.redis)
 
 
-async def states(site, *words):
+async def states(site, *words, field="state"):
     ended = await where(site, *words, "--json")
     assert ended.code == 0, ended
-    return sorted((row["site"], row["state"]) for row in map(json.loads, ended.out.splitlines()))
+    return sorted((row["site"], row[field]) for row in map(json.loads, ended.out.splitlines()))
 
 
 @story
@@ -56,6 +56,15 @@ async def test_each_site_has_its_own_row_sentence_and_exit_code(network):
     missing = await where(hq, "--key", "order-14")
     assert (missing.code, missing.out, "does not show that it has not run" in missing.err) == (0, b"", True)
     assert (await where(hq, "3")).code == 4
+
+    for site in ("north", "south"):
+        await order(hq, site, "recall")
+    await eventually(lambda: north.redis.llen("msgbus.order"))
+    await run_here(
+        main, "cancel", "--site", "north,south", "--key", "recall", "--timeout", "0.1", "-r", hq.config.redis
+    )
+    cancelled = [("north", "may be done"), ("south", "not run")]
+    await eventually(lambda: states(hq, "--state", "cancelled", field="work"), equals=cancelled)
 
     queries = [b"{", {"where": {}}, {"where": {}, "ret": keys.DEAD}, {"where": {}, "ret": "msgbus.order"}]
     queries += [{"where": {"after": "1 x"}, "ret": "mine"}, {"where": {"key": "order-13", "limit": 1}, "ret": "mine"}]

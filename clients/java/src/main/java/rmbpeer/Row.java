@@ -9,7 +9,7 @@ import java.time.Instant;
  * @param state "waiting", "scheduled", "delivered", "failed", "handled" or "cancelled"
  * @param since when it got into that state, or null if that is not known
  * @param why the reason, for people
- * @param work "not run", "failed" or "may be done", if it has failed, or if the query's key is
+ * @param work "not run", "failed" or "may be done", if it has failed or is
  *     cancelled
  * @param key its idempotency key
  * @param uid the message id
