@@ -28,7 +28,7 @@ x-health: &health
 
 services:
   valkey:
-    image: valkey/valkey:9-alpine
+    image: valkey/valkey:9.1-alpine
     command: ["valkey-server", "--appendonly", "yes", "--save", ""]
     volumes: ["valkey:/data"]
     restart: unless-stopped

@@ -23,11 +23,12 @@ from relay.commands.network import (
 from relay.commands.relay_locator import LOCATOR_HELP
 from relay.network.partners.changes import PartnerChanges
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.invitation import CHARS_MAX, PREFIX, read_invitation
+from rmb_peer.protocol.invitation import MAIL_BYTES_MAX, PREFIX, read_invitation
 from rmb_peer.registry.errors import RegistryRefused
 from rmb_peer.runtime.configuration.settings import flag_type
 from rmb_peer.runtime.display.error_text import without_wire_prefix
 from rmb_peer.runtime.files.secret_output import add_output_flag, print_secret
+from rmb_peer.runtime.files.text_file import TooLarge, read_mail
 
 NAME = "partner"
 
@@ -128,9 +129,9 @@ async def _invite(flags: argparse.Namespace, changes: PartnerChanges) -> None:
 async def _join(flags: argparse.Namespace, changes: PartnerChanges) -> None:
     try:
         text = flags.invitation
-        invitation = read_invitation(sys.stdin.read(16 * CHARS_MAX) if text == "-" else text)
-    except UnicodeDecodeError:
-        raise RegistryRefused("the input is not text: give the output of `rmb-relay partner invite`") from None
+        invitation = read_invitation(read_mail(sys.stdin.buffer, MAIL_BYTES_MAX) if text == "-" else text)
+    except TooLarge as error:
+        raise RegistryRefused(f"the input {error}: give the output of `rmb-relay partner invite`") from None
     except BadRequest as error:
         reason = without_wire_prefix(str(error))
         if text != "-" and PREFIX not in text:

@@ -36,12 +36,6 @@ SYSTEMD = Path("/run/systemd/system")
 WAIT_S = 900
 """Seconds for which `join` retries by default, if the relay asks it to."""
 
-INPUT_CHARS_MAX = 64 * 1024
-"""Maximum number of characters accepted when the invitation is read from standard input.
-
-An invitation is far shorter, even with line breaks.
-"""
-
 _EPILOG = f"""\
 examples:
   rmb-peer join rmbjoin2Vh…                       the invitation from the relay's operator
@@ -199,10 +193,10 @@ def offer_service(config: Path) -> int:
 
 
 def _read_input() -> str:
+    from rmb_peer.protocol.invitation import MAIL_BYTES_MAX
+    from rmb_peer.runtime.files.text_file import TooLarge, read_mail
+
     try:
-        text = sys.stdin.read(INPUT_CHARS_MAX + 1)
-    except UnicodeDecodeError:
-        raise BadRequest("standard input is not text: expected an invitation") from None
-    if len(text) > INPUT_CHARS_MAX:
-        raise BadRequest(f"standard input is longer than {INPUT_CHARS_MAX} characters: expected an invitation only")
-    return text
+        return read_mail(sys.stdin.buffer, MAIL_BYTES_MAX)
+    except TooLarge as error:
+        raise BadRequest(f"standard input {error}: expected an invitation") from None

@@ -19,6 +19,7 @@ examples:
   rmb-peer repair rmb-data
   rmb-peer repair rmb-data --json
 
+It also converts a snapshot of Valkey 9.0 that Valkey 9.1 rejects.
 Stop the gateway or relay first, or your own Redis. The writes before and after the damage stay. Messages in the
 dropped writes can be lost or delivered again. The original file is kept, so the disk needs room for a copy.
 
@@ -50,12 +51,15 @@ def main(argv: list[str]) -> int:
         return 1
     if not flags.json:
         print("The writes since the last compaction can be loaded.")
-        print("The base file was not checked. If Redis cannot load that, restore a backup.")
+        print("If Redis cannot load the base file, restore a backup.")
     return 0
 
 
 def _repair(store: Path) -> Iterator[tuple[str, dict[str, object]]]:
     repair.trim_zeros(store)
+    if original := repair.convert_old_snapshot(store, is_foreign=True):
+        text = f"Converted the snapshot for Valkey 9.1 and later. Valkey 9.0 needs the original, {original}"
+        yield text, {"file": str(original.with_suffix("")), "original": str(original), "dropped": []}
     for path, damage in repair.damaged_files(store).items():
         loss = repair.describe_loss(path, damage) or f"only zero bytes from {path.name}"
         original = repair.drop_damage(path, damage)

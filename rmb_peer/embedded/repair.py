@@ -16,6 +16,8 @@ from rmb_peer.runtime.files.output_files import replacing
 MANIFEST = "appendonly.aof.manifest"
 
 _LISTED = rb"(?m)^file ([\w.]+) seq \d+ type %s\b"
+_VALKEY_9 = b"VALKEY080"
+
 _BLOCK_BYTES = 64 * 1024
 
 
@@ -59,23 +61,34 @@ def trim_zeros(directory: Path) -> int:
         return size - end
 
 
-def convert_old_snapshot(directory: Path) -> bool:
-    """Replace the last compaction's snapshot if it has the encoding of Valkey 9.0, and return whether it had."""
+def convert_old_snapshot(directory: Path, *, is_foreign: bool = False) -> Path | None:
+    """Replace the last compaction's snapshot if it has the encoding of Valkey 9.0.
+
+    Return its path, or `None` if it has not. If its server `is_foreign`, that may be older and need the old encoding.
+    Then only a snapshot of Valkey 9 is converted, and the result is the name under which the original stays.
+    """
     for path in (path for path in _listed_files(directory, b"b") if path.stat().st_size):
         with _opened(path) as descriptor, mmap.mmap(descriptor, 0, access=mmap.ACCESS_READ) as data:
             try:
                 patches = snapshot_patches(data)
             except ValueError:
-                return False  # the server's own error describes the damage
-            if patches:
+                return None  # the server's own error describes the damage
+            if patches and (not is_foreign or data[: len(_VALKEY_9)] == _VALKEY_9):
+                original = _name_of_original(path) if is_foreign else path
                 with replacing(path) as new, new.open("wb") as file, memoryview(data) as old:
                     at = 0
                     for patch in patches:
                         file.write(old[at : patch.start])
                         file.write(patch.data)
                         at = patch.end
-                return True
-    return False
+                    if is_foreign:
+                        original.hardlink_to(path)
+                return original
+    return None
+
+
+def _name_of_original(path: Path) -> Path:
+    return path.with_name(f"{path.name}.before-repair-{secrets.token_hex(4)}")
 
 
 def damaged_files(directory: Path) -> dict[Path, list[Damage]]:
@@ -110,7 +123,7 @@ def describe_loss(path: Path, damage: list[Damage]) -> str:
 
 def drop_damage(path: Path, damage: list[Damage]) -> Path:
     """Replace a file with its whole transactions, and return the original's new name."""
-    original = path.with_name(f"{path.name}.before-repair-{secrets.token_hex(4)}")
+    original = _name_of_original(path)
     starts = [0, *(part.end for part in damage)]
     ends = [*(part.start for part in damage), path.stat().st_size]
     with _opened(path) as descriptor, replacing(path) as new, new.open("wb") as file:

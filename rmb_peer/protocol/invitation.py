@@ -32,6 +32,9 @@ RELAY_KEY_BYTES = 32
 OTHERS_MAX = 3
 """Maximum number of further relays in an invitation. A reader ignores the rest."""
 
+MAIL_BYTES_MAX = 1024 * 1024
+"""The size of a saved mail or other input that is searched for an invitation."""
+
 _CHECKSUM_BYTES = 4
 _RELAY, _RELAY_KEY, _REGISTRY, _TICKET, _NAME, _TLS_PIN, _REGISTRY_PIN, _NETWORK_KEY, _RELAY_TICKET = range(1, 10)
 _PARTNER_TICKET = 10

@@ -124,11 +124,12 @@ async def test_a_generator_is_not_sent_as_an_empty_object(bench):
 
 
 @pytest.mark.release
-async def test_a_worker_without_proc_open_says_so_and_serves(bench, project):
+@pytest.mark.parametrize(("function", "warnings"), [("proc_open", 1), ("proc_get_status", 0)])
+async def test_a_worker_serves_without_a_function_and_says_if_it_cannot_renew(bench, project, function, warnings):
     (project.directory / "serve.php").write_text(SERVE.replace("upper'", "plain'", 1))
     (project.directory / "call.php").write_text(CALL.replace("office", "lisbon").replace("upper", "plain"))
-    worker = await bench.start("exec php -d disable_functions=proc_open serve.php 2> errors")
+    worker = await bench.start(f"exec php -d disable_functions={function} serve.php 2> errors")
     caller = await bench.start("php call.php")
     assert await caller.end() == 0 and caller.output == "HELLO", str(caller)
-    assert (project.directory / "errors").read_text().count("needs proc_open") == 1
+    assert (project.directory / "errors").read_text().count("needs proc_open") == warnings
     await kill(worker)

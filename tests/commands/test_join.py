@@ -11,6 +11,7 @@ import pytest
 from aiohttp import ClientSession
 
 from rmb_peer.commands import join, service, status
+from rmb_peer.commands.joining import first_start
 from rmb_peer.commands.joining.directory import new_config
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.invitation import Invitation, read_invitation
@@ -176,4 +177,14 @@ async def test_standard_input_is_not_read_to_its_end(tmp_path, monkeypatch):
     with (tmp_path / "input").open() as stream:
         monkeypatch.setattr(sys, "stdin", stream)
         ended = await run_here(join.main, "-", "--folder", str(tmp_path / "x"))
-        assert ended.code == 2 and "longer than" in ended.err and stream.read(1)
+        assert ended.code == 2 and "larger than" in ended.err and stream.read(1)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "cp1252"])
+def test_an_invitation_is_found_in_a_saved_mail_in_any_locale(tmp_path, monkeypatch, encoding):
+    invitation = Invitation("wss://relay.example.org", bytes(32))
+    (mail := tmp_path / "mail").write_bytes(f"Grüße,\r\n{invitation.text()}\r\n-- \r\nAcme: „gut“\r\n".encode(encoding))
+    monkeypatch.setenv("RMB_INVITATION_FILE", str(mail))
+    with mail.open(encoding="ascii") as stream:
+        monkeypatch.setattr(sys, "stdin", stream)
+        assert read_invitation(join._read_input()) == first_start._read_invitation() == invitation

@@ -49,7 +49,7 @@ def python() -> Path:
     return _archive(f"docker.io/library/{_steps()[0][0][1]}", dependencies, fill, Env=[PATH, *PIP])
 
 
-def valkey(tag: str = "valkey/valkey:9-alpine") -> Path:
+def valkey(tag: str = "valkey/valkey:9.1-alpine") -> Path:
     """Return the archive of a Valkey server."""
     names = "valkey-server valkey-cli chown id setpriv timeout sed tail od wc truncate"
 

@@ -158,6 +158,24 @@ async def test_a_start_frees_the_space_of_an_interrupted_compaction(tmp_path):
     assert not list(tmp_path.glob("temp-*"))
 
 
+def old_snapshot(header):
+    """A list with one value of 16,378 bytes, whose size follows it in three bytes instead of two."""
+    entry = b"\xf0" + (16_378).to_bytes(4, "little") + b"x" * 16_378 + b"\x00\xff\xff"
+    pack = (len(entry) + 7).to_bytes(4, "little") + b"\x01\x00" + entry + b"\xff"
+    return header + b"\xfe\x00\x12\x01l\x01\x02\x80" + len(pack).to_bytes(4, "big") + pack + b"\xff" + bytes(8)
+
+
+@pytest.mark.parametrize(("header", "is_converted"), [(b"VALKEY080", True), (b"REDIS0011", False)])
+def test_repair_converts_only_a_snapshot_of_valkey_9_and_keeps_it(tmp_path, capsys, header, is_converted):
+    (store := tmp_path / "appendonlydir").mkdir()
+    (base := store / "appendonly.aof.1.base.rdb").write_bytes(old_snapshot(header))
+    (store / "appendonly.aof.manifest").write_text(f"file {base.name} seq 1 type b\n")
+    assert [main(["repair", str(tmp_path)]) for _ in range(2)] == [0, 0]
+    assert capsys.readouterr().out.count("Converted") == is_converted
+    assert [path.read_bytes() for path in store.glob("*.before-repair-*")] == [old_snapshot(header)] * is_converted
+    assert (b"x\x7f\xff\xff" in base.read_bytes()) == is_converted
+
+
 @pytest.mark.slow
 async def test_a_store_with_a_damaged_base_keeps_every_file_and_gets_a_remedy(tmp_path, capsys):
     await store_with(tmp_path, PUSH)

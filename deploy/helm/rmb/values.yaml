@@ -46,7 +46,7 @@ relay:
 # The relay's store.
 valkey:
   enabled: true
-  image: valkey/valkey:9-alpine
+  image: valkey/valkey:9.1-alpine
   passwordSecret: {name: "", key: password}  # a secret with a password that has no %; by default one is generated
   args: []                     # more flags of valkey-server, such as [--appendfsync, always]
   podAnnotations: {}

@@ -26,11 +26,10 @@ from rmb_peer.commands.shared.secret import SECRET_VARIABLE, read_secret
 from rmb_peer.embedded.valkey import STORE_FOLDER
 from rmb_peer.gateway.configuration.config import GatewayConfig, config_of, load_site
 from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.protocol.invitation import Invitation, is_given_as_path, read_invitation
+from rmb_peer.protocol.invitation import MAIL_BYTES_MAX, Invitation, is_given_as_path, read_invitation
 from rmb_peer.queues import keys
 from rmb_peer.registry.persistent_cache import decode_twin
 from rmb_peer.runtime.configuration.setting_values import variable
-from rmb_peer.runtime.configuration.settings import CONFIG_BYTES_MAX
 from rmb_peer.runtime.configuration.site_files import (
     CONFIG_NAME,
     DIRECTORY_DEFAULT,
@@ -40,7 +39,7 @@ from rmb_peer.runtime.configuration.site_files import (
 )
 from rmb_peer.runtime.files.directory_owner import as_owner
 from rmb_peer.runtime.files.git_ignore import SITE, make_ignored_directory
-from rmb_peer.runtime.files.text_file import NotText, TooLarge, read_text_file
+from rmb_peer.runtime.files.text_file import TooLarge, read_mail
 from rmb_peer.runtime.logs import event, get_logger, setup_logging
 from rmb_peer.runtime.network.relay_trust import BY_CA
 from rmb_peer.store.connection import ANSWER_S_MAX
@@ -135,13 +134,13 @@ def _read_invitation() -> Invitation:
     if text and path:
         raise BadRequest(f"set either {' or '.join(INVITATION_VARIABLES)}, not both")
     try:
-        return read_invitation(text or read_text_file(Path(path or ""), CONFIG_BYTES_MAX))
+        return read_invitation(text or read_mail(Path(path or ""), MAIL_BYTES_MAX))
     except OSError as error:
         if path and is_given_as_path(path):
             text_name, file_name = INVITATION_VARIABLES
             raise BadRequest(f"{file_name} holds an invitation instead of a path: use {text_name}") from None
         raise BadRequest(f"cannot read the invitation file {path}: {error.strerror}") from None
-    except (NotText, TooLarge) as error:
+    except TooLarge as error:
         raise BadRequest(f"the invitation file {path} {error}") from None
 
 

@@ -4,7 +4,9 @@ Accepts UTF-8, UTF-16 with a byte order mark, and any line endings. Errors give 
 """
 
 import re
+from contextlib import nullcontext
 from pathlib import Path
+from typing import BinaryIO
 
 import webencodings  # type: ignore[import-untyped]
 
@@ -58,10 +60,25 @@ def read_text_file(path: Path, bytes_max: int) -> str:
         TooLarge, NotText: the file exceeds `bytes_max`, or cannot be decoded.
     """
     with reading_settings(), path.open("rb") as file:
-        data = file.read(bytes_max + 1)
+        return decode_text(_read(file, bytes_max))
+
+
+def read_mail(source: Path | BinaryIO, bytes_max: int) -> str:
+    """Read a file or stream in which only one word counts, such as an invitation. Raises `OSError` or `TooLarge`."""
+    with reading_settings(), source.open("rb") if isinstance(source, Path) else nullcontext(source) as file:
+        return _text(_read(file, bytes_max), "replace")
+
+
+def _read(file: BinaryIO, bytes_max: int) -> bytes:
+    data = file.read(bytes_max + 1)
     if len(data) > bytes_max:
         raise TooLarge(bytes_max)
-    return decode_text(data)
+    return data
+
+
+def _text(data: bytes, errors: str) -> str:
+    text: str = webencodings.decode(data, webencodings.UTF8, errors)[0]
+    return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 def decode_text(data: bytes, errors: str = "replace") -> str:
@@ -75,8 +92,7 @@ def decode_text(data: bytes, errors: str = "replace") -> str:
     Raises:
         NotText: there is an invalid byte outside `#` comments, or a value begins with a typographic quote.
     """
-    text: str = webencodings.decode(data, webencodings.UTF8, errors)[0]
-    text = text.replace("\r\n", "\n").replace("\r", "\n")
+    text = _text(data, errors)
     for match in _COMMENT_OR_VALUE.finditer(text):
         if match.lastgroup in ("quote", "next_quote"):
             raise _fault(text, match.end(), 'a typographic quote; replace it with a straight one (")')

@@ -88,7 +88,9 @@ final class Renewer
         $words = [$this->url->text->getValue(), $this->lease->key, (string) $this->lease->seconds, (string) getmypid()];
         @fwrite($this->pipes[0], implode(' ', array_map(rawurlencode(...), $words)) . "\n");
         $isReady = self::isReadable($this->pipes[1], self::START_SECONDS) && fgets($this->pipes[1]) === self::READY;
-        proc_get_status($this->shell); // reaps the shell
+        if (function_exists('proc_get_status')) {
+            proc_get_status($this->shell); // reaps the shell, which otherwise stays until `stop`
+        }
         return $isReady;
     }
 
