@@ -269,7 +269,7 @@ async def test_a_retry_at_the_receiver_takes_the_key_unless_it_is_taken(sites, c
         await shop.redis.delete(f"{keys.SPARE_PREFIX}{HUB} {uid}")
     await hub.local.reports.sweep(time.time() + KEEP_S + 60)
     await settle(shop, hub)
-    assert [bool(await site.offers("retry")) for site in sites] == [cause == "unshared", cause == "last copy"]
+    assert [bool(await site.offers("retry")) for site in sites] == [cause == "unshared", False]
     await shop.send("resent", "k")
     if is_resent_first:
         await settle(shop, hub)

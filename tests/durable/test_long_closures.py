@@ -240,10 +240,18 @@ async def test_a_sender_that_lacks_the_content_leaves_the_retry_to_the_receiver(
     await hub.dead(*action.split())
     await settle(shop, hub)
     assert (await endings(hub), await leftovers(hub)) == (["failed"], [])
-    assert [has_warning for _, has_warning in await hub.offers("retry")] == [False]
     await hub.dead("retry", *EVERY_ENDING, exit_code=0)
     await retry(shop, hub)
     assert (await jobs(hub), await endings(hub)) == (["job"], [])
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+async def test_the_repair_leaves_a_last_copy_that_its_sender_may_have_superseded(sites, pass_days, key):
+    shop, hub = sites
+    await fail_late(shop, hub, pass_days, key)
+    await shop.redis.delete(*await shop.redis.keys(keys.SPARE_PREFIX + "*"))
+    await settle(shop, hub)
+    assert bool(await hub.offers("retry")) == bool(await hub.dead("retry", "--all", exit_code=0)) == (key is None)
 
 
 @pytest.mark.parametrize("action", ["purge --all --dry-run", "acknowledge", "purge --all"])
