@@ -15,7 +15,7 @@ from rmb_peer.bridges.objects.audit import MISSING, REPLACED, RESTORED, BucketCo
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.local import LocalObjects
-from rmb_peer.bridges.objects.protection import why_unprotected
+from rmb_peer.bridges.objects.protection import Sample, why_unprotected
 from rmb_peer.bridges.objects.subscriber_db import FILE, SubscribedBucket, known_author, open_subscribed
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.s3.store import S3Store, StoreError
@@ -96,7 +96,8 @@ class Operations:
         results = [await _check(wanted, one, is_repair) for wanted, one in chosen.items()]
         for wanted, result in zip(chosen, results, strict=True):
             try:
-                refusal = await why_unprotected(self._store, wanted)
+                sample = running.protection.sample if (running := subscriptions[wanted]) else Sample()
+                refusal = await why_unprotected(self._store, wanted, sample)
             except StoreError as error:
                 refusal = "" if result["error"] else short(f"cannot check that old versions are kept: {error}")
             result["error"] = "; ".join(filter(None, (result["error"], refusal)))

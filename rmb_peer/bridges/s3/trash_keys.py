@@ -69,6 +69,12 @@ def name(key: str, left: datetime, written: datetime, trash: str = FOLDER) -> st
     return f"{folder}_hash/{blake2s(key.encode()).hexdigest()}"
 
 
+def last_part(entry_name: str) -> str:
+    """Return what follows the times in an entry's name: the object's key, or its hash."""
+    match = _NAME.fullmatch(entry_name)
+    return match[5] if match else ""
+
+
 def parse(listed: str, trash: str = FOLDER) -> Entry | None:
     """Return the entry with the name `listed`, or `None` for any other object, such as a key file."""
     if (match := _NAME.fullmatch(listed)) is None or match[1] != trash:

@@ -8,6 +8,7 @@ import pytest
 
 from rmb_peer.bridges.objects import slots
 from rmb_peer.bridges.s3.store import CONNECTIONS
+from rmb_peer.bridges.s3.trash_keys import PROBE
 from tests.bridges.objects import test_verifying
 from tests.bridges.objects.test_trash import add_entry, is_entry, names, sync, trashed
 from tests.bridges.objects.test_verifying import OBJECTS
@@ -59,10 +60,12 @@ async def test_deletions_fill_their_slots_and_each_keeps_its_order(pair):
     assert await sync(a, b) == OBJECTS
     assert not barrier.broken
     first_deletion = next(at for at, (method, key) in enumerate(requests) if method == "DELETE" and key in added)
-    assert sum(method == "PUT" and "/many/" in key for method, key in requests[:first_deletion]) <= slots.DELETIONS
+    written = [key for method, key in requests[:first_deletion] if method == "PUT" and "/many/" in key]
+    assert sum(PROBE not in key for key in written) <= slots.DELETIONS
+    probe = [("PUT", False), ("GET", False), ("DELETE", False)]
     for key in added:
         own = [(method, name == key) for method, name in requests if name.endswith(key)]
-        assert own[-4:] == [("HEAD", True), ("PUT", False), ("HEAD", False), ("DELETE", True)]
+        assert own[-7:] == [("HEAD", True), *probe, ("PUT", False), ("HEAD", False), ("DELETE", True)]
     assert dict(await trashed(b.store)) == added
 
 
