@@ -18,6 +18,7 @@ examples:
   rmb-relay promote --force           take over from a primary that still runs
 
 No relay needs a restart, and no site a change. If the old primary returns, it is an ordinary relay.
+Invitations with a limit of uses end, unless the old primary runs and this relay has all its changes.
 {EXIT_CODES}
 {LOCATOR_HELP}"""
 
@@ -37,7 +38,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
     writer = network.writer
-    own, old = await promote_relay(writer, force=flags.force)
+    own, old, ended = await promote_relay(network.store, writer, force=flags.force)
     name = own.name if own else "this relay"
     advice = []
     if old is not None and old != own:
@@ -46,6 +47,9 @@ async def _run(flags: argparse.Namespace, network: OpenNetwork) -> int:
             age = replace(state, error="", contact_s=0.0).text(time.time())
             advice.append(f"the latest changes at {old.name} may be missing (the copy here: {age})")
         advice.append(f"if {old.name} is gone for good, run `rmb-relay relays remove {old.name}`")
+    if ended:
+        names = ", ".join(sorted(set(ended)))
+        advice.append(f"these invitations may have been used, and have ended; create them again if needed: {names}")
     if flags.json:
         print(json.dumps({"primary": own and own.name, "before": old and old.name, "advice": advice}))
     else:

@@ -11,6 +11,7 @@ from relay.commands.backup_identity import other_relay
 from relay.commands.common import make_parser, printable
 from relay.commands.network_restore import keep_directory, merge_kept, stored_network, stored_pin
 from relay.commands.relay_locator import LOCATOR_HELP, find_relay
+from relay.commands.restored_invitations import end_single_use
 from relay.commands.store import add_store_flags
 from relay.settings.config import DATA_FOLDER
 from relay.store.keys import DIRECTORY_REPLACED, PROCESSES, REPLACED_KEYS
@@ -37,8 +38,8 @@ examples:
 Start the relay afterwards. Without --replace, a Redis that already has relay data is left unchanged.
 A backup of a single server also restores into a cluster, and the reverse; give any of its servers with --redis.
 Deletions, suspensions and revocations of keys and invitations after the backup are undone: the output lists what is
-valid again, and how to revoke it. In a named network, --replace keeps all later changes to sites and groups,
-and revoked invitations stay revoked.
+valid again, and how to revoke it. Invitations with a limit of uses end, and are listed too.
+In a named network, --replace keeps all later changes to sites, groups and invitations instead.
 
 {LOCATOR_HELP}
 
@@ -89,7 +90,7 @@ def main(argv: list[str]) -> int:
         def finish() -> None:
             if discarded_pin and stored_pin(redis) not in (None, discarded_pin):
                 redis.hset(REPLACED_KEYS, discarded_pin, "1")  # the next start then overwrites that key's file
-            merged.extend(merge_kept(redis, arguments))
+            merged.extend(merge_kept(redis, arguments) if stored_network(redis) else end_single_use(redis))
 
         is_kept = redis.exists(DIRECTORY_REPLACED)
         try:
@@ -101,7 +102,7 @@ def main(argv: list[str]) -> int:
         network = stored_network(redis)
         after = read_access(redis, int(time.time()))
         if network is None:
-            return done, review(after, before)
+            return done, [*merged, *review(after, before)]
         return done, [
             _ONLY_ONE,
             *merged,

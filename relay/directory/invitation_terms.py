@@ -57,6 +57,10 @@ class Terms(NamedTuple):
         """Return whether the invitation has expired."""
         return self.until_s is not None and self.until_s <= now_s
 
+    def is_open(self, joined: int, now_s: float) -> bool:
+        """Return whether the invitation admits anyone after `joined` sites have joined with it."""
+        return not (self.is_over(now_s) or (self.sites_max and joined + self.was_used >= self.sites_max))
+
 
 def seal(terms: Terms, seed: bytes) -> str:
     """Encrypt terms for the holders of the network's secret key."""

@@ -7,6 +7,8 @@ from relay.directory.application import names_of
 from relay.directory.relays import leaving_relays
 from relay.directory.writer import DirectoryWriter
 from relay.network.changes import unchanged
+from relay.network.missed_uses import end_limited
+from relay.network.peer_state import PeerState, PeerStates
 from relay.network.peers.client import card_of
 from relay.network.since_restore import were_lost
 from relay.store.client import Store
@@ -30,8 +32,14 @@ def relay_id(relay: Relay) -> str:
     return relay.key[:_ID_BYTES].hex()
 
 
-async def promote_relay(writer: DirectoryWriter, *, force: bool) -> tuple[Relay | None, Relay | None]:
-    """Make this relay the primary, and return its entry and the former primary's, or raise `RegistryRefused`."""
+async def promote_relay(
+    redis: Store, writer: DirectoryWriter, *, force: bool
+) -> tuple[Relay | None, Relay | None, list[str]]:
+    """Make this relay the primary, or raise `RegistryRefused`.
+
+    Returns its entry, the former primary's, and the names of the invitations that have ended, because only the former
+    primary knows whether they were used.
+    """
     await writer.store.catch_up(directory := Directory(), COMMON)
     if directory.is_shared:
         raise RegistryRefused("this network has no primary: each relay changes it through the px cluster")
@@ -51,10 +59,18 @@ async def promote_relay(writer: DirectoryWriter, *, force: bool) -> tuple[Relay 
             raise RegistryRefused("this relay is the primary already")
         if await card_of(old, writer.network.keys):
             raise RegistryRefused(f"the primary, {old.name}, responds: to take over from it, add --force")
+    is_informed = old is not None and (old == own or await _is_following(redis, writer, old))
+    ended = [] if is_informed else await end_limited(writer.store, writer.network)
     await writer.promote()
     if own is not None and old == own:  # a partner may hold the entry of a copy
         await writer.add(own)
-    return own, old
+    return own, old, ended
+
+
+async def _is_following(redis: Store, writer: DirectoryWriter, other: Relay) -> bool:
+    """Return whether this relay has the changes of `other`, and will get those that it is making now."""
+    state = (await PeerStates(redis).read()).peers.get(other.key, PeerState())
+    return state.is_current(time.time()) and bool(await card_of(other, writer.network.keys))
 
 
 def relays_to_retire(directory: Directory, own_key: bytes, word: str, *, hand_on: bool) -> list[Relay]:

@@ -252,6 +252,9 @@ class Model:
         leak = self.networks[network_of(subject)].leak
         if leak and subject in self.relays and kind in ("promote", "move", "tls", "copy", "flush", *RESTORES):
             leak.only_own = False
+        fleet = self.networks[network_of(subject)].invitations.get(PATTERN)
+        if fleet and subject in self.relays and kind in ("promote", "move", "copy", "restore", "wipe"):
+            fleet.revoked = True  # the relay ends it if it may have missed a use
         self._spread()
         self.repeats = [change for network in self.networks.values() for change in self._repeat(network)]
         self._spread()
@@ -285,9 +288,6 @@ class Model:
                 self.sites[subject].missing = True
             if kind in ("invite", "invite-fleet"):
                 network.invitations[rest[0]] = Invitation(set(), revoked=True, lost=True)
-        if fleet := network.invitations.get(PATTERN):  # as the manual says, because it may have forgotten its uses
-            fleet.revoked = True
-            lost.append(("revoke", relay.network, PATTERN))
         if len(self.relays_of(relay.network)) > 1:  # restored invitations wait for the other relays
             for invitation in network.invitations.values():
                 invitation.addresses = set()

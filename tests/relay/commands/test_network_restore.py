@@ -96,7 +96,8 @@ async def test_a_restore_deletes_and_names_void_and_revoked_invitations(tmp_path
     backup = str(tmp_path / "backup")
     async with valkey(tmp_path / "data") as (server, redis):
         async with relay_on(redis, server.url, tmp_path, *NETWORK) as relay:
-            leaked, still_open = await relay.invite("--for", "leaked", "--group=admins"), await relay.invite("--once")
+            leaked = await relay.invite("--for", "leaked", "--group=admins", "--reusable")
+            still_open = await relay.invite("--once")
             await relay.invite("--for", "faro", "--once")
             await relay.invite("--relay", "--for", "東京")
             await redis.hset(keys.INVITATIONS, "00", '{"for":"relay-of-0.4.0","made":1,"until":null,"once":true}')
@@ -117,9 +118,9 @@ async def test_a_restore_deletes_and_names_void_and_revoked_invitations(tmp_path
         assert "relay-of-0.4.0" not in valid and "globex" not in valid
         async with relay_on(redis, server.url, tmp_path, *NETWORK) as relay:
             listed = {one["for"] for one in json.loads((await relay.command("invite", "--list", "--json"))[1])}
-            assert listed == {"faro", "guests", *(["leaked"] if is_back else ["東京", "globex", "relay-of-0.4.0"])}
+            assert listed == ({"leaked"} if is_back else {"faro", "guests", "東京", "globex", "relay-of-0.4.0"})
             assert (await relay.claim(signer("thief"), leaked.ticket))[0] == (201 if is_back else 401)
-            assert (await relay.claim(signer("porto"), still_open.ticket))[0] == 201
+            assert (await relay.claim(signer("porto"), still_open.ticket))[0] == (401 if is_back else 201)
 
 
 @pytest.mark.release

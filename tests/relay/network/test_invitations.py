@@ -2,6 +2,7 @@
 
 import base64
 import json
+import time
 from asyncio import to_thread
 from dataclasses import replace
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 from relay.commands.network import open_network
 from relay.directory.invitation_terms import SITE, Terms
 from relay.network import invitations
+from relay.network.peer_state import PeerStates
 from relay.signin.invitations import InvitationRecord, ticket_digest
 from relay.store import keys
 from rmb_peer.commands import join
@@ -42,6 +44,16 @@ async def in_step(a, b):
     await until(are_equal)
 
 
+async def take_over(relay):
+    """Promote a relay once it follows the running primary."""
+
+    async def is_current():
+        return any(one.is_current(time.time()) for one in (await PeerStates(relay.redis).read()).peers.values())
+
+    await until(is_current)
+    await must(relay, "promote", "--force")
+
+
 @pytest.mark.release
 async def test_invitations_and_their_revocation_outlast_promotions(pair, host, tmp_path):
     first, second = pair
@@ -50,8 +62,8 @@ async def test_invitations_and_their_revocation_outlast_promotions(pair, host, t
     for_partner = await must(a, "partner", "invite", "globex")
     early = (await a.claim(signer("early"), fleet.ticket))[1]["id"]
     await in_step(a, b)
+    await take_over(b)
     await first.stop()
-    await must(b, "promote")
     assert await listed(b) == {"fleet": [early], "relay": [], "globex": []}
     assert await to_thread(join.main, [fleet.text(), "--folder", str(tmp_path / "site"), "--json"]) == 0
     await (await host("c")).start("--join", for_relay.text(), "--tls", "off")
@@ -66,7 +78,7 @@ async def test_invitations_and_their_revocation_outlast_promotions(pair, host, t
 async def test_a_restored_relay_waits_for_the_revocation(pair, tmp_path):
     first, second = pair
     a, backup = first.relay, str(tmp_path / "backup")
-    leaked, good = await a.invite("--for", "leaked"), await a.invite("--for", "good")
+    leaked, good = [await a.invite("--for", name, "--reusable") for name in ("leaked", "good")]
     await must(a, "backup", backup)
     await must(a, "invite", "--revoke", "leaked")
     await in_step(a, second.relay)
@@ -208,7 +220,7 @@ async def test_what_a_promotion_by_0_4_0_has_ended_stays_ended(pair):
     assert (await b.claim(signer("own"), "own"))[0] == 201
     await b.invite("--for", "new")
     await in_step(a, b)
-    await must(a, "promote", "--force")
+    await take_over(a)
     assert (await listed(a)).keys() == {"own", "new"}
 
 
@@ -219,7 +231,7 @@ async def test_a_removed_relay_refers_the_holders_of_its_invitations(host, tmp_p
     for_partner = await must(a, "partner", "invite", "globex")
     await second.join(a)
     await in_step(a, b := second.relay)
-    await must(b, "promote", "--force")
+    await take_over(b)
     _, _, warning = await b.command("relays", "remove", a.name)
     await until(a.live.is_retired)
     assert await to_thread(join.main, [late.text(), "--folder", str(tmp_path / "site"), "--json"]) == 0
