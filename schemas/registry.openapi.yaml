@@ -113,6 +113,8 @@ paths:
         that has no id here may return to its former one with a version above 1, if nobody else has it: so a registry that
         lost its data gets its twins back. The response is 401 if the operator has reserved that id (`--admit`, `--id-recovery`).
         A new account takes the id over if `roots` leads to it from the one before.
+        Beside the record's fields, the body may have `follows`, the version on which the record builds. The response is
+        then 409 if a later version is stored. Relays up to 0.11.0 ignore that field.
       parameters:
         - name: returned
           in: query

@@ -64,11 +64,11 @@ class NetworkWrites:
         twin_id = parse_twin_id(request.match_info["id"])
         if (passed := await self._pass_on(request, self._limits.write)) is not None:
             return passed
-        record = await read_record(request, twin_id)
+        record, follows = await read_record(request, twin_id)
         if not await self._is_key_change(record.twin):
             await self._check_not_excluded(twin_id)
         try:
-            first = await self._members.store_record(self._store, record)
+            first = await self._members.store_record(self._store, record, follows)
         except IdNotYours as error:
             raise Rejected(403, error.detail) from None
         except VersionNotGreater as error:

@@ -15,7 +15,7 @@ from relay.registry.responses import (
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.protocol.name_record import SignedName
-from rmb_peer.protocol.twin_record import SignedTwin
+from rmb_peer.protocol.twin_record import VERSION_MAX, SignedTwin, integer_field
 from rmb_peer.registry.claim import Claim
 from rmb_peer.registry.credentials import NAME_ADVICE
 from rmb_peer.registry.read_limits import VALUES_MAX, has_too_many_values
@@ -109,12 +109,12 @@ async def read_claim(request: web.Request, audiences: Collection[str], shown: Co
     return claim
 
 
-async def read_record(request: web.Request, twin_id: int) -> SignedTwin:
-    """Read a twin's record, without verifying it."""
-    record = SignedTwin.from_json(await read_json(request))
+async def read_record(request: web.Request, twin_id: int) -> tuple[SignedTwin, int | None]:
+    """Read a twin's record, without verifying it, and the version that it follows, if the request states one."""
+    record = SignedTwin.from_json(body := await read_json(request))
     if record.twin.id != twin_id:
         raise BadRequest(f"the record has id {record.twin.id}, and the path names {twin_id}: make them equal")
-    return record
+    return record, integer_field(body, "follows", VERSION_MAX) if "follows" in body else None
 
 
 async def read_name(request: web.Request, twin_id: int) -> SignedName:

@@ -201,7 +201,9 @@ class RegistryStore(RegistryReader, Registry):
     def _full(self) -> RegistryFull:
         return RegistryFull(f"this registry is full ({self._twins_max} twins): ask its operator to raise --twins-max")
 
-    async def store(self, record: SignedTwin, *, returning: bool = False, joined_as: bytes | None = None) -> bool:
+    async def store(
+        self, record: SignedTwin, *, returning: bool = False, joined_as: bytes | None = None, follows: int | None = None
+    ) -> bool:
         """Store a record signed by its twin.
 
         Args:
@@ -209,6 +211,7 @@ class RegistryStore(RegistryReader, Registry):
             returning: whether an account without an id may take the record's id if that is free. This lets a registry
                 that lost its data get its twins back under their old ids.
             joined_as: the account that a network's directory has for the id. A successor may store the first record.
+            follows: the version on which the record builds. If a later one is stored, the record would undo it.
 
         Returns:
             whether this is the twin's first record.
@@ -216,12 +219,14 @@ class RegistryStore(RegistryReader, Registry):
         Raises:
             InvalidSignature: the twin did not sign the record.
             IdNotYours: the id was not allocated to the account.
-            VersionNotGreater: this or a later version is already stored.
+            VersionNotGreater: this or a later version is already stored, or one after `follows`.
             TwinDeleted: the id, the account or another key in the record is that of a deleted twin.
         """
-        return await self._store(record, self._twins_max if returning else 0, joined_as)
+        return await self._store(record, self._twins_max if returning else 0, joined_as, follows)
 
-    async def _store(self, record: SignedTwin, return_max: int, joined_as: bytes | None = None) -> bool:
+    async def _store(
+        self, record: SignedTwin, return_max: int, joined_as: bytes | None = None, follows: int | None = None
+    ) -> bool:
         """Verify and store a twin's record, and return whether the twin had no record before.
 
         After data loss, an account that this registry does not know may take back the id stated in its record.
@@ -246,7 +251,7 @@ class RegistryStore(RegistryReader, Registry):
                 args=[
                     twin.id,
                     twin.account.hex(),
-                    twin.version,
+                    twin.version if follows is None else min(twin.version, follows + 1),  # must exceed the stored one
                     orjson.dumps(record.with_prekey(b"").to_json()),  # prekeys are stored and verified separately
                     return_max,
                     "".join(f"{root.account.hex()} " for root in twin.roots),

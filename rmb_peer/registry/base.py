@@ -65,8 +65,10 @@ class Registry(Protocol):
         """
         return None
 
-    async def put_keys(self, record: "SignedTwin") -> None:
+    async def put_keys(self, record: "SignedTwin", *, follows: int | None = None) -> None:
         """Store a signed record that changes a twin's delegated signing keys or replaces its account key.
+
+        `follows` is the version on which it builds. A registry that has a later one rejects the record.
 
         Raises:
             RegistryUnavailable: no response.

@@ -323,8 +323,8 @@ class CachedRegistry(Registry):
             self._remember(twin)
         return twin
 
-    async def put_keys(self, record: "SignedTwin") -> None:
-        await self._inner.put_keys(record)
+    async def put_keys(self, record: "SignedTwin", *, follows: int | None = None) -> None:
+        await self._inner.put_keys(record, follows=follows)
         self._remember(record.twin)
 
     async def put_name(self, signer: Signer, name: str) -> None:

@@ -160,8 +160,8 @@ class DiscoveredRegistry(Registry):
     async def put_prekey(self, twin_id: int, prekey: bytes) -> Twin | None:
         return await (await self._found()).put_prekey(twin_id, prekey)
 
-    async def put_keys(self, record: "SignedTwin") -> None:
-        await (await self._found()).put_keys(record)
+    async def put_keys(self, record: "SignedTwin", *, follows: int | None = None) -> None:
+        await (await self._found()).put_keys(record, follows=follows)
 
     async def put_name(self, signer: Signer, name: str) -> None:
         await (await self._found()).put_name(signer, name)

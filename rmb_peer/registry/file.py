@@ -116,7 +116,7 @@ class FileRegistry(Registry):
         what = f"change the entry of twin {wanted.id} in" if twin else "add this entry to"
         raise RegistryRefused(f"{what} {self._path}:\n{self._entry(wanted)}")
 
-    async def put_keys(self, record: SignedTwin) -> None:
+    async def put_keys(self, record: SignedTwin, *, follows: int | None = None) -> None:
         where = f"replace the entry of twin {record.twin.id} by this one, in every copy of {self._path}"
         with suppress(RegistryUnavailable):
             await self._current()  # the new entry keeps the twin's name

@@ -158,9 +158,10 @@ class RelayHostedRegistry(Registry):
         self._accepted(reply)
         return await self._checked(self._parse(reply.body))
 
-    async def put_keys(self, record: SignedTwin) -> None:
+    async def put_keys(self, record: SignedTwin, *, follows: int | None = None) -> None:
+        body = record.to_json() | ({} if follows is None else {"follows": follows})
         # Another relay could confirm a revocation without passing it on.
-        reply = await self.hosts.request_without_copies("PUT", f"/twins/{record.twin.id}", body=record.to_json())
+        reply = await self.hosts.request_without_copies("PUT", f"/twins/{record.twin.id}", body=body)
         if reply.status == _CONFLICT:
             raise RegistryRefused("the record has changed meanwhile: check it, and try again")
         self._accepted(reply)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from relay.store.keys import REGISTRY_RECORDS
 from rmb_peer.cli import main
 from rmb_peer.commands.keys import change as keys_change
 from rmb_peer.protocol.twin_record import sign_twin
@@ -34,6 +35,7 @@ async def keys(store_of_worker, tmp_path, monkeypatch, capsys):
         monkeypatch.chdir(tmp_path)
         monkeypatch.setenv("RMB_REGISTRY", url)
         monkeypatch.setenv("RMB_MNEMONIC", "0x" + ROOT.mini.hex())
+        run.redis = redis
         run.registry = RelayHostedRegistry(url)
         await run.registry.put(ROOT.signer, frozenset(), ROOT.public_key)
         yield run
@@ -66,6 +68,37 @@ async def test_a_rotation_does_not_undo_a_concurrent_revocation(keys, monkeypatc
     assert (code, "has changed meanwhile" in err, (await keys.registry.get(1)).keys) == (1, True, ())
 
 
+@pytest.mark.slow
+async def test_the_registry_rejects_a_change_that_another_has_overtaken(keys, monkeypatch):
+    await keys("rotate", "--out", "stolen")
+    before = await keys.registry.get(1)
+    revoked = sign_twin(without_keys(before, {before.keys[0].key}, 0), ROOT.signer)
+    put_keys = RelayHostedRegistry.put_keys
+
+    async def overtaken(registry, record, **condition):
+        await put_keys(registry, revoked)
+        await put_keys(
+            registry, sign_twin(replace(record.twin, version=record.twin.version + 1), ROOT.signer), **condition
+        )
+
+    monkeypatch.setattr(RelayHostedRegistry, "put_keys", overtaken)
+    code, _, err = await keys("rotate", "--out", "new")
+    assert (code, "has changed meanwhile" in err, (await keys.registry.get(1)).keys) == (1, True, ())
+
+
+@pytest.mark.slow
+async def test_a_change_at_a_restored_relay_keeps_the_lost_ones(keys):
+    Path("gateway.toml").write_text("")
+    site = "--config", "gateway.toml"
+    await keys("rotate", "--out", "stolen", *site)
+    backup = await keys.redis.hget(REGISTRY_RECORDS, "1")
+    await keys("revoke", "--all", *site)
+    (kept,) = json.loads((await keys("rotate", "--out", "kept", "--json", *site))[1])["working_keys"]
+    await keys.redis.hset(REGISTRY_RECORDS, "1", backup)
+    code, out, err = await keys("rotate", "--out", "new", "--keep", "--json", *site)
+    assert code == 0 and json.loads(out)["working_keys"][:-1] == [kept], err
+
+
 @pytest.mark.parametrize("words", [("rotate", "--out", "new"), ("revoke", "--all")])
 @pytest.mark.parametrize("is_undone", [False, True])
 async def test_a_change_fails_if_a_concurrent_one_undoes_it(keys, monkeypatch, words, is_undone):
@@ -73,8 +106,8 @@ async def test_a_change_fails_if_a_concurrent_one_undoes_it(keys, monkeypatch, w
     before = await keys.registry.get(1)
     put_keys = RelayHostedRegistry.put_keys
 
-    async def overwritten(registry, record):
-        await put_keys(registry, record)
+    async def overwritten(registry, record, **condition):
+        await put_keys(registry, record, **condition)
         later = replace(before if is_undone else record.twin, version=record.twin.version + 1)
         await put_keys(registry, sign_twin(later, ROOT.signer))
 

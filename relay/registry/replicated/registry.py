@@ -11,7 +11,7 @@ from typing import Any, Never, TypeVar
 
 from relay.monitoring.problems import MemberState
 from relay.registry.changes import Changes
-from relay.registry.errors import NoAgreement
+from relay.registry.errors import NoAgreement, VersionNotGreater
 from relay.registry.reader import WATCH_POLL_S
 from relay.registry.replicated import entries
 from relay.registry.replicated.follower import RETRY_S
@@ -97,8 +97,14 @@ class ReplicatedRegistry(RegistryStore):
                 if await self._commit(entries.Adopt(twin_id, None, self._clock())):
                     return twin_id
 
-    async def _store(self, record: SignedTwin, return_max: int, joined_as: bytes | None = None) -> bool:
+    async def _store(
+        self, record: SignedTwin, return_max: int, joined_as: bytes | None = None, follows: int | None = None
+    ) -> bool:
         record.verify()  # each replica verifies again; this keeps forgeries out of the log
+        if follows is not None:  # not atomic: a condition in the entry would need another `entries.FORMAT`
+            await self.catch_up()
+            if (held := await self.get(record.twin.id)) and held.version > follows:
+                raise VersionNotGreater(held.id, held.version)
         first = await self._commit(entries.Update(record, return_max > 0, self._clock(), return_max or self._twins_max))
         self.stir()
         return bool(first)

@@ -92,13 +92,14 @@ def add_twin_flags(action: argparse.ArgumentParser) -> None:
 async def _change(
     arguments: argparse.Namespace, plan: "Callable[[argparse.Namespace, Twin, Identity, int], _Change]"
 ) -> int:
+    from rmb_peer.commands.keys.last_change import current_twin
     from rmb_peer.protocol.ss58 import encode_account
     from rmb_peer.registry.errors import EntryToEdit, RegistryRefused
 
     root = read_identity(arguments)
     registry = open_named(arguments, arguments.relay or default_relays(), root, writes=True)
     try:
-        twin = await registry.get_by_account(root.account)
+        twin = await current_twin(registry, root.account, arguments.config)
         if twin is None:
             raise RegistryRefused("this key has no twin: check --key-type, or create one with `rmb-peer twin create`")
         if twin.account != root.account:
@@ -123,8 +124,9 @@ async def _write(change: _Change, registry: "Registry", arguments: argparse.Name
     """Save the new key's mnemonic to the `--out` file, then publish the changed record to the registry.
 
     The file is written first, so that the record never lists a key whose secret was lost. The record is then
-    compared with `before` once more, because the registry accepts any later version.
+    compared with `before` once more, because a relay of 0.11.0 accepts any later version.
     """
+    from rmb_peer.commands.keys.last_change import save_change
     from rmb_peer.protocol.errors import BadSecret
     from rmb_peer.protocol.twin_record import sign_twin
     from rmb_peer.registry.errors import EntryToEdit, RegistryRefused, RegistryUnavailable
@@ -138,7 +140,9 @@ async def _write(change: _Change, registry: "Registry", arguments: argparse.Name
         present = await registry.get_by_account(before.account)  # a suspended site may not read by id
         if present and _keys_of(present) != _keys_of(before):
             raise RegistryRefused("the record has changed meanwhile: check it, and try again")
-        await registry.put_keys(sign_twin(change.twin, change.root.signer))
+        record = sign_twin(change.twin, change.root.signer)
+        await registry.put_keys(record, follows=before.version)
+        save_change(registry, record, arguments.config)
     except EntryToEdit:
         raise
     except (RegistryRefused, RegistryUnavailable):

@@ -57,7 +57,7 @@ def _lists(entries: Sequence[Entry], twin_id: int) -> bool:
 def write_own_file(path: Path, entries: Sequence[Entry], record: SignedTwin | None = None) -> bool:
     """Replace the file atomically, or log why that has failed and return false. The record is kept by default."""
     fields: dict[str, object] = {"entries": [entry.to_json() for entry in entries]}
-    if (record := record or saved_record(path)) and _lists(entries, record.twin.id):
+    if record or ((record := saved_record(path)) and _lists(entries, record.twin.id)):
         fields["record"] = record.to_json()
     try:
         with replacing(path) as part:

@@ -1,11 +1,13 @@
 """Prekeys, working keys and new roots go through the log."""
 
 import inspect
+from dataclasses import replace
 
 import pytest
 
 from relay.registry.replicated.replica import DATA_KEYS
 from relay.store import keys
+from rmb_peer.protocol.twin_record import sign_twin
 from rmb_peer.registry.errors import RegistryRefused
 from tests.registry import test_changing_keys as hosted
 from tests.support import hosted_registry
@@ -49,3 +51,12 @@ async def test_a_name_is_rejected_with_advice(client, twin) -> None:
     with pytest.raises(RegistryRefused, match=r"shared registry stores no names.*\[names\]"):
         await client().put_name(hosted.ROOT, "lisbon")
     assert await client().name_of(twin.id) is None
+
+
+@pytest.mark.slow
+@pytest.mark.release
+async def test_a_record_that_follows_an_earlier_version_is_rejected(client, twin) -> None:
+    later = sign_twin(replace(twin, version=twin.version + 9), hosted.ROOT)
+    with pytest.raises(RegistryRefused, match="changed meanwhile"):
+        await client().put_keys(later, follows=twin.version - 1)
+    await client().put_keys(later, follows=twin.version)
