@@ -16,6 +16,7 @@ from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.core.stores import is_kv_stream
 from rmb_peer.bridges.messages.rhio_copies import NEEDS_START, RhioCopies
 from rmb_peer.bridges.messages.stream_record import progress_by_filter
+from rmb_peer.bridges.messages.target_rules import why_rejected
 from rmb_peer.bridges.nats.connection import CONNECT_S_MAX, JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.consumers import rivals_for, taken_text
 from rmb_peer.bridges.nats.durable import holds_nothing_text
@@ -74,8 +75,13 @@ async def examine_streams(settings: BridgeSettings) -> dict[Entry, Findings]:
                         findings.cautions += await streams.source_reasons(entry.stream)
                         findings.fault = await _source_fault(connection, entry)
                     else:
-                        findings.refusal = await _target_refusal(connection, entry, is_new=findings.is_new)
-                        findings.cautions += await streams.target_reasons(entry.options.target_subject or entry.subject)
+                        others = (one.scope for one in settings.subscribe if one.source == entry.source)
+                        findings.refusal = (
+                            findings.refusal
+                            or await why_rejected(connection, entry.scope, others)
+                            or await _target_refusal(connection, entry, is_new=findings.is_new)
+                        )
+                        findings.cautions += await streams.target_reasons(entry.scope.target)
             except (NatsUnavailable, JetStreamRefused, StreamGone, TimeoutError) as error:
                 findings.cautions.append(_unknown("its stream", error))
     return found
@@ -116,7 +122,7 @@ async def _source_fault(connection: NatsConnection, offered: Publication) -> str
 
 
 async def _target_refusal(connection: NatsConnection, wanted: SubscriptionSettings, *, is_new: bool) -> str:
-    subjects = wanted.options.target_subject or wanted.subject
+    subjects = wanted.scope.target
     names = await streams_with(connection, (subjects,))
     if why := await why_unfit(connection, names, subjects, may_replace=wanted.options.may_replace):
         return why

@@ -70,7 +70,7 @@ def messages_missed(bridge, patch):
 
 
 def jobs_waiting(bridge, patch):
-    subscribed_with(bridge, patch, waiting=["the queue A has reached its max_msgs"])
+    subscribed_with(bridge, patch, last_error="the queue A has reached its max_msgs", draining=True)
 
 
 def target_too_small(bridge, patch):

@@ -8,7 +8,7 @@ import pytest
 
 from rmb_peer.bridges import setup_check
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
-from rmb_peer.bridges.configuration.subscription import Publication
+from rmb_peer.bridges.configuration.subscription import CopyOptions, Publication
 from rmb_peer.bridges.messages.publications import PublicationChecks
 from rmb_peer.bridges.nats.durable import Durable
 from rmb_peer.bridges.nats.login import NatsLogin
@@ -72,6 +72,28 @@ async def test_the_check_fails_for_each_subscription_that_the_bridge_would_refus
     assert ended.code == 3, ended.err
     errors = [line for line in ended.err.splitlines() if line.startswith("error: ")]
     assert all(remedy in line for line, remedy in zip(errors, remedies.values(), strict=True))
+
+
+async def test_the_check_rejects_what_cannot_be_copied_exactly(tmp_path):
+    def entry(subject, target=None, twin=7, **more):
+        return SubscriptionSettings(subject, "T", twin=twin, options=CopyOptions(target_subject=target), **more)
+
+    remedies = {
+        entry("jobs.*"): "remove one",
+        entry("jobs.print", "jobs.urgent"): "remove one",
+        entry("jobs.scan"): "",
+        entry("jobs.mail", "log.mail"): "",
+        entry("jobs.fax", "jobs.urgent", twin=8): "",
+        entry("log.*"): "",
+        entry("log.a", "log.b"): "",
+    }
+    async with nats_server(tmp_path / "nats") as server, connected(NatsLogin((server.url,))) as connection:
+        await make_stream(connection, "JOBS", "jobs.*", retention="workqueue")
+        await make_stream(connection, "LOG", "log.*")
+        settings = BridgeSettings(nats=NatsLogin((server.url,)), subscribe=tuple(remedies), data=tmp_path)
+        found = await setup_check.examine_streams(settings)
+    for wanted, remedy in remedies.items():
+        assert remedy in found[wanted].refusal if remedy else not found[wanted].refusal, wanted
 
 
 @pytest.mark.slow

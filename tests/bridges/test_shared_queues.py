@@ -1,72 +1,121 @@
-"""Two subscriptions that map a job to different subjects of one work queue store it once, wherever each begins."""
+"""Two subscriptions that give a work queue the same jobs are rejected, and removing either repeats no job."""
 
 import asyncio
-import itertools
-from types import SimpleNamespace
+from contextlib import asynccontextmanager
 
 import pytest
 
-from rmb_peer.bridges.core.positions import Position
-from rmb_peer.bridges.core.progress import Progress
-from rmb_peer.bridges.messages import shared_jobs
-from tests.bridges.test_target_limits import HOT, signed
+from rmb_peer.bridges.core.requests import MessagesRequest
+from rmb_peer.bridges.messages import subscriber
 from tests.bridges.test_target_limits import sites as sites
+from tests.bridges.test_target_limits import state_of
 from tests.support.nats import make_stream
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
+HOT = {"subject": "s.hot", "target-subject": "s.urgent"}
 
-@pytest.mark.parametrize(("start", "is_dated"), [("new", True), ("new", False), ("4", False), ("9", True)])
-async def test_a_job_from_before_the_start_of_an_added_subscription_is_stored(sites, start, is_dated):
-    source = sites.there.connection
+
+@asynccontextmanager
+async def before_the_upgrade(sites, wide):
+    """Run both subscriptions as 0.11.0 did, while the link holds back the one that sorts last."""
+    ask = sites.here.ask
+    is_held = asyncio.Event()
+
+    async def only_the_first(twin, command, payload, timeout_s):
+        request = MessagesRequest.from_bytes(payload)
+        if request.stream and request.filters == ("s.hot",):
+            is_held.set()
+            await asyncio.Event().wait()
+        return await ask(twin, command, payload, timeout_s)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(subscriber, "why_rejected", lambda *_, **__: asyncio.sleep(0, ""))
+        patch.setattr(sites.here, "ask", only_the_first)
+        async with sites.following(wide, HOT):
+            await until(is_held.is_set)
+            yield
+
+
+async def send(sites, *numbers):
+    for number in numbers:
+        await sites.there.connection.request("s.hot", b"%d" % number)
+
+
+async def are_rejected(sites):
+    await until(lambda: all("remove one" in error for error in sites.each("last_error")))
+    assert list(sites.problems()) == ["subscription_failing"]
+
+
+async def finish(sites, entry, last):
+    async def position():
+        await sites.work()
+        return sites.each("positions")
+
+    before = (await state_of(sites.here.connection))["last_seq"]
+    async with sites.following(entry):
+        await until(position, equals=[{"S": last}])
+        await until(sites.problems, equals={})
+        added = (await state_of(sites.here.connection))["last_seq"] - before
+        assert sites.each("counts")[0]["stored"] == added  # NATS drops a repeat only within its duplicate window
+    return await sites.work()
+
+
+@pytest.mark.ci_rows("kept1")
+@pytest.mark.parametrize("kept", [{}, HOT])
+async def test_no_waiting_job_runs_twice_after_one_subscription_is_removed(sites, kept):
+    await sites.offer(["s.hot"])
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", discard="new", max_msgs=2)
+    await finish(sites, HOT, 1)
+    await send(sites, 1, 2)
+    async with before_the_upgrade(sites, {"start": "2"}):
+        await until(sites.work, equals=[0, 1, 2])
+        await send(sites, 3, 4, 5, 6)
+        await until(lambda: sites.each("blocked")[0])
+    async with sites.following({"start": "2"}, HOT):
+        await sites.work()
+        await are_rejected(sites)
+        assert await sites.work() == [0, 1, 2, 3, 4]
+    assert await finish(sites, kept, 7) == list(range(7))
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("is_dated", [True, False])
+async def test_the_jobs_before_the_start_of_the_removed_subscription_are_copied(sites, is_dated):
     await sites.offer(["s.hot"])
     await make_stream(sites.here.connection, "T", "s.>", retention="workqueue")
-    async with sites.following(HOT):
-        await until(sites.work, equals=[0])
-    await source.request("s.hot", b"1")
-    await source.request("s.cold", b"-1")
+    await finish(sites, HOT, 1)
+    await send(sites, 1)
+    await sites.there.connection.request("s.cold", b"-1")
     if not is_dated:  # the publisher cannot say when the message before the start was written
-        await source.api("STREAM.MSG.DELETE.S", {"seq": 3, "no_erase": True})
-    async with sites.following({"start": start}, HOT):
-        await until(sites.work, equals=[0, 1])
-        await until(lambda: not any(sites.each("last_error")))
-    await source.request("s.hot", b"2")
-    async with sites.following({"start": start}, HOT):
-        await until(lambda: sites.each("positions")[1], equals={"S": 4})
-        assert await sites.work() == [0, 1, 2]
+        await sites.there.connection.api("STREAM.MSG.DELETE.S", {"seq": 3, "no_erase": True})
+    async with before_the_upgrade(sites, {"start": "new"}):
+        await until(lambda: sites.each("positions")[0], equals={"S": 3})
+        await send(sites, 2)
+        await until(sites.work, equals=[0, 2])
+    await send(sites, 3)
+    assert await finish(sites, HOT, 5) == [0, 2, 1, 3]
 
 
-async def test_a_subscription_that_is_far_behind_still_gets_the_jobs_before_the_others_start(sites):
-    await sites.offer(["s.hot", "s.cold"])
-    await sites.there.connection.api("STREAM.MSG.DELETE.S", {"seq": 2, "no_erase": True})
+@pytest.mark.release
+async def test_an_added_subscription_continues_where_the_removed_one_has_stopped(sites):
+    await sites.offer(["s.hot", "s.cold", "s.hot"])
     await make_stream(sites.here.connection, "T", "s.>", retention="workqueue")
-    async with sites.following({"start": "new"}, HOT | {"start": "9"}):
-        await until(lambda: sites.each("positions")[0], equals={"S": 2})
-    await sites.there.connection.request("s.hot", b"2")
-    async with sites.following({"start": "new"}, HOT):
-        await until(lambda: sites.each("positions"), equals=[{"S": 3}] * 2)
-        assert sorted(await sites.work()) == [0, 2]
-
-
-async def test_a_subscription_passes_the_jobs_that_the_other_has_stored_in_a_full_queue(sites):
-    await sites.offer(["s.hot"] * 5)
-    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", discard="new", max_msgs=3)
+    await finish(sites, HOT, 3)
+    await send(sites, 3)
     async with sites.following({}, HOT):
-        await until(lambda: [one.get("S") for one in sites.each("positions")], equals=[3, 3])
-    async with sites.following(HOT):
-        await until(sites.work, equals=[0, 1, 2, 3, 4])
+        await are_rejected(sites)
+    assert await finish(sites, {}, 4) == [0, 2, 1, 3]
 
 
-async def test_a_slowly_advancing_subscription_does_not_keep_the_other_from_saving_its_position(monkeypatch):
-    monkeypatch.setattr(shared_jobs, "_PAUSES_S", (0, 0))
-    monkeypatch.setattr(shared_jobs, "_other_writers", lambda *_: asyncio.sleep(0, ["s.>"]))
-    looks = itertools.count()
-
-    def progress_of(subject, stream):
-        return Progress(Position(1, next(looks) // 2))  # each job needs one pause
-
-    jobs = [signed(number, "s.hot")[0] for number in range(1, 10)]
-    target = SimpleNamespace(expire_routes=lambda count: asyncio.sleep(0))
-    own, behind = await shared_jobs.own_jobs(jobs, SimpleNamespace(overlapping=["s.>"]), target, progress_of)
-    assert (own, behind and behind.record) == ((), jobs[1])
+@pytest.mark.release
+async def test_a_queue_that_is_created_later_gets_no_job_either(sites):
+    await sites.offer([])
+    async with sites.following({}, HOT):
+        await until(lambda: all(sites.each("positions")))
+        await make_stream(sites.here.connection, "T", "s.>", retention="workqueue")
+        await send(sites, 0)
+        await until(lambda: all(counts.get("failed") for counts in sites.each("counts")))
+        await are_rejected(sites)
+    assert (await state_of(sites.here.connection))["last_seq"] == 0

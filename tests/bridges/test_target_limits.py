@@ -1,4 +1,4 @@
-"""A bridge writes only to a queue that drops no job, gives it each job once, and reports a small target."""
+"""A bridge writes only to a queue that drops no job, and reports a small target."""
 
 import asyncio
 import re
@@ -30,8 +30,6 @@ from tests.support.scripted_streams import SavedPositions
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
-
-HOT = {"subject": "s.hot", "target-subject": "s.urgent"}
 
 
 def settings_with(*entries):
@@ -216,19 +214,6 @@ async def test_jobs_wait_for_the_worker_across_a_restart_and_cross_the_link_once
         assert sites.each("behind_messages") == [0]
         assert sites.each("counts") == [{"stored": 25}]
         assert sites.there.server.counts["messages sent"] == 25
-
-
-@pytest.mark.release
-async def test_a_work_queue_gets_a_job_once_also_after_a_subscription_is_removed(sites):
-    await sites.offer(["s.hot", "s.cold", "s.hot"])
-    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue", discard="new", max_msgs=3)
-    async with sites.following({}, HOT):
-        await until(lambda: sites.each("positions"), equals=[{"S": 3}] * 2)
-        await sites.there.connection.request("s.hot", b"3")
-        await until(lambda: sites.each("blocked")[0] and sites.each("waiting")[1])
-    async with sites.following(HOT):
-        await until(sites.work, equals=[0, 1, 2, 3])
-        await until(sites.problems, equals={})
 
 
 @pytest.mark.ci_rows("config1")

@@ -14,6 +14,7 @@ from rmb_peer.bridges.configuration.rules import VERSION, Rules
 from rmb_peer.bridges.configuration.subscription import CopyOptions, Publication
 from rmb_peer.bridges.core.records import AUTHOR_BYTES
 from rmb_peer.bridges.core.subjects import check_filter
+from rmb_peer.bridges.core.succession import Scope
 from rmb_peer.bridges.errors import Readers
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.s3.login import S3Login
@@ -59,6 +60,11 @@ class SubscriptionSettings:
     def source(self) -> str:
         """The display name of the remote publisher: its public signing key in hex if configured, else `twin N`."""
         return self.author.hex() if self.author is not None else f"twin {self.twin}"
+
+    @property
+    def scope(self) -> Scope:
+        """Which messages the subscription selects, and under which subjects it stores them."""
+        return Scope(self.subject, self.options.target_subject or self.subject)
 
 
 @dataclass(frozen=True)

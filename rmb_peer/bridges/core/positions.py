@@ -95,14 +95,6 @@ class Step:
     bookmarks: tuple[tuple[str, str], ...] = ()
     removed: int = 0
 
-    def before(self, record: Record) -> Self:
-        """Return the part that precedes one of its messages."""
-        records = self.records[: self.records.index(record)]
-        end = (
-            Position(self.end.incarnation_ns, records[-1].sequence, records[-1].timestamp_ns) if records else self.start
-        )
-        return replace(self, records=records, end=end, bookmarks=())
-
 
 def step(position: Position, answer: VerifiedResponse) -> Step | None:
     """Return the new messages in a response and the position after them, or `None` if the response is unusable.

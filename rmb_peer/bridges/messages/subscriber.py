@@ -34,15 +34,15 @@ from rmb_peer.bridges.messages.mirror_reader import MirrorReader, error_of_all
 from rmb_peer.bridges.messages.receive_window import UNKNOWN_BYTES, ReceiveWindow
 from rmb_peer.bridges.messages.renames import Renames
 from rmb_peer.bridges.messages.request_pipeline import RequestPipeline
-from rmb_peer.bridges.messages.shared_jobs import ProgressOf, own_jobs
 from rmb_peer.bridges.messages.signing_work import in_thread_unless_small
 from rmb_peer.bridges.messages.sources import REMOVED
 from rmb_peer.bridges.messages.stream_copy import StreamCopy
 from rmb_peer.bridges.messages.stream_record import note_beginning, saved_streams
+from rmb_peer.bridges.messages.target_rules import why_rejected
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
 from rmb_peer.bridges.nats.pulls import StreamGone
 from rmb_peer.bridges.nats.stream import streams_with
-from rmb_peer.bridges.nats.target import MustWait, NotStored, Target
+from rmb_peer.bridges.nats.target import NotStored, Target
 from rmb_peer.bridges.nats.target_fitness import why_unfit
 from rmb_peer.bridges.restarts import short, unexpected
 from rmb_peer.bridges.state.positions import Positions
@@ -154,7 +154,6 @@ class _Reading:
     Attributes:
         task: copies the stream; `None` once the subscription has ended.
         pending: the number of messages not stored yet; `None` before the first response.
-        waiting: why the next job waits for another subscription.
         key_checks: compares the keys of a KV bucket or object store.
         checked_client, checked_s: the NATS client and the time of the latest check of the target.
         response_bytes: the size of the latest response.
@@ -164,7 +163,6 @@ class _Reading:
 
     task: asyncio.Task[None] | None = None
     pending: int | None = None
-    waiting: str | None = None
     key_checks: KeyChecks | None = None
     checked_client: object = None
     checked_s: float = 0.0
@@ -183,7 +181,6 @@ class Follower:
         copies: the replication state of each of the author's streams.
         only_mirrored: the subjects that mirrors offer, but that are not copied: the publisher serves others directly.
         targets: the local streams that capture its subjects.
-        progress_of: returns the progress of another subscription to this author.
         accepts_key: returns whether an earlier key of the author is still valid for what mirrors have stored.
     """
 
@@ -197,7 +194,7 @@ class Follower:
         wall_clock: Callable[[], float],
         windows: dict[int, ReceiveWindow],
         *,
-        progress_of: ProgressOf,
+        progress_of: object,
         accepts_key: Callable[[bytes], Awaitable[bool]],
         compression: bool = True,
         metered: bool = False,
@@ -225,7 +222,6 @@ class Follower:
         self._target_error = ""
         self.only_mirrored: list[str] = []
         self.targets: list[str] = []
-        self.progress_of = progress_of
         self.accepts_key = accepts_key
         self._renames = Renames(subscription, positions, lambda name: name in self._tasks, self._ask_author)
         self._changing = asyncio.Lock()
@@ -239,8 +235,8 @@ class Follower:
 
     @property
     def waiting(self) -> Mapping[str, str]:
-        """Why the next job waits for another subscription, by source stream."""
-        return {name: one.waiting for name, one in self._readings.items() if one.waiting is not None}
+        """Nothing: no job waits for another subscription."""
+        return {}
 
     @property
     def key_checks(self) -> Mapping[str, KeyChecks]:
@@ -396,12 +392,20 @@ class Follower:
         while True:
             try:
                 self.targets = await streams_with(self._target.connection, (subject,))
-                self._target_error = await why_unfit(
+                self._target_error = await self._why_rejected() or await why_unfit(
                     self._target.connection, self.targets, subject, may_replace=may_replace
                 )
             except Exception as error:  # noqa: BLE001 - must not end the subscription
                 self._target_error = _reason(error)
             await asyncio.sleep(RETRY_S_FIRST * 4 if self._target_error else CHECK_TARGET_EVERY_S)
+
+    async def _why_rejected(self) -> str:
+        own = self.subscription
+        return await why_rejected(self._target.connection, own.scope, own.overlapping)
+
+    async def _check_setup(self) -> None:
+        if why := await self._why_rejected():
+            raise NotStored(why)
 
     async def _ask_author(self, payload: bytes) -> bytes:
         return await self._ask(self.subscription.twins[0], MESSAGES, payload, WAIT_S + RESPONSE_TIMEOUT_S)
@@ -523,6 +527,7 @@ class Follower:
         backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
         while True:
             try:
+                await self._check_setup()  # with a position, it would not continue after the one that is removed
                 await self.copies[stream].load(partial(self._sample, stream))
                 try:
                     if outage is None:
@@ -549,31 +554,20 @@ class Follower:
         copy = self.copies[stream]
         if made.records and not (copy.progress.written or copy.progress.repeats):
             await self._renames.report_repeats(copy, made.records[0].timestamp_ns)
+        if made.records:  # the queue may be newer than this flow
+            await self._check_setup()
         try:
-            records, behind = await own_jobs(made.records, self.subscription, self._target, self.progress_of)
-            part = made.before(behind.record) if behind and behind.record else made
-            await _store(copy, replace(part, records=records), signatures, from_author=from_author)
-            if behind:
-                raise behind
+            await _store(copy, made, signatures, from_author=from_author)
         except NotStored as wait:
-            if isinstance(wait, MustWait):
-                copy.blocked = None
-                self._readings[stream].waiting = str(wait)
-                # That is no error. While mirrors only stand in, the publisher's outage must stay in the status.
-                if from_author or copy.progress.is_chained:
-                    self._report(stream, "")
-            elif copy.awaits_room(wait):
-                self._readings[stream].waiting = None
-                self._report(stream, _reason(wait), is_routine=copy.is_draining)
-            else:
+            if not copy.awaits_room(wait):
                 raise
+            self._report(stream, _reason(wait), is_routine=copy.is_draining)
             done = made.records.index(wait.record) if wait.record else 0
             if done:  # no later response reports what the position has passed
                 self._list_removed(copy, made)
                 made = replace(made, records=made.records[done:], removed=0)
             retry = partial(self._store_or_hold, stream, made, signatures, from_author=from_author)
             raise _Held(retry, len(made.records)) from None
-        self._readings[stream].waiting = None
         self._list_removed(copy, made)
 
     async def _continue_renamed(self, stream: str) -> None:
@@ -921,8 +915,6 @@ class Follower:
 
     def _failed(self, stream: str, error: Exception) -> None:
         self.counts["failed"] += 1
-        if stream != _LISTING:
-            self._readings[stream].waiting = None
         self._report(stream, _reason(error))
 
     def _report(self, stream: str, why: str, *, is_routine: bool = False) -> None:
