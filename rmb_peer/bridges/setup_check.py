@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.limits import why_evicting
-from rmb_peer.bridges.core.progress import Progress
+from rmb_peer.bridges.core.progress import RANGES_MAX, TOO_MANY_GAPS, Progress
 from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.core.stores import is_kv_stream
 from rmb_peer.bridges.messages.rhio_copies import NEEDS_START, RhioCopies
@@ -148,6 +148,8 @@ async def _examine_positions(settings: BridgeSettings, found: dict[Entry, Findin
         copies = saved.get((wanted.source, wanted.subject), ())
         # These positions may be elsewhere: in the former Redis, or in NATS.
         findings.is_new = not (former or settings.standby or any(progress.is_used for progress in copies))
+        if any(progress.is_chained and progress.ranges_ahead >= RANGES_MAX for progress in copies):
+            findings.refusal = TOO_MANY_GAPS
         if former and not settings.standby:
             findings.cautions.append(left_behind_text(former))
         if any(_had_other_subjects(progress, wanted.subject) for progress in copies):

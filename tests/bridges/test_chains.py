@@ -7,11 +7,14 @@ from dataclasses import replace
 import pytest
 from nacl.signing import SigningKey
 
+from rmb_peer.bridges import setup_check
+from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core import progress
 from rmb_peer.bridges.core.requests import MessagesRequest, Reply
 from rmb_peer.bridges.core.start import NEW, Start
 from rmb_peer.bridges.identity.earlier_keys import add_earlier_key
+from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.state.positions import FilePositions
 from tests.bridges.test_discontinuities import copy_through
@@ -162,24 +165,37 @@ async def test_a_chain_reports_what_its_mirror_has_dropped(chain):
             await until(lambda: reader.skipped()["total"], equals=2)
 
 
-@pytest.mark.ci_rows("False")
+@pytest.mark.ci_rows("True-False")
+@pytest.mark.parametrize("is_queue", [True, False])
 @pytest.mark.parametrize("is_chain", [True, False])
-async def test_a_queue_gets_no_job_twice_however_many_gaps_there_are(chain, monkeypatch, is_chain):
+async def test_copying_stops_at_too_many_gaps_until_the_publisher_closes_them(chain, monkeypatch, is_chain, is_queue):
     monkeypatch.setattr(progress, "RANGES_MAX", 3)
     source, mirror, end = chain
-    await recreate_forgetful(end)
+    await (recreate_forgetful(end) if is_queue else recreate(end, max_msgs=100))
     for number in range(8):
         await write(source, [number])
         await write(source, [number], "s.b")
     async with mirroring(mirror, source, "s.a"):
         await holds(mirror, range(8))
         source.reachable = is_chain
-        async with end.following(source, "s.a", also=(2,)) as reader:
-            await until(lambda: reader.counts["stored"] >= (8 if is_chain else 3))
+        async with end.following(source, "s.>", also=(2,)) as reader:
+            await until(lambda: "gaps" in reader.last_error and "`readers`" in reader.last_error)
+            assert reader.counts["stored"] == 3
+            assert ("gaps" in await refusal_of_check(end, monkeypatch)) == is_chain
+            await end.connection.api("STREAM.PURGE.S")
             source.publish(FOR_ALL)
             source.reachable = True
-            await until(lambda: reader.copies["S"].confirmed >= 15)
-    assert reader.counts["stored"] == 8
+            await until(lambda: reader.copies["S"].confirmed, equals=16)
+            await until(lambda: reader.last_error, equals="")
+    assert reader.counts["stored"] == 16
+
+
+async def refusal_of_check(side, monkeypatch):
+    monkeypatch.setattr(setup_check, "RANGES_MAX", progress.RANGES_MAX)
+    (side.folder / "bridge.json").write_bytes((side.folder / "positions.json").read_bytes())
+    wanted = SubscriptionSettings("s.>", "S", twin=1, also=(2,))
+    settings = BridgeSettings(nats=NatsLogin((side.nats.url,)), subscribe=(wanted,), data=side.folder)
+    return (await setup_check.examine_streams(settings))[wanted].refusal
 
 
 @pytest.mark.parametrize("outdated", ["subscriber", "mirror"])
@@ -361,8 +377,8 @@ async def test_a_queue_keeps_the_gaps_that_an_absent_mirror_can_fill(tmp_path, m
                 await write(source, [number])
                 await write(source, [number], "s.b")
             async with end.following(source, "s.>", also=(2, 3)) as reader:
-                await until(lambda: reader.counts["stored"], equals=8)
-                await until(lambda: "twin 3" in reader.last_error)
+                await until(lambda: "gaps" in reader.last_error)
+                assert reader.counts["stored"] < 8
                 second.reachable = True
                 await until(lambda: reader.counts["stored"], equals=16)
                 source.publish(FOR_ALL)

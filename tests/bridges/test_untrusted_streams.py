@@ -208,7 +208,7 @@ async def test_a_holder_cannot_move_the_position(nats, claim):
 @pytest.mark.slow
 @pytest.mark.parametrize("overflow", [False, True])
 async def test_the_author_fills_the_gaps_of_a_holder_without_duplicates(nats, monkeypatch, overflow):
-    """Over a restart and beyond the duplicate window; if the gaps fit the saved state, the target may even be empty."""
+    """Over a restart and beyond the duplicate window; the target may even be empty."""
     if overflow:
         monkeypatch.setattr("rmb_peer.bridges.core.progress.RANGES_MAX", 5)
     await make_stream(nats, "SHORT", "short.>", storage="memory", duplicate_window=100_000_000)
@@ -216,18 +216,19 @@ async def test_the_author_fills_the_gaps_of_a_holder_without_duplicates(nats, mo
     for _ in range(600):
         author.add("short.a")
     gaps = list(range(3, 600, 50))
+    from_holder = [number for number in range(1, gaps[4] if overflow else 601) if number not in gaps]
     peers = [author, lambda question: author.reply(question, without=gaps)]
     author.online = False
     async with subscribed(nats, author, "short.>", peers, positions) as follower:
-        await until(lambda: follower.counts["stored"] == 600 - len(gaps))
-    from_holder = await payloads(nats, "SHORT")
-    if not overflow:
-        await nats.api("STREAM.PURGE.SHORT")
+        await until(lambda: follower.counts["stored"] == len(from_holder))
+    assert await payloads(nats, "SHORT") == from_holder
+    await nats.api("STREAM.PURGE.SHORT")
     author.online = True
     async with subscribed(nats, author, "short.>", peers, positions) as follower:
         await reaches(follower, 600)
-    assert follower.counts["stored"] == len(gaps)  # duplicates that the server drops would count, too
-    assert await payloads(nats, "SHORT") == (from_holder if overflow else []) + gaps
+    rest = [number for number in range(1, 601) if number not in from_holder]
+    assert follower.counts["stored"] == len(rest)  # duplicates that the server drops would count, too
+    assert await payloads(nats, "SHORT") == rest
 
 
 @pytest.mark.slow

@@ -36,7 +36,7 @@ from rmb_peer.bridges.messages.renames import Renames
 from rmb_peer.bridges.messages.request_pipeline import RequestPipeline
 from rmb_peer.bridges.messages.signing_work import in_thread_unless_small
 from rmb_peer.bridges.messages.sources import REMOVED
-from rmb_peer.bridges.messages.stream_copy import StreamCopy
+from rmb_peer.bridges.messages.stream_copy import StreamCopy, TooManyGaps
 from rmb_peer.bridges.messages.stream_record import note_beginning, saved_streams
 from rmb_peer.bridges.messages.target_rules import why_rejected
 from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsUnavailable
@@ -742,10 +742,8 @@ class Follower:
         await copy.load()
         storing = asyncio.Lock()
         mirrors = [MirrorReader(twin, copy, self.accepts_key, storing) for twin in self.subscription.twins[1:]]
-        last_flow: object = None
 
         async def read(mirror: MirrorReader) -> None:
-            nonlocal last_flow
             backoff = Backoff(RETRY_S_FIRST, RETRY_S_MAX, random.random)
             while True:
                 requests = self._pipeline(mirror.twin, stream, WAIT_S + RESPONSE_TIMEOUT_S)
@@ -754,12 +752,6 @@ class Follower:
                     async for made, signatures, reply in steps:
                         if await self._is_target_changed(stream) or await copy.widen_for(made.share):
                             return
-                        # The progress no longer lists every copy, so another flow could bring the same messages.
-                        if copy.progress.overflowed and made.records and last_flow is not steps:
-                            if await copy.is_target_changed():
-                                return
-                            await copy.load()
-                        last_flow = steps if made.records else last_flow
                         await self._store_or_hold(stream, made, signatures, from_author=False)
                         self._readings[stream].pending = reply.pending
                         copy.note_pending(reply.pending)
@@ -767,6 +759,9 @@ class Follower:
                         report(error_of_all(mirrors, copy.progress.supplied_filters))
                         backoff.reset()
                         del made, signatures, reply
+                except TooManyGaps as error:  # another mirror may still fill some
+                    mirror.error = _reason(error)
+                    self._failed(stream, error)
                 except _PEER_ERRORS as error:
                     self.counts["failed"] += 1
                     holder = peer_name(mirror.twin)
