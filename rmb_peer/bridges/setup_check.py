@@ -78,7 +78,7 @@ async def examine_streams(settings: BridgeSettings) -> dict[Entry, Findings]:
                         others = (one.scope for one in settings.subscribe if one.source == entry.source)
                         findings.refusal = (
                             findings.refusal
-                            or await why_rejected(connection, entry.scope, others)
+                            or await why_rejected(connection, entry.scope, others, has_mirrors=bool(entry.also))
                             or await _target_refusal(connection, entry, is_new=findings.is_new)
                         )
                         findings.cautions += await streams.target_reasons(entry.scope.target)

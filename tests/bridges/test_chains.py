@@ -246,7 +246,7 @@ async def test_new_includes_a_stream_that_reaches_the_chain_later(chain, monkeyp
             await holds(end, [0])
 
 
-async def test_a_chain_warns_that_it_cannot_compare_keys(chain):
+async def test_a_kv_bucket_is_not_copied_with_a_mirror(chain):
     source, mirror, end = chain
     for side in chain:
         await make_stream(side.connection, "KV_b", "$KV.b.>", allow_rollup_hdrs=True)
@@ -256,10 +256,28 @@ async def test_a_chain_warns_that_it_cannot_compare_keys(chain):
         await until(lambda: near.counts["stored"])
         mirror.publish(followers=[near])
         async with end.following(source, "$KV.b.>", also=(2,)) as far:
+            await until(lambda: far.counts["failed"] > 1 and "remove `also-ask`" in far.last_error)
+        assert not await end.stored("KV_b")
+    source.publish(Publication("$KV.b.>", "KV_b", None))
+    async with end.following(source, "$KV.b.>"):
+        await end.until_stored("KV_b", 1)
+
+
+@pytest.mark.release
+async def test_a_chain_warns_that_it_cannot_compare_objects(chain):
+    source, mirror, end = chain
+    for side in chain:
+        await make_stream(side.connection, "OBJ_b", "$O.b.>", allow_rollup_hdrs=True)
+    source.publish(replace(FOR_THE_MIRROR, subject="$O.b.>", stream="OBJ_b"))
+    await source.connection.request("$O.b.C.A", b"chunk")
+    async with mirror.following(source, "$O.b.>", readers=None) as near:
+        await until(lambda: near.counts["stored"])
+        mirror.publish(followers=[near])
+        async with end.following(source, "$O.b.>", also=(2,)) as far:
             await until(lambda: far.counts["stored"])
-            assert "not compared" in far.key_checks["KV_b"].warning
-            source.publish(Publication("$KV.b.>", "KV_b", None))
-            await until(lambda: far.key_checks["KV_b"].warning, equals="")
+            assert "not compared" in far.key_checks["OBJ_b"].warning
+            source.publish(Publication("$O.b.>", "OBJ_b", None))
+            await until(lambda: far.key_checks["OBJ_b"].warning, equals="")
 
 
 @pytest.mark.ci_rows("config0")

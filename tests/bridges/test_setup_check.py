@@ -84,6 +84,8 @@ async def test_the_check_rejects_what_cannot_be_copied_exactly(tmp_path):
         entry("jobs.scan"): "",
         entry("jobs.mail", "log.mail"): "",
         entry("jobs.fax", "jobs.urgent", twin=8): "",
+        entry("$KV.a.>", also=(9,)): "remove `also-ask`",
+        entry("$KV.b.*", "log.*", also=(9,)): "",
         entry("log.*"): "",
         entry("log.a", "log.b"): "",
     }

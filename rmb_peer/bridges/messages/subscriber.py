@@ -401,7 +401,7 @@ class Follower:
 
     async def _why_rejected(self) -> str:
         own = self.subscription
-        return await why_rejected(self._target.connection, own.scope, own.overlapping)
+        return await why_rejected(self._target.connection, own.scope, own.overlapping, has_mirrors=len(own.twins) > 1)
 
     async def _check_setup(self) -> None:
         if why := await self._why_rejected():

@@ -8,8 +8,13 @@ from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.stream import stream_facts, streams_with
 
 
-async def why_rejected(connection: NatsConnection, own: Scope, others: Iterable[Scope]) -> str:
+async def why_rejected(connection: NatsConnection, own: Scope, others: Iterable[Scope], *, has_mirrors: bool) -> str:
     """Return why a subscription must not copy, or an empty string. `others` subscribe to the same publisher."""
+    if has_mirrors and own.subject.startswith("$KV.") and own.target.startswith("$KV."):
+        return (
+            "a KV copy from a mirror would keep deleted keys: remove `also-ask`, "
+            "and ask the publisher to have this site in its `readers`"
+        )
     for other in others:
         if queue := await shared_queue(connection, own, other):
             return (
