@@ -5,17 +5,20 @@ This needs no running bridge, and changes nothing. What cannot be examined gets 
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field
 
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.configuration.subscription import Publication
 from rmb_peer.bridges.core.limits import why_evicting
 from rmb_peer.bridges.core.progress import RANGES_MAX, TOO_MANY_GAPS, Progress
+from rmb_peer.bridges.core.records import Record, from_stored
 from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.core.stores import is_kv_stream
+from rmb_peer.bridges.core.subjects import matches
 from rmb_peer.bridges.messages.rhio_copies import NEEDS_START, RhioCopies
 from rmb_peer.bridges.messages.stream_record import progress_by_filter
+from rmb_peer.bridges.messages.target_copies import why_needs_start
 from rmb_peer.bridges.messages.target_rules import why_rejected
 from rmb_peer.bridges.nats.connection import CONNECT_S_MAX, JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.consumers import rivals_for, taken_text
@@ -26,6 +29,7 @@ from rmb_peer.bridges.nats.stream import stream_facts, streams_with
 from rmb_peer.bridges.nats.stream_cautions import StreamCautions
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.nats.target_fitness import why_unfit
+from rmb_peer.bridges.nats.target_reader import StreamPosition
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.state.positions import open_positions
 from rmb_peer.bridges.state.store_note import StoreNote, left_behind_text
@@ -79,7 +83,7 @@ async def examine_streams(settings: BridgeSettings) -> dict[Entry, Findings]:
                         findings.refusal = (
                             findings.refusal
                             or await why_rejected(connection, entry.scope, others, has_mirrors=bool(entry.also))
-                            or await _target_refusal(connection, entry, is_new=findings.is_new)
+                            or await _target_refusal(connection, entry, findings)
                         )
                         findings.cautions += await streams.target_reasons(entry.scope.target)
             except (NatsUnavailable, JetStreamRefused, StreamGone, TimeoutError) as error:
@@ -121,17 +125,34 @@ async def _source_fault(connection: NatsConnection, offered: Publication) -> str
     return ""
 
 
-async def _target_refusal(connection: NatsConnection, wanted: SubscriptionSettings, *, is_new: bool) -> str:
+async def _target_refusal(connection: NatsConnection, wanted: SubscriptionSettings, findings: Findings) -> str:
     subjects = wanted.scope.target
     names = await streams_with(connection, (subjects,))
     if why := await why_unfit(connection, names, subjects, may_replace=wanted.options.may_replace):
         return why
-    if not (is_new and wanted.author and wanted.options.start == ALL):
+    if findings.is_new and (why := await _why_needs_start(connection, wanted, names)):
+        if wanted.author:
+            return why
+        findings.cautions.append(f"unless the copies are another publisher's, {why}")  # only the bridge gets the key
+    if not (findings.is_new and wanted.author and wanted.options.start == ALL):
         return ""
     copies = RhioCopies()
     targets = [await stream_facts(connection, name) for name in names if not is_kv_stream(name)]
     await copies.search(Target(connection), targets, wanted.author, subjects)
     return NEEDS_START if copies.are_incomplete else ""
+
+
+async def _why_needs_start(connection: NatsConnection, wanted: SubscriptionSettings, targets: list[str]) -> str:
+    scope = wanted.scope
+
+    async def copies_in(target: str) -> AsyncIterator[Record]:
+        async with aclosing(Target(connection).messages_since(StreamPosition(target, 0), scope.target)) as messages:
+            async for message in messages:
+                found = from_stored(message.subject, message.headers, message.payload)
+                if found and wanted.author in (None, found[0].author) and matches(scope.subject, found[0].subject):
+                    yield found[0]
+
+    return await why_needs_start(connection, targets, wanted.options.start, copies_in)
 
 
 async def _examine_positions(settings: BridgeSettings, found: dict[Entry, Findings]) -> None:

@@ -1,13 +1,17 @@
 """Where a subscription without a saved position begins."""
 
 import time
+from dataclasses import replace
 
 import pytest
 
-from rmb_peer.bridges.configuration.subscription import Publication, Subscription
+from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
+from rmb_peer.bridges.configuration.subscription import CopyOptions, Publication, Subscription
 from rmb_peer.bridges.core.positions import Position
-from rmb_peer.bridges.core.start import NEW, Start
+from rmb_peer.bridges.core.start import ALL, NEW, Start
+from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.nats.target import Target
+from rmb_peer.bridges.setup_check import examine_streams
 from tests.bridges.test_changed_filters import running
 from tests.bridges.test_changed_filters import sites as sites
 from tests.support.bridges import new_follower
@@ -29,32 +33,51 @@ async def copy_as_rhio(sites, *words, author=None):
         await client.request(f"s.{word[0]}", word.encode(), timeout=30, headers=headers)
 
 
-async def test_after_the_loss_of_its_positions_it_continues_at_the_oldest_copy(sites):
+@pytest.mark.ci_rows("workqueue-start0-1", "limits-start1-3")
+@pytest.mark.parametrize(
+    ("retention", "start", "kept"),
+    [("workqueue", ALL, 1), ("limits", NEW, 3), ("limits", ALL, 1), ("limits", Start(sequence=2), 1)],
+)
+async def test_after_the_loss_of_its_positions_it_needs_a_start(sites, retention, start, kept):
+    await sites.here.connection.api("STREAM.DELETE.T")
+    await make_stream(sites.here.connection, "T", "s.>", retention=retention)
     await sites.say("b0", "a1", "a2", "a3")
     async with sites.following("s.a") as follower:
-        await copied_through(sites, follower, 4)
-    await sites.here.connection.api("STREAM.PURGE.T", {"keep": 1})
+        await until(lambda: follower.copies["S"].confirmed >= 4)
+    await sites.here.connection.api("STREAM.PURGE.T", {"keep": kept})
     sites.saved.clear()
     await sites.say("a4")
-    async with sites.following("s.a") as follower:
-        assert await copied_through(sites, follower, 5) == ["a3", "a4"]
+    by_key = SubscriptionSettings("s.a", "T", author=sites.there.author, options=CopyOptions(start))
+    by_twin = replace(by_key, author=None, twin=1)
+    login = NatsLogin((sites.here.nats.url,))
+    found = await examine_streams(BridgeSettings(nats=login, subscribe=(by_key, by_twin), data=sites.here.folder))
+    assert "set `start`" in found[by_key].refusal
+    assert "set `start`" in found[by_twin].cautions[0]
+    subscription = Subscription(sites.there.author, (1,), "s.a", options=CopyOptions(start))
+    async with running(new_follower(subscription, sites.ask, Target(sites.here.connection), sites.saved)) as follower:
+        await until(lambda: "set `start`" in follower.last_error)
+        assert "message 4 of S" in follower.last_error
+        await sites.here.connection.api("STREAM.PURGE.T")  # as workers do
+        failed = follower.counts["failed"]
+        await until(lambda: follower.counts["failed"] > failed + 1)
+        assert not follower.counts["stored"]
+    async with sites.following("s.a", start=Start(sequence=5)) as follower:
+        await until(lambda: follower.copies["S"].confirmed >= 5)
         assert sites.published() == 1
-    async with sites.following("s.b") as follower:
-        assert await copied_through(sites, follower, 1) == ["a3", "a4", "b0"]
 
 
-async def test_the_oldest_job_in_a_queue_does_not_prove_that_earlier_ones_were_copied(sites):
-    await sites.here.connection.api("STREAM.DELETE.T")
-    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue")
-    await sites.say("a1", "a2")
+async def test_only_its_own_copies_make_a_subscription_need_a_start(sites):
+    await sites.say("b0", "a1", "a2")
     async with sites.following("s.a") as follower:
-        await until(lambda: follower.copies["S"].confirmed >= 2)
+        await copied_through(sites, follower, 3)
     await sites.here.connection.api("STREAM.PURGE.T", {"keep": 1})
     sites.saved.clear()
     await sites.say("a3")
-    async with sites.following("s.a") as follower:
-        await until(lambda: follower.copies["S"].confirmed >= 3)
-        assert sites.published() == 2
+    async with sites.following("s.a", start=Start(sequence=3)) as follower:
+        assert await copied_through(sites, follower, 4) == ["a2", "a3"]
+        assert sites.published() == 1
+    async with sites.following("s.b") as follower:
+        assert await copied_through(sites, follower, 1) == ["a2", "a3", "b0"]
 
 
 async def test_each_copy_by_rhio_stands_for_one_earlier_message(sites):

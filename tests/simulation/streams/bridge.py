@@ -11,6 +11,7 @@ from rmb_peer.bridges.core.positions import Step, VerifiedResponse, step
 from rmb_peer.bridges.core.start import ALL, Start
 from rmb_peer.bridges.core.subjects import intersection
 from rmb_peer.bridges.messages.stream_copy import StreamCopy
+from rmb_peer.bridges.nats.target import NotStored
 from tests.simulation.streams.servers import AUTHOR, CREATED_NS, Killed, Machine, Stream, proof
 
 
@@ -42,14 +43,20 @@ def run(mode, settings, source, target, saved, now_ns):
     subscription = Subscription(AUTHOR, (1,), settings.filter, options=CopyOptions(settings.start))
     counts = Counter()
     copy = StreamCopy(subscription, "S", machine, machine, counts, lambda: 0.0)
-    with suppress(Killed):
-        assert not list(_follow(copy, mode, source, settings.served).__await__()), "nothing here waits"
+    needs_start = False
+    try:
+        with suppress(Killed):
+            assert not list(_follow(copy, mode, source, settings.served).__await__()), "nothing here waits"
+    except NotStored as error:
+        needs_start = "set `start`" in str(error)
+        if not needs_start:
+            raise
     return Result(
         machine.stream,
         frozenset(machine.saved.items()),
         machine.now_ns,
         inf if counts["target recreated"] and not copy.needs_operator else counts["may be repeated"],
-        copy.needs_operator,
+        copy.needs_operator or needs_start,
     )
 
 
