@@ -149,3 +149,22 @@ async def test_a_restore_brings_no_history_of_subjects_that_were_added_as_new(pa
     await restore(target)
     async with target.following(source, "s.>", start=NEW):
         await holds(target, [2, 3])
+
+
+@pytest.mark.release
+async def test_an_added_subject_keeps_its_start_after_a_restore(pair):
+    source, target = pair
+    async with target.following(source, "s.a", start=NEW) as follower:
+        await until(lambda: follower.last_error, equals="")
+        await write(source, [0], "s.b")
+        await write(source, [1])
+        await holds(target, [1])
+    back_up(target)
+    async with target.following(source, "s.>", start=NEW) as follower:
+        await until(lambda: follower.last_error, equals="")
+        await write(source, [2], "s.b")
+        await holds(target, [1, 2])
+    await restore(target)
+    await write(source, [3])
+    async with target.following(source, "s.>", start=NEW):
+        await holds(target, [1, 2, 3])

@@ -155,10 +155,14 @@ class Coverage:
         reached = [[mark.position for mark in self.marks if mark.includes(one, excluded)] for one in filters]
         return min(map(max, reached)) if all(reached) else None
 
+    def start_mark(self, subject: str, start: Position) -> Mark:
+        """Return the mark by which the unmarked subjects of the filter `subject` begin at `start`."""
+        return Mark((subject,), tuple(sorted({one for mark in self.marks for one in mark.filters})), start)
+
     def begin(self, subject: str, start: Position) -> Position:
         """Let the unmarked subjects of the filter `subject` begin at `start`, and return where reading must begin."""
         if not self.marks:
             return start
         position = min(start, *(mark.position for mark in self.marks))
-        self.add(Mark((subject,), tuple(sorted({one for mark in self.marks for one in mark.filters})), start))
+        self.add(self.start_mark(subject, start))
         return position

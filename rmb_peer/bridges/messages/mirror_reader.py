@@ -104,7 +104,7 @@ class MirrorReader:
     def _list_unverified(self, made: Step) -> None:
         """Report the messages that only the publisher could sign again, unless it will."""
         progress = self._copy.progress
-        if progress.is_chained and (missed := progress.coverage.unmarked(progress.new_of_holder(made.records))):
+        if progress.is_chained and (missed := progress.omitted.unmarked(progress.new_of_holder(made.records))):
             reason = f"{self._peer} has {len(missed)} messages from here on only with a revoked or unknown key"
             progress.list_skipped(missed[0].sequence, reason, len(missed))
 

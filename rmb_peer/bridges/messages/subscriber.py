@@ -807,7 +807,7 @@ class Follower:
             large_groups=copy.blocked is None and not self.subscription.options.skip_oversized,
             share_digest=share_digest(copy.progress.coverage.share),
             overlapping=tuple(one.subject for one in self.subscription.overlapping),
-            left_out=copy.progress.coverage.left_out(position),
+            left_out=copy.progress.omitted.left_out(position),
         )
 
     async def _steps(
@@ -859,7 +859,7 @@ class Follower:
                     after=reply.through,
                     after_time_ns=reply.through_time_ns,
                     confirmed=copy.confirmed,
-                    left_out=copy.progress.coverage.left_out(end),
+                    left_out=copy.progress.omitted.left_out(end),
                 )
                 requests.fill(question, 1 if self._metered and not reply.count else UNDER_WAY)
                 answer, signatures = await in_thread_unless_small(
