@@ -5,8 +5,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from rmb_peer.bridges.configuration.subscription import Publication
+from rmb_peer.bridges.core import confirmations
 from rmb_peer.bridges.core.requests import MessagesRequest
 from rmb_peer.bridges.messages import subscriber
+from rmb_peer.bridges.nats.durable import Durable
+from tests.bridges.test_changed_filters import running
 from tests.bridges.test_target_limits import sites as sites
 from tests.bridges.test_target_limits import state_of
 from tests.support.nats import make_stream
@@ -119,3 +123,31 @@ async def test_a_queue_that_is_created_later_gets_no_job_either(sites):
         await until(lambda: all(counts.get("failed") for counts in sites.each("counts")))
         await are_rejected(sites)
     assert (await state_of(sites.here.connection))["last_seq"] == 0
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("kept", [{}, HOT])
+async def test_a_source_queue_keeps_its_jobs_until_one_subscription_is_removed(sites, monkeypatch, kept):
+    monkeypatch.setattr(subscriber, "WAIT_S", 0.05)
+    source = sites.there.connection
+    await sites.offer(["s.hot"], retention="workqueue")
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue")
+    offered = Publication("s.>", "S", frozenset({2}), durable=True)
+    server = sites.there.publish(offered)
+    server.durables = {offered: Durable(source, server.author, "S", "s.>", [2], server.deliveries("S"))}
+
+    async def left():
+        return (await state_of(source, "S"))["messages"]
+
+    async with running(*server.durables.values()):
+        async with before_the_upgrade(sites, {}):
+            await until(sites.work, equals=[0])
+        await send(sites, 1, 2)
+        async with sites.following({}, HOT):
+            await are_rejected(sites)
+        assert await left() == 3
+        monkeypatch.setattr(confirmations, "EXPIRE_S", 2)  # until then, the publisher awaits the removed one
+        async with sites.following(kept):
+            await until(left, equals=0)
+            assert sites.each("counts")[0]["stored"] == 2
+    assert await sites.work() == [0, 1, 2]
