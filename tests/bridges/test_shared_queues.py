@@ -151,3 +151,16 @@ async def test_a_source_queue_keeps_its_jobs_until_one_subscription_is_removed(s
             await until(left, equals=0)
             assert sites.each("counts")[0]["stored"] == 2
     assert await sites.work() == [0, 1, 2]
+
+
+@pytest.mark.release
+async def test_no_job_runs_twice_after_a_filter_is_narrowed(sites):
+    await sites.offer(["s.hot", "s.cold"])
+    await make_stream(sites.here.connection, "T", "s.>", retention="workqueue")
+    async with before_the_upgrade(sites, {}):
+        await until(sites.work, equals=[0, 1])
+    await send(sites, 2)
+    async with sites.following({"subject": "s.cold"}, HOT):
+        await until(lambda: sites.each("positions"), equals=[{"S": 3}] * 2)
+        assert sum(counts.get("stored", 0) for counts in sites.each("counts")) == 1
+    assert await sites.work() == [0, 1, 2]
