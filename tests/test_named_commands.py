@@ -18,7 +18,7 @@ _UNQUOTED = re.compile(r"(?m)(?:: |^ +|[Rr]un )((?:rmb-peer|rmb-relay) [^`\n]*?)
 OF_OTHER_PROGRAMS = {
     *("--against", "--cluster", "--enable-optimizations", "--fast", "--ignore-existing", "--max-bytes", "--no-renewal"),
     *("--parts", "--prefer-binary", "--replicas", "--set", "--system", "--volumes"),
-    *("--discard", "--discard-per-subject", "--python"),
+    *("--allow-direct", "--discard", "--discard-per-subject", "--python"),
 }
 """Flags of Docker, Helm, Redis and other tools."""
 

@@ -155,11 +155,11 @@ async def test_replaced_and_deleted_objects_free_their_chunks(tmp_path):
 @pytest.mark.parametrize("behind_leaf", [False, True])
 async def test_a_durable_publication_holds_messages_until_they_are_stored(tmp_path, behind_leaf, monkeypatch):
     monkeypatch.setattr(subscriber_module, "WAIT_S", 0.5)
-    origin, full = {"retention": "interest"}, {"max_msgs": 3, "discard": "new"}
+    origin, full = {"retention": "interest", "allow_direct": behind_leaf}, {"max_msgs": 3, "discard": "new"}
     setup = bridged(tmp_path, "S", "s.>", origin, full, durable=True, behind_leaf=behind_leaf)
     async with setup as (there, here, subscriber):
         for number in range(5):
-            await there.js.publish(f"s.{number}", b"")
+            await there.js.publish(f"s.{number}", bytes(850_000 if number == 1 else 0))
         async with subscriber():
             await until(there.subjects, equals={"s.3": 1, "s.4": 1})
             await here.admin.api("STREAM.UPDATE.S", {"name": "S", "subjects": ["s.>"]})

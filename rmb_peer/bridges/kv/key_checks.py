@@ -26,7 +26,7 @@ from rmb_peer.bridges.core.subjects import covers, intersection
 from rmb_peer.bridges.kv.key_repair import KeyRepair
 from rmb_peer.bridges.kv.object_repair import ObjectRepair
 from rmb_peer.bridges.nats.keys import bucket_with
-from rmb_peer.bridges.nats.stamps import message_at
+from rmb_peer.bridges.nats.stamps import find_message
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.restarts import short
 from rmb_peer.runtime.logs import event, get_logger
@@ -191,7 +191,7 @@ class KeyChecks:
         """Stop reporting the kept values that were replaced or deleted since, as far as the warning names them."""
         named = 0
         for key in sorted(self._orphans):
-            message = await message_at(self.target.connection, self._bucket, key)
+            message = await find_message(self.target.connection, self._bucket, key)
             if message and message.sequence == self._orphans[key]:
                 named += 1
             else:

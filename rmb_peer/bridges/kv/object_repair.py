@@ -14,7 +14,7 @@ from rmb_peer.bridges.core.stores import chunk_count, object_info, store_prefix
 from rmb_peer.bridges.kv.key_repair import KeyRepair
 from rmb_peer.bridges.nats.cursor import StreamMessage
 from rmb_peer.bridges.nats.keys import delete_key, latest_in, out_of_order
-from rmb_peer.bridges.nats.stamps import message_at
+from rmb_peer.bridges.nats.stamps import find_message
 from rmb_peer.bridges.nats.stream import stream_facts, subject_counts
 
 CHUNKS_MAX = 500_000
@@ -97,7 +97,7 @@ class ObjectRepair(KeyRepair):
 
     async def _delete(self, key: str, held: Held) -> None:
         connection = self.target.connection
-        if message := await message_at(connection, self.bucket, held.sequence):
+        if message := await find_message(connection, self.bucket, held.sequence):
             info = json.loads(message.payload) | {"deleted": True, "size": 0, "chunks": 0, "digest": ""}
             await delete_key(connection, self.bucket, key, held.sequence, self.subscription.author, json.dumps(info))
 
@@ -108,7 +108,7 @@ class ObjectRepair(KeyRepair):
         return self.subscription.target_of(f"{store_prefix(self.stream)}.C.{nuid}")
 
     async def _last_chunk(self, nuid: str) -> Held:
-        message = await message_at(self.target.connection, self.bucket, self._local_chunks(nuid))
+        message = await find_message(self.target.connection, self.bucket, self._local_chunks(nuid))
         return Held(0, 0, True) if message is None else self._held(message)
 
     async def _chunks_at_source(self, nuid: str, enough: int) -> list[Revision]:

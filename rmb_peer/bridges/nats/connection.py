@@ -48,7 +48,7 @@ NO_MESSAGE = 10037
 """JetStream's error code for a message that does not exist."""
 
 _SILENT = "timed out (if the server has `handshake_first`, set `handshake-first`)"
-_LEAF_LIMIT = ", and that leaf and hub have a max_payload of 1.4 times its largest message"
+_LEAF_LIMIT = ", and that leaf and hub have a max_payload of 1 KiB more than its largest message"
 _LOG = get_logger("bridge")
 
 

@@ -93,7 +93,14 @@ class Cursor:
     """
 
     def __init__(
-        self, connection: NatsConnection, stream: str, filters: Sequence[str], after: int, *, headers_only: bool = False
+        self,
+        connection: NatsConnection,
+        stream: str,
+        filters: Sequence[str],
+        after: int,
+        *,
+        headers_only: bool = False,
+        from_last: bool = False,
     ) -> None:
         """Set up a reader of a JetStream stream; `open` then creates its consumer on the NATS server.
 
@@ -103,11 +110,13 @@ class Cursor:
             filters: subjects with wildcards; empty means all messages.
             after: reading starts at the first matching message after this sequence.
             headers_only: leave out the payloads.
+            from_last: start at the last matching message instead.
         """
         self._connection = connection
         self._stream = stream
         self._filters = tuple(filters)
         self._headers_only = headers_only
+        self._from_last = from_last
         self.position = after
         self._undelivered = 0
         self._consumer = ""
@@ -133,8 +142,8 @@ class Cursor:
         name = f"rmb-{digest}-{secrets.token_hex(4)}"  # a name cannot contain dots, wildcards or spaces
         config: dict[str, Any] = {
             "name": name,
-            "deliver_policy": "by_start_sequence",
-            "opt_start_seq": self.position + 1,
+            "deliver_policy": "last" if self._from_last else "by_start_sequence",
+            "opt_start_seq": 0 if self._from_last else self.position + 1,
             "ack_policy": "none",
             "replay_policy": "instant",
             "inactive_threshold": FORGET_AFTER_S * _NS,

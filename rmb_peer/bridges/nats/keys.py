@@ -12,7 +12,7 @@ from rmb_peer.bridges.core.stores import ROLLUP, allows_rollup, is_kv_stream, ke
 from rmb_peer.bridges.nats.connection import ANSWER_S_MAX, NatsConnection
 from rmb_peer.bridges.nats.cursor import StreamMessage
 from rmb_peer.bridges.nats.scan import scan
-from rmb_peer.bridges.nats.stamps import message_at
+from rmb_peer.bridges.nats.stamps import find_message
 from rmb_peer.bridges.nats.stream import streams_with
 from rmb_peer.bridges.nats.target import NotStored
 
@@ -59,7 +59,7 @@ async def is_intact(connection: NatsConnection, bucket: str, key: str, held: Hel
     """Return whether a message is as the bridge wrote it. A program may have copied the bridge's headers."""
     if not held.time_ns:
         return True
-    message = await message_at(connection, bucket, held.sequence)
+    message = await find_message(connection, bucket, held.sequence)
     found = None if message is None else from_stored(key, message.headers, message.payload)
     return found is not None and is_unchanged(*found, Verifier(found[0].author))
 

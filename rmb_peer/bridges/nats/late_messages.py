@@ -8,7 +8,7 @@ from rmb_peer.bridges.core.records import Record, from_stored
 from rmb_peer.bridges.core.stores import is_kv_stream, is_object_stream, stored_subject
 from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.nats.cursor import StreamMessage
-from rmb_peer.bridges.nats.stamps import message_at
+from rmb_peer.bridges.nats.stamps import find_message
 from rmb_peer.bridges.nats.stream import streams_with
 
 _OVERHEAD_BYTES_MIN = 16
@@ -72,7 +72,7 @@ class LateMessages:
         config = info["config"]
         limit = 0 if config.get("discard_new_per_subject") else config.get("max_msgs_per_subject", 0)
         if limit == 1 or is_kv_stream(stream) or is_object_stream(stream):
-            newest = self._sequence(await message_at(self.connection, stream, subject))
+            newest = self._sequence(await find_message(self.connection, stream, subject))
             self.replaced.update(sequence for sequence in late if sequence <= newest)
         elif limit > 0:
             room = limit - (info["state"].get("subjects") or {}).get(subject, 0)
@@ -92,7 +92,7 @@ class LateMessages:
         for index in reversed(range(len(late))):
             room -= needs(late[index])
             while room < 0:
-                if (oldest := await message_at(self.connection, stream, filter_, after=after)) is None:
+                if (oldest := await find_message(self.connection, stream, filter_, after=after)) is None:
                     return
                 if self._sequence(oldest) >= late[index]:
                     self.surplus.update(late[: index + 1])

@@ -1,20 +1,19 @@
 """Non-destructive reading of work queue and interest streams, from which a consumer would remove messages.
 
-Messages are fetched one by one with `STREAM.MSG.GET`, which is slower than a `Cursor`. In a published queue,
+Messages are fetched one by one, which is slower than a `Cursor`. In a published queue,
 `durable.py` keeps them until they are copied. Those that a limit or a purge removes first are counted.
 """
 
 import asyncio
-import base64
 import time
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from rmb_peer.bridges.core.headers import parse_stored
 from rmb_peer.bridges.core.subjects import covers
-from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection, NatsUnavailable
+from rmb_peer.bridges.nats.connection import JetStreamRefused, NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
 from rmb_peer.bridges.nats.pulls import StreamGone
+from rmb_peer.bridges.nats.stamps import find_message
 from rmb_peer.bridges.nats.stream import StreamFacts, nanoseconds
 from rmb_peer.transport.nats_client import INVALID_BYTE, Client
 
@@ -79,6 +78,7 @@ class PeekingCursor:
         self.pending = self.newest_ns = 0
         self._client: Client | None = None
         self._created = ""
+        self._config: dict[str, Any] = {}
         self._last = self._missed = self._counted_through = self._probes_left = 0
         self._reads_all_subjects = False
         self.keepers = keepers
@@ -161,6 +161,7 @@ class PeekingCursor:
         state: dict[str, Any] = info["state"]
         self._check_same_stream(info)
         self._created, self._last = info["created"], state["last_seq"]
+        self._config = info["config"]
         self.newest_ns = max(self.newest_ns, nanoseconds(state["last_ts"]))
         subjects = info["config"].get("subjects") or (">",)
         self._reads_all_subjects = all(any(covers(one, subject) for one in self._filters) for subject in subjects)
@@ -234,22 +235,12 @@ class PeekingCursor:
             at = present
 
     async def _next(self, subject: str, after: int) -> StreamMessage | None:
-        request = {"seq": after + 1, "next_by_subj": subject}
         try:
-            response: dict[str, Any] = await self._connection.api(f"STREAM.MSG.GET.{self._stream}", request)
+            found = await find_message(self._connection, self._stream, subject, after=after, config=self._config)
         except JetStreamRefused as error:
-            if error.code == NO_MESSAGE:
-                return None
             raise StreamGone(f"stream {self._stream}: {error.text}") from None
-        message = response["message"]
-        return StreamMessage(
-            message["seq"],
-            nanoseconds(message["time"]),
-            message["subject"].replace("\ufffd", INVALID_BYTE),  # how JSON shows bytes that are not UTF-8
-            parse_stored(base64.b64decode(message.get("hdrs", ""))),
-            base64.b64decode(message.get("data", "")),
-            1,
-        )
+        # That is how a lookup shows bytes that are not UTF-8.
+        return None if found is None else found._replace(subject=found.subject.replace("\ufffd", INVALID_BYTE))
 
 
 def _may_have_dropped(info: dict[str, Any], age_ns: int) -> bool:

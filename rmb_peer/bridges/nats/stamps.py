@@ -5,15 +5,15 @@ which the bridge knows without reading the message back.
 """
 
 import base64
-from contextlib import suppress
-from typing import NamedTuple
+from collections.abc import Mapping
+from typing import Any, NamedTuple
 
 from rmb_peer.bridges.core.headers import parse_stored
 from rmb_peer.bridges.core.records import from_stored
-from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection, NatsDenied
-from rmb_peer.bridges.nats.cursor import Cursor, StreamMessage
-from rmb_peer.bridges.nats.pulls import StreamGone
-from rmb_peer.bridges.nats.stream import nanoseconds, stream_facts
+from rmb_peer.bridges.nats.connection import NO_MESSAGE, JetStreamRefused, NatsConnection
+from rmb_peer.bridges.nats.cursor import StreamMessage
+from rmb_peer.bridges.nats.replicas import encodable_bytes, from_replica, needs_replica
+from rmb_peer.bridges.nats.stream import nanoseconds
 
 
 class Stamp(NamedTuple):
@@ -25,36 +25,44 @@ class Stamp(NamedTuple):
 
 async def stamp_at(connection: NatsConnection, stream: str, sequence: int) -> Stamp | None:
     """Return the timestamps of the message at `sequence`, or `None` if the stream has none there."""
-    message = await headers_across_leaf(connection, stream, sequence) or await message_at(connection, stream, sequence)
-    if message is None or message.sequence != sequence:
+    if (message := await find_message(connection, stream, sequence)) is None:
         return None
     copied = from_stored(message.subject, message.headers, b"")
     return Stamp((message if copied is None else copied[0]).timestamp_ns, message.timestamp_ns)
 
 
-async def headers_across_leaf(connection: NatsConnection, stream: str, sequence: int) -> StreamMessage | None:
-    """Return a log's first message from `sequence` on, without its payload, if the connection has a domain.
+async def find_message(
+    connection: NatsConnection,
+    stream: str,
+    place: int | str,
+    *,
+    after: int | None = None,
+    config: Mapping[str, Any] | None = None,
+) -> StreamMessage | None:
+    """Like `message_at`, but also for a large message behind a leaf node. The stream's `config` saves a request.
 
-    `message_at` gets the payload in base64, and a leaf node closes its link if that exceeds `max_payload`.
-    `None` proves nothing: the stream may allow no further consumer, or the consumer's replica may lag.
+    Only the leader says that there is no such message. A replica may return one that the leader has just removed.
     """
-    if not connection.has_domain:
-        return None
-    with suppress(StreamGone, NatsDenied):
-        if (await stream_facts(connection, stream)).retention == "limits":  # a consumer could empty other streams
-            cursor = Cursor(connection, stream, (), sequence - 1, headers_only=True)
-            await cursor.open()
-            try:
-                return next((one for one in await cursor.read(1, 0) if one.sequence >= sequence), None)
-            finally:
-                await cursor.close()
-    return None
+    if connection.has_domain:
+        config = config or (await connection.api(f"STREAM.INFO.{stream}"))["config"]
+    if not config or not needs_replica(connection, config):
+        return await message_at(connection, stream, place, after=after)
+    if isinstance(place, int):
+        found = await from_replica(connection, config, ">", place - 1)
+        return found if found and found.sequence == place else await message_at(connection, stream, place)
+    found = await from_replica(connection, config, place, after)
+    is_exact = found and after is not None and (found.sequence == after + 1 or config["num_replicas"] == 1)
+    if found is None or not (is_exact or found.size_bytes > encodable_bytes(connection)):
+        return await message_at(connection, stream, place, after=after)
+    while after is None and (later := await find_message(connection, stream, place, after=found.sequence)):
+        found = later
+    return found
 
 
 async def message_at(
     connection: NatsConnection, stream: str, place: int | str, *, after: int | None = None
 ) -> StreamMessage | None:
-    """Return the message at a sequence, or on a subject the last or the next `after` a sequence; else `None`."""
+    """Return the leader's message at a sequence, or on a subject the last or the next `after` a sequence, if any."""
     request = {"seq" if isinstance(place, int) else "last_by_subj": place}
     if after is not None:
         request = {"seq": after + 1, "next_by_subj": place}

@@ -5,15 +5,20 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import pytest
+from nats.js.api import StreamSource
 
 from rmb_peer.bridges.configuration.fields import Fields
 from rmb_peer.bridges.configuration.nats_settings import read_login
 from rmb_peer.bridges.configuration.subscription import Publication
+from rmb_peer.bridges.core.key_lists import Held
 from rmb_peer.bridges.messages.publications import PublicationChecks
 from rmb_peer.bridges.nats.connection import NatsConnection, NatsUnavailable
 from rmb_peer.bridges.nats.history import History
+from rmb_peer.bridges.nats.keys import is_intact
 from rmb_peer.bridges.nats.login import BadLogin, NatsLogin
-from rmb_peer.bridges.nats.stamps import message_at, stamp_at
+from rmb_peer.bridges.nats.pulls import StreamGone
+from rmb_peer.bridges.nats.replicas import from_replica
+from rmb_peer.bridges.nats.stamps import find_message, message_at, stamp_at
 from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from tests.bridges.nats.test_cursor import read_all
@@ -73,7 +78,7 @@ async def test_timestamps_of_a_log_are_found_behind_a_leaf_node(leaf, consumers_
 @pytest.mark.slow
 async def test_a_lookup_behind_a_leaf_node_gives_an_interest_stream_no_consumer(leaf, monkeypatch):
     hub, connection = leaf
-    await hub.add_stream(name="S", subjects=["s"], retention="interest")
+    await hub.add_stream(name="S", subjects=["s"], retention="interest", allow_direct=True)
     await hub.add_consumer("S", durable_name="other")
     await hub.publish("s", b"")
     monkeypatch.delattr("rmb_peer.bridges.nats.cursor.Cursor.open")
@@ -81,11 +86,90 @@ async def test_a_lookup_behind_a_leaf_node_gives_an_interest_stream_no_consumer(
 
 
 @pytest.mark.slow
-async def test_a_large_job_behind_a_leaf_node_passes_the_check_and_its_timeout_names_the_limit(leaf, monkeypatch):
+async def test_large_jobs_are_read_unchanged_behind_a_leaf_node(leaf):
     hub, connection = leaf
-    await hub.add_stream(name="S", subjects=["s"], retention="workqueue")
-    await hub.publish("s", bytes(850_000))
+    await hub.add_stream(name="S", subjects=["s", "other"], retention="workqueue", allow_direct=True)
+    large = bytes(connection.max_payload - 1024)
+    await hub.publish("s", large, headers={"Nats-Stream": "former", "Nats-Sequence": "7"})
+    await hub.publish("other", large)
+    await hub.publish("s", large)
+    await hub.publish("s", b"")
     assert await PublicationChecks(connection)._check([Publication("s", "S", None, durable=True)]) == {}
+    jobs = await read_all(await opened(connection, "S", ("s",)))
+    assert [(job.sequence, job.subject, job.headers, job.payload == large) for job in jobs] == [
+        (1, "s", ((b"Nats-Stream", b"former"), (b"Nats-Sequence", b"7")), True),
+        (3, "s", (), True),
+        (4, "s", (), False),
+    ]
+    assert jobs[2].timestamp_ns == (await message_at(connection, "S", 4)).timestamp_ns
+    assert (await stamp_at(connection, "S", 3)).stored_ns == jobs[1].timestamp_ns
+
+
+@pytest.mark.slow
+async def test_a_queue_without_direct_gets_is_rejected_behind_a_leaf_node_unless_its_jobs_are_small(leaf):
+    hub, connection = leaf
+    queue = {"name": "S", "subjects": ["s"], "retention": "workqueue"}
+    await hub.add_stream(**queue)
+    publications = [Publication("s", "S", None, durable=True)]
+    with pytest.raises(StreamGone, match="nats stream edit S --allow-direct"):
+        await PublicationChecks(connection)._check(publications)
+    await hub.publish("s", b"job")
+    with pytest.raises(StreamGone, match="--allow-direct"):
+        await read_all(await opened(connection, "S"))
+    await hub.update_stream(**queue, max_msg_size=700_000)
+    assert await PublicationChecks(connection)._check(publications) == {}
+    assert len(await read_all(await opened(connection, "S"))) == 1
+
+
+@pytest.mark.slow
+async def test_a_large_value_is_checked_behind_a_leaf_node(leaf):
+    hub, connection = leaf
+    await hub.add_stream(name="S", subjects=["s"], max_msgs_per_subject=5)
+    await hub.publish("s", bytes(connection.max_payload))
+    assert not await is_intact(connection, "S", "s", Held(1, 1, False))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("retention", ["limits", "workqueue"])
+async def test_the_leader_corrects_a_lagging_replica_behind_a_leaf_node(leaf, monkeypatch, retention):
+    hub, connection = leaf
+    await hub.add_stream(name="S", subjects=["s"], retention=retention, allow_direct=True)
+    await hub.publish("s", bytes(850_000))
+    assert (await find_message(connection, "S", "s")).sequence == 1
+    await hub.publish("s", b"")
+
+    async def with_only_the_first(connection, config, subject, after):
+        return None if after else await from_replica(connection, config, subject, 0)
+
+    monkeypatch.setattr("rmb_peer.bridges.nats.stamps.from_replica", with_only_the_first)
+    for place, after in ((2, None), ("s", 1), ("s", None)):
+        assert (await find_message(connection, "S", place, after=after)).sequence == 2
+    assert await find_message(connection, "S", 3) is None
+
+
+@pytest.mark.slow
+@pytest.mark.release
+async def test_a_nats_mirror_does_not_respond_for_a_queue_behind_a_leaf_node(leaf):
+    hub, connection = leaf
+    await hub.add_stream(name="S", subjects=["s", "t"], retention="interest", allow_direct=True)
+    await hub.add_consumer("S", durable_name="other")
+    await hub.add_stream(name="M", mirror=StreamSource("S", filter_subject="t"), mirror_direct=True)
+
+    async def is_mirrored():
+        await hub.publish("t", b"")
+        return (await hub.stream_info("M")).state.messages
+
+    await hub.publish("s", b"")
+    await until(is_mirrored)
+    assert {(await find_message(connection, "S", ">", after=0)).sequence for _ in range(40)} == {1}
+
+
+@pytest.mark.slow
+@pytest.mark.release
+async def test_a_response_that_a_leaf_node_cannot_carry_names_the_limit(leaf, monkeypatch):
+    hub, connection = leaf
+    await hub.add_stream(name="S", subjects=["s"])
+    await hub.publish("s", bytes(850_000))
     monkeypatch.setattr("rmb_peer.bridges.nats.connection.ANSWER_S_MAX", 0.5)
     with pytest.raises(NatsUnavailable, match="max_payload"):
         await message_at(connection, "S", 1)
