@@ -12,6 +12,7 @@ import logging
 import math
 import random
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from nats.protocol.command import pub_cmd
@@ -36,6 +37,7 @@ from rmb_peer.bridges.nats.stream import stream_facts
 from rmb_peer.bridges.restarts import unexpected
 from rmb_peer.direct.core.peers import peer_name
 from rmb_peer.protocol.backoff import Backoff
+from rmb_peer.protocol.errors import OtherError
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.transport.nats_client import Denial, Raw
 
@@ -218,14 +220,18 @@ class Durable:
             "headers_only": True,
         }
         request = {"stream_name": self._stream, "config": config}
-        if is_restart and facts.retention == "interest" and not await self._exists(request):
-            self._created = "before this start"  # so the new consumer counts as a replacement
+        if is_restart and facts.retention == "interest":
+            self._lost_through = await self._names.gap(self._stream, self._subject)
+            if not await self._exists(request):
+                self._created = "before this start"  # so the new consumer counts as a replacement
         info = await self._connection.api(f"CONSUMER.CREATE.{self._stream}.{self.name}", request)
         was_used = info["delivered"]["consumer_seq"] > 0
         self._lost_through = min(facts.last, max([self._lost_through, *(() if was_used else self._held)]))
         is_replacement = not was_used and self._created not in ("", info["created"])
         if is_replacement and facts.retention == "interest":  # NATS discarded what came while there was no consumer
             self._lost_through = (await stream_facts(self._connection, self._stream)).last
+            with suppress(OtherError):  # a full account must still be drained
+                await self._names.note_gap(self._stream, self._subject, self._lost_through)
         self._created = info["created"]
         self._all_held_s = asyncio.get_running_loop().time() + (2 * ACK_WAIT_S if info["num_ack_pending"] else 0)
         self._held, self._undelivered = {}, info["num_pending"] + info["num_ack_pending"]

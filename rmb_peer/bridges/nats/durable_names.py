@@ -51,6 +51,17 @@ class DurableNames:
         """Return whether `find` has named this publication's consumer before, also in an earlier run."""
         return self._positions is not None and await self._positions.load(self._entry(stream, subject)) is not None
 
+    async def note_gap(self, stream: str, subject: str, through: int) -> None:
+        """Save that this publication had no consumer for some messages up to the sequence `through`."""
+        if self._positions is not None:
+            await self._positions.save(f"gap of {self._entry(stream, subject)}", str(through))
+
+    async def gap(self, stream: str, subject: str) -> int:
+        """Return the sequence that `note_gap` has saved last, or 0."""
+        if self._positions is None:
+            return 0
+        return int(await self._positions.load(f"gap of {self._entry(stream, subject)}") or 0)
+
     def _entry(self, stream: str, subject: str) -> str:
         return f"durable {self._owner} {stream} {subject}"
 

@@ -151,9 +151,11 @@ async def test_a_consumer_that_vanished_while_the_bridge_was_stopped_leaves_a_ga
         await connection.api("STREAM.DELETE.S")
         await make_stream(connection, "S", "s.>", "other", retention="interest")
     await connection.request("s.a" if is_recreated else "other", b"")
-    async with running(connection, names=names) as durable:
-        assert not durable.last_error
-        assert durable.has_kept(ALL, 0, 3) != is_recreated
+    for _ in ("start", "restart"):
+        async with running(connection, names=names) as durable:
+            assert not durable.last_error
+            assert durable.has_kept(ALL, 0, 3) != is_recreated
+            assert durable.has_kept(ALL, 1, 3)
 
 
 async def test_a_subject_that_a_reader_does_not_subscribe_to_stays_and_is_reported(connection):
