@@ -9,7 +9,6 @@ from pathlib import Path
 from nacl.signing import SigningKey
 
 from rmb_peer.bridges.configuration.subscription import CopyOptions, Publication
-from rmb_peer.bridges.core.progress import Progress
 from rmb_peer.bridges.core.records import Record, from_stored
 from rmb_peer.bridges.messages.message_server import MessageServer
 from rmb_peer.bridges.messages.subscriber import Follower, Subscription
@@ -28,7 +27,7 @@ NETWORK = "tests"
 
 def new_follower(subscription, ask, target, positions, **options) -> Follower:
     """The only subscription to its author, who has had no other key."""
-    alone = {"progress_of": lambda *_: Progress(), "accepts_key": lambda _: asyncio.sleep(0, False)}
+    alone = {"accepts_key": lambda _: asyncio.sleep(0, False)}
     return Follower(NETWORK, subscription, ask, target, positions, time.time, {}, **alone, **options)
 
 

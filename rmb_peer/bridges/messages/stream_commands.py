@@ -14,6 +14,8 @@ async def rewind(follower: Follower, stream: str, start: Start) -> None:
         try:
             await copy.load()
             await copy.rewind(start)
+        except NotStored as error:
+            raise BadRequest(f"cannot rewind: {error}") from None
         except (NatsUnavailable, StreamGone, JetStreamRefused) as error:
             raise BadRequest(f"cannot rewind while the target is unavailable: {error}") from None
 

@@ -194,7 +194,6 @@ class Follower:
         wall_clock: Callable[[], float],
         windows: dict[int, ReceiveWindow],
         *,
-        progress_of: object,
         accepts_key: Callable[[bytes], Awaitable[bool]],
         compression: bool = True,
         metered: bool = False,
@@ -232,11 +231,6 @@ class Follower:
     def pending(self) -> Mapping[str, int]:
         """The number of messages not stored yet, for each stream that has had a response."""
         return {name: one.pending for name, one in self._readings.items() if one.pending is not None}
-
-    @property
-    def waiting(self) -> Mapping[str, str]:
-        """Nothing: no job waits for another subscription."""
-        return {}
 
     @property
     def key_checks(self) -> Mapping[str, KeyChecks]:
