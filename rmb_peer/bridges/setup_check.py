@@ -16,6 +16,7 @@ from rmb_peer.bridges.core.records import Record, from_stored
 from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.core.stores import is_kv_stream
 from rmb_peer.bridges.core.subjects import matches
+from rmb_peer.bridges.messages.publications import why_crowding_lease
 from rmb_peer.bridges.messages.rhio_copies import NEEDS_START, RhioCopies
 from rmb_peer.bridges.messages.stream_record import progress_by_filter
 from rmb_peer.bridges.messages.target_copies import why_needs_start
@@ -25,6 +26,7 @@ from rmb_peer.bridges.nats.consumers import rivals_for, taken_text
 from rmb_peer.bridges.nats.durable import holds_nothing_text
 from rmb_peer.bridges.nats.durable_names import is_of_a_bridge
 from rmb_peer.bridges.nats.pulls import StreamGone
+from rmb_peer.bridges.nats.replicas import why_unreadable
 from rmb_peer.bridges.nats.stream import stream_facts, streams_with
 from rmb_peer.bridges.nats.stream_cautions import StreamCautions
 from rmb_peer.bridges.nats.target import Target
@@ -75,9 +77,12 @@ async def examine_streams(settings: BridgeSettings) -> dict[Entry, Findings]:
             try:
                 async with asyncio.timeout_at(until_s):
                     if isinstance(entry, Publication):
-                        findings.refusal = entry.why_lossy((await stream_facts(connection, entry.stream)).retention)
+                        config = (await connection.api(f"STREAM.INFO.{entry.stream}"))["config"]
+                        findings.refusal = entry.why_lossy(config["retention"]) or why_unreadable(connection, config)
                         findings.cautions += await streams.source_reasons(entry.stream)
                         findings.fault = await _source_fault(connection, entry)
+                        if settings.standby and settings.redis is None:
+                            findings.fault = findings.fault or why_crowding_lease(config)
                     else:
                         others = (one.scope for one in settings.subscribe if one.source == entry.source)
                         findings.refusal = (

@@ -108,12 +108,6 @@ def messages_left_queued(bridge, patch):
     patch.setattr(bridge._streams, "status", lambda now_s: {"published": [entry], "subscribed": []})
 
 
-def queue_unlimited(bridge, patch):
-    entry = {"subject": "a", "stream": "A", "readers": [7], "last_error": ""}
-    entry["durable"] = {"consumer": "rmb-bridge-0", "waiting": 0, "can_block_lease": True}
-    patch.setattr(bridge._streams, "status", lambda now_s: {"published": [entry], "subscribed": []})
-
-
 def copy_outdated(bridge, patch):
     bucket_with(bridge, patch, outdated=1)
 
@@ -213,7 +207,6 @@ SEVERITIES = {
     objects_kept: "warning",
     objects_restored: "warning",
     trash_large: "warning",
-    queue_unlimited: "warning",
 }
 
 

@@ -136,6 +136,19 @@ async def test_the_check_and_the_status_fail_for_a_published_queue_that_can_lose
     assert all(remedy in line for line, remedy in zip(errors, remedies.values(), strict=True))
 
 
+async def test_the_check_rejects_queues_that_do_not_suit_a_leaf_node_or_a_lease(tmp_path):
+    offered = Publication("j", "J", frozenset({7}), durable=True)
+    wanted = SubscriptionSettings("j", "J", twin=7)
+    async with nats_server(tmp_path / "nats", domain="hub") as server:
+        login = NatsLogin((server.url,), domain="hub")
+        async with connected(login) as connection:
+            await make_stream(connection, "J", "j", retention="workqueue")
+        settings = BridgeSettings(nats=login, data=tmp_path, publish=(offered,), subscribe=(wanted,), standby=True)
+        found = await setup_check.examine_streams(settings)
+    assert all("--allow-direct" in one.refusal for one in found.values())
+    assert "--max-bytes" in found[offered].fault
+
+
 async def test_what_cannot_be_checked_gets_a_caution(tmp_path, monkeypatch):
     monkeypatch.setattr(setup_check, "CONNECT_S_MAX", 0.01)
     (tmp_path / "bridge.json").write_text("damaged")
