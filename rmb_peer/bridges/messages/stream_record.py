@@ -19,6 +19,8 @@ from rmb_peer.bridges.core.subjects import overlap
 from rmb_peer.bridges.core.succession import Scope, inherited
 from rmb_peer.bridges.identity.earlier_keys import earlier_keys
 from rmb_peer.bridges.messages.filter_migration import Sample, identify, unconverted
+from rmb_peer.bridges.messages.target_rules import shared_queue
+from rmb_peer.bridges.nats.connection import NatsConnection
 from rmb_peer.bridges.state.positions import Positions
 
 _CHANGING: WeakValueDictionary[tuple[int, str], asyncio.Lock] = WeakValueDictionary()
@@ -86,7 +88,12 @@ class StreamRecord:
         may_lack_predecessor: this stream has an unlisted position whose filter could not be found.
     """
 
-    def __init__(self, positions: Positions, subscription: Subscription, stream: str) -> None:
+    def __init__(
+        self, positions: Positions, subscription: Subscription, stream: str, connection: NatsConnection
+    ) -> None:
+        self._connection = connection
+        self._same_queue: list[Scope] = []
+        """The removed subscriptions that gave this one's work queue the same jobs. They count as predecessors."""
         self._positions = positions
         self._subscription = subscription
         self._stream = stream
@@ -102,6 +109,9 @@ class StreamRecord:
     async def load(self, targets: Collection[str], sample: Sample | None) -> Progress:
         """Return the subscription's saved progress, or the one that it inherits from its predecessors."""
         entries = await self._entries()
+        self._same_queue = []
+        removed = [entry.scope for entry in entries if self._is_former_copy(entry)]
+        self._same_queue = [one for one in removed if await shared_queue(self._connection, self._own.scope, one)]
         self.is_entered = self._own in entries
         own = self._subscription
         former = [entry for entry in entries if self._is_former_copy(entry)]
@@ -189,7 +199,8 @@ class StreamRecord:
         return _Entry(subscription.position_name(self._stream), subscription.scope)
 
     def _is_related(self, entry: _Entry) -> bool:
-        return entry.scope.subject == self._own.scope.subject or entry.scope.has_same_copies(self._own.scope)
+        scope, own = entry.scope, self._own.scope
+        return scope.subject == own.subject or scope.has_same_copies(own) or scope in self._same_queue
 
     def _takes_over(self, entry: _Entry) -> bool:
         own = self._own.scope
