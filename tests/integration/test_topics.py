@@ -172,6 +172,8 @@ async def test_a_named_subscription_outlasts_its_program(net: Network) -> None:
 async def test_the_sdk(net: Network) -> None:
     """Who listens hears others and itself; afterwards nothing is left behind."""
     a, b, _ = net.sites
+    async for name in a.redis.scan_iter("rmb-call.*"):  # of earlier tests
+        await a.redis.delete(name)
     async with Client(a.store.url) as one, Client(b.store.url) as two:
         async with one.topic("sdk") as here, two.topic("sdk", authors=[a.twin]) as there:
             await two.topic("other").close()
