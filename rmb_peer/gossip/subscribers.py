@@ -57,8 +57,10 @@ class Subscriber:
         overflows: whether the list takes no messages, because of its length or size.
         dropped: how many messages were dropped for lack of room.
         dropped_at_s: monotonic time of the latest.
-        dropped_stored: the value of `dropped` that Redis has.
         has_ended: whether the subscription has expired or was cancelled.
+        last: how many earlier messages it asked for when it began.
+        last_after_s: the send time of the oldest of them, once it has had that many.
+        is_stored: whether Redis has `dropped` and `last_after_s`.
     """
 
     wants: Subscription
@@ -74,7 +76,9 @@ class Subscriber:
     dropped: int = 0
     dropped_at_s: float = 0.0
     has_ended: bool = False
-    dropped_stored: int = 0
+    last: int = 0
+    last_after_s: float = 0.0
+    is_stored: bool = True
 
     def accepts(self, author: PeerId) -> bool:
         """Return whether the subscription's `from` includes a publisher."""
@@ -239,6 +243,7 @@ class Subscribers:
         """Record for the metrics and the status that a subscriber has lost `count` messages."""
         self.counts["not delivered"] += count
         subscriber.dropped += count
+        subscriber.is_stored = False
         subscriber.dropped_at_s = time.monotonic()
 
     def _add(self, subscriber: Subscriber, author: PeerId, push: Push, of: Publication | None = None) -> None:

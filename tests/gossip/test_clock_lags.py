@@ -98,7 +98,7 @@ async def test_a_fetched_message_waits_for_its_authors_clock_and_delays_no_other
 @pytest.mark.slow
 @pytest.mark.real_start
 async def test_new_messages_that_wait_for_a_clock_do_not_pass_for_history(tmp_path, monkeypatch):
-    constants = {"rmb_peer.gossip.clock_lags.WAIT_S": NEVER_S, "rmb_peer.gossip.subscriptions.FILL_S_MAX": 0}
+    constants = {"rmb_peer.gossip.clock_lags.WAIT_S": NEVER_S, "rmb_peer.gossip.replays.FILL_S_MAX": 0}
     for name, value in with_constants(tmp_path, constants).items():
         monkeypatch.setenv(name, value)
     async with (

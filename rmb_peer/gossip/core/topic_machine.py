@@ -232,6 +232,12 @@ class TopicMachine:
         """Return whether any message of a publisher is missing and still being fetched."""
         return self._authors is not None and any(life[0] == author for life in self._authors.holes)
 
+    def awaits_history(self) -> bool:
+        """Return whether the request for earlier messages is unanswered, or any message is still being fetched."""
+        return (
+            self.repair is not None and self._authors is not None and bool(self.repair.history or self._authors.holes)
+        )
+
     def is_too_old(self, key: MessageId) -> bool:
         """Return whether a message is too old to check for duplicates.
 
