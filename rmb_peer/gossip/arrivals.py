@@ -138,6 +138,10 @@ class Arrivals:
             else:
                 self._report_dropped(topic, author, arrival)
 
+    def holds(self, topic: JoinedTopic, author: PeerId) -> bool:
+        """Return whether publications of a publisher wait here."""
+        return (topic, author) in self._waiting
+
     def is_crowded(self, topic: JoinedTopic, author: PeerId, life: int) -> bool:
         """Return whether more of an incarnation should stay packed. An earlier one may be what the buffer waits for."""
         if not self._quota.is_crowded(topic, author):

@@ -1,6 +1,7 @@
 """Error 410 for the subscribers that may have lost topic messages whose numbers are unknown."""
 
 import logging
+import math
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -8,14 +9,14 @@ from functools import partial
 
 import orjson
 
-from rmb_peer.gossip.arrivals import ReceivedPublication
+from rmb_peer.gossip.arrivals import AUTHORS_MAX, ReceivedPublication
 from rmb_peer.gossip.clock_lags import ClockLags
 from rmb_peer.gossip.core.messages import Digest, PeerId, Stamp, TopicId
 from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.core.tickets import HINT_BYTES
-from rmb_peer.gossip.gap_ledger import GapLedger, Loss, Mark
+from rmb_peer.gossip.gap_ledger import Claim, GapLedger, Loss, Mark
 from rmb_peer.gossip.membership import KEPT_S, JoinedTopic, JoinedTopics
-from rmb_peer.gossip.store import Push, TopicStore
+from rmb_peer.gossip.store import Push, TopicStore, differences
 from rmb_peer.gossip.subscribers import first_due
 from rmb_peer.queues.base import Delivery, DeliveryResult, LocalQueues
 from rmb_peer.queues.codec.topic_messages import SubscriptionInterrupted, complete, topic_message
@@ -27,6 +28,10 @@ CONTACT_STEP_S = 60
 DOUBT_S = 20.0
 """Seconds that a notice waits for a measurement of its publisher's clock, which can show that nothing is missing."""
 
+SEARCH_S = 20.0
+"""Seconds that a gateway with a relay is given to find a topic's members, after a start or a subscription."""
+
+_HELD = "the gateway stopped while it replayed earlier messages: new ones may be missing"
 _AWAY = "the gateway was stopped or offline for longer than messages are retained: some may be missing"
 _MOVED = "the topic's ticket has changed: messages may be missing until all sites use the same one"
 
@@ -42,9 +47,10 @@ class _Watch:
         hint: the public part of the topic's id at that time, in hex. It changes with the ticket.
         owed: by list, the text of a notice that is yet to be pushed.
         recalled: the ledger's marks when the gateway started.
-        had_contact: whether it has had a relay or a neighbor since it started.
+        resumed_s: if the ledger had claims at the start, the Unix time of the first contact since; until then None.
         behind: the entries of `Subscriber.behind` from before the start, until the subscribers have them again.
         doubts: what is lost only if its publisher's clock is slow, with the Unix time at which the doubt arose.
+        undated: by publisher whose clock is unknown, the first and last send time of its fetched batches.
     """
 
     ledger: GapLedger
@@ -52,9 +58,10 @@ class _Watch:
     hint: str
     owed: dict[str, str] = field(default_factory=dict)
     recalled: dict[PeerId, Mark] = field(default_factory=dict)
-    had_contact: bool = False
+    resumed_s: float | None = -math.inf
     behind: list[tuple[PeerId, Push]] = field(default_factory=list)
     doubts: dict[Loss, float] = field(default_factory=dict)
+    undated: dict[PeerId, tuple[float, float]] = field(default_factory=dict)
 
 
 class GapNotices:
@@ -67,19 +74,27 @@ class GapNotices:
         store: TopicStore,
         wall_clock: Callable[[], float],
         lacks: Callable[[TopicId, PeerId], bool],
+        buffers: Callable[[JoinedTopic, PeerId], bool],
         ignores: Callable[[PeerId], bool],
         lags: ClockLags,
     ) -> None:
-        """`lacks` returns whether a publisher's messages are being fetched, and `ignores` whether none is expected."""
+        """Create the component, without any state.
+
+        `lacks` returns whether a publisher's messages are being fetched, `buffers` whether some have arrived and wait
+        for delivery, and `ignores` whether none is expected.
+        """
         self._membership = membership
         self._queues = queues
         self._store = store
         self._wall_clock = wall_clock
         self._lacks = lacks
+        self._buffers = buffers
         self._ignores = ignores
         self._lags = lags
         self._watches: dict[str, _Watch] = {}
         self._stored: dict[str, bytes] = {}
+        self._stored_claims: dict[str, bytes] = {}
+        self._had_contact = False
 
     async def recall(self) -> None:
         """Load the state from Redis. Call this before any topic is joined."""
@@ -90,10 +105,16 @@ class GapNotices:
             ledger = GapLedger(began_s, marks, away_s=self._wall_clock())
             behind = [(author, Push(*fields)._replace(value=b"")) for author, *fields in missed]
             self._watches[name] = _Watch(ledger, contact_s, hint, owed, dict(marks), behind=behind)
+        self._stored_claims = await self._store.claims()
+        for name, value in self._stored_claims.items():
+            if watch := self._watches.get(name):
+                watch.resumed_s = None
+                for author, lowest, highest, at_s, offered in orjson.loads(value):
+                    watch.ledger.claims[author] = Claim(tuple(lowest), tuple(highest), at_s, offered and tuple(offered))
 
     async def rewrite(self) -> None:
         """Store the state again, after Redis has lost data."""
-        await self._store.keep_gaps(self._stored)
+        await self._store.keep_gaps(self._stored, self._stored_claims)
 
     def claimed(self, topic: JoinedTopic, digest: Digest) -> None:
         """Note a neighbor's digest, at the moment at which the core gets it."""
@@ -106,9 +127,8 @@ class GapNotices:
             now_s = self._wall_clock()
             sent_s = min(first.sent_at_s + self._lags.lag_s(stamp.author), now_s) if replayed else now_s
             ledger = self._watch(topic).ledger
-            if replayed and stamp.author not in ledger.marks and not self._lags.knows(stamp.author):
-                # A slow clock can make it pass for history.
-                self._watch(topic).doubts[Loss(stamp.author, sent_s, ledger.away_s)] = now_s
+            if replayed and not self._lags.knows(stamp.author):  # a slow clock can make it pass for history
+                self._doubt(self._watch(topic), stamp.author, sent_s)
             mark = ledger.marks.get(stamp.author, Mark())
             loss = ledger.delivered(stamp, sent_s, now_s)
             if not mark.given_s:
@@ -126,26 +146,33 @@ class GapNotices:
     async def look_after(self, written: Callable[[], Awaitable[None]], *, has_relay: bool) -> None:
         """Push the notices that are due, and store the state. `written` waits until the lists have what has arrived."""
         rows = {}
+        claims = {}
+        self._had_contact |= has_relay
         for topic in self._membership.topics.values():
             in_contact = has_relay or bool(topic.neighbors)
-            if not in_contact and topic.counts["published"]:  # only our digest can tell others what has expired here
-                topic.stays_until_s = time.monotonic() + KEPT_S
+            self._had_contact |= in_contact
+            if not in_contact and (topic.counts["published"] or topic.has_published_earlier):
+                topic.stays_until_s = time.monotonic() + KEPT_S  # only our digest can tell what has expired here
             if topic.subscribers:
                 self._restore_behind(topic)
                 self._settle_doubts(topic)
                 if in_contact:
                     self._review(topic)
-                elif self._watch(topic).had_contact:
-                    self._watch(topic).ledger.away_s = self._wall_clock()
-                marks = self._watch(topic).ledger.marks
+                if not topic.neighbors:
+                    ledger = self._watch(topic).ledger
+                    is_outage = self._had_contact and not has_relay
+                    ledger.away_s = max(ledger.away_s, self._wall_clock() - (0 if is_outage else SEARCH_S))
+                marks, awaited = self._to_store(topic)
                 rows[topic] = [(author, *mark.batch, mark.given_s) for author, mark in marks.items()]
+                if awaited:
+                    claims[topic.name] = orjson.dumps([(author, *claim) for author, claim in awaited.items()])
         self._watches = {topic.name: self._watch(topic) for topic in rows}
         await written()
         values = {}
         for topic, marked in rows.items():
             watch = self._watch(topic)
             await self._push(topic, watch.owed)
-            owed = dict(watch.owed)
+            owed = {name: _HELD for name, subscriber in topic.subscribers.items() if subscriber.held} | watch.owed
             for loss in watch.doubts:  # a restart ends the wait
                 self._add_notices(topic, loss, owed)
             missed = [
@@ -156,10 +183,21 @@ class GapNotices:
             values[topic.name] = orjson.dumps(
                 (watch.ledger.began_s, watch.contact_s, marked, owed, watch.hint, *missed)
             )
-        before = self._stored
-        self._stored = values
-        if changed := {name: values.get(name) for name in before | values if before.get(name) != values.get(name)}:
-            await self._store.keep_gaps(changed)
+        changes = differences(self._stored, values), differences(self._stored_claims, claims)
+        self._stored, self._stored_claims = values, claims
+        if any(changes):
+            await self._store.keep_gaps(*changes)
+
+    def _to_store(self, topic: JoinedTopic) -> tuple[dict[PeerId, Mark], dict[PeerId, Claim]]:
+        """Return the marks and claims that hold after a restart, which loses the batches that wait for delivery."""
+        ledger = self._watch(topic).ledger
+        marks, claims = dict(ledger.marks), dict(ledger.claims)
+        for author, mark in ledger.marks.items():
+            if self._buffers(topic, author):
+                at = topic.positions.get(author)
+                marks[author] = mark._replace(batch=(at.life, at.batch)) if at else Mark()
+                claims.setdefault(author, Claim(mark.batch, mark.batch, mark.given_s))
+        return marks, claims
 
     def _watch(self, topic: JoinedTopic) -> _Watch:
         if topic.name not in self._watches:
@@ -174,7 +212,19 @@ class GapNotices:
             if subscriber := topic.subscribers.get(push.list_name):
                 subscriber.behind.setdefault(author, push)
 
+    def _doubt(self, watch: _Watch, author: PeerId, sent_s: float) -> None:
+        if author not in watch.ledger.marks:
+            watch.doubts[Loss(author, sent_s, watch.ledger.away_s)] = self._wall_clock()
+        if author in watch.undated or len(watch.undated) < AUTHORS_MAX:
+            first_s, last_s = watch.undated.get(author, (sent_s, sent_s))
+            watch.undated[author] = min(first_s, sent_s), max(last_s, sent_s)
+
     def _settle_doubts(self, topic: JoinedTopic) -> None:
+        undated = self._watch(topic).undated
+        for author in list(filter(self._lags.knows, undated)):
+            first_s, last_s = undated.pop(author)
+            if lag_s := self._lags.lag_s(author):
+                self._owe_for_start(topic, Loss(author, first_s, last_s + lag_s))
         doubts = self._watch(topic).doubts
         for loss, since_s in list(doubts.items()):
             is_measured = self._lags.knows(loss.author)
@@ -195,8 +245,10 @@ class GapNotices:
             watch.hint = hint
             watch.owed |= dict.fromkeys(topic.subscribers, _MOVED)
             topic.uncounted.add_uncountable()
-        watch.had_contact = True
         watch.contact_s = now_s - now_s % CONTACT_STEP_S
+        watch.resumed_s = watch.resumed_s or now_s
+        if abs(now_s - watch.resumed_s) < SEARCH_S:  # nothing is being fetched yet
+            return
         for loss in watch.ledger.settle(partial(self._lacks, topic.id)):
             topic.give_up(loss.author)
             self._owe(topic, loss)

@@ -14,6 +14,7 @@ from rmb_peer.gossip.core.messages import Digest, Held, Stamp
 from rmb_peer.gossip.core.publication import Publication
 from rmb_peer.gossip.gap_notices import GapNotices
 from rmb_peer.gossip.membership import JoinedTopic
+from rmb_peer.gossip.store import Position
 from rmb_peer.gossip.subscribers import Subscriber, Subscribers, message_of
 from rmb_peer.queues.base import DeliveryResult
 from rmb_peer.queues.codec.topic_messages import Subscription
@@ -36,7 +37,7 @@ class Site:
         self.topic = JoinedTopic("news", bytes(32))
         self.subscriber = self.topic.subscribers["mine"] = Subscriber(Subscription(None, "news", "mine"), self.now_s)
         self.notices = 0
-        self.is_fetching = self.is_full = self.is_denied = False
+        self.is_fetching = self.is_buffered = self.is_full = self.is_denied = False
 
     async def conclude(self, deliveries, letters, entries):
         self.notices += not self.is_full
@@ -52,21 +53,23 @@ class Site:
             self.store,
             lambda: self.now_s,
             lambda *_: self.is_fetching,
+            lambda *_: self.is_buffered,
             lambda _: self.is_denied,
             self.lags,
         )
         await self.gaps.recall()
         return await self.run()
 
-    async def run(self, steps=1, has_relay=True, step_s=60):
+    async def run(self, steps=1, has_relay=True, step_s=60, is_alone=False):
         """Return the number of notices so far."""
+        self.topic.neighbors = {8: None} if has_relay and not is_alone else {}
         for _ in range(steps):
             self.now_s += step_s
             await self.gaps.look_after(Subscribers(self.store, print).written, has_relay=has_relay)
         return self.notices
 
-    def claim(self, life, upto):
-        self.gaps.claimed(self.topic, Digest((Held(AUTHOR, life, upto + 1, upto),)))
+    def claim(self, life, upto, cached_from=None):
+        self.gaps.claimed(self.topic, Digest((Held(AUTHOR, life, cached_from or upto + 1, upto),)))
 
     def publication(self):
         return Publication(5, 50, int(self.now_s * 1000), None, b"")
@@ -116,6 +119,58 @@ async def test_a_young_subscription_loses_a_start_during_an_absence(site, restar
     if first:
         site.deliver(*first)
     assert await site.run() == notices
+
+
+@pytest.mark.parametrize(("arrived", "notices"), [((), 1), ((3,), 1), ((4,), 1), ((3, 4), 0)])
+async def test_a_young_subscription_loses_what_a_neighbor_has_offered(site, arrived, notices):
+    site.claim(1, 4, cached_from=3)
+    for number in arrived:
+        site.deliver(1, number)
+    assert await site.run() == notices
+
+
+@pytest.mark.parametrize(("has_relay", "after_s", "notices"), [(False, 1, 1), (True, 60, 1), (True, 1, 0)])
+async def test_a_subscription_begins_without_a_neighbor(site, has_relay, after_s, notices):
+    site.topic.subscribers.clear()
+    await site.run()
+    site.topic.subscribers["mine"], site.subscriber.since_s = site.subscriber, site.now_s
+    await site.run(has_relay=has_relay, step_s=after_s, is_alone=True)
+    site.claim(1, 1)
+    assert await site.run() == notices
+
+
+@pytest.mark.parametrize("arrives", [False, True])
+@pytest.mark.parametrize("awaited", ["batch", "large data"])
+async def test_a_gap_outlasts_a_restart_and_its_witnesses(site, awaited, arrives):
+    site.deliver(1, 1)
+    site.topic.positions[AUTHOR] = Position(5, 50, 1, 1)
+    site.claim(1, 2)
+    if awaited == "large data":
+        site.deliver(1, 2)
+    site.is_fetching, site.is_buffered = awaited == "batch", awaited == "large data"
+    assert await site.run() == 0
+    site.is_fetching = site.is_buffered = False
+    assert await site.start() == 0
+    if arrives:
+        site.deliver(1, 2)
+    assert await site.run() == (not arrives)
+    await site.start()
+    assert await site.run() == (not arrives)
+
+
+async def test_a_restart_ends_a_replay_that_holds_back_new_messages(site):
+    site.subscriber.held = [(AUTHOR, site.publication())]
+    assert await site.run() == 0
+    site.subscriber.held = None
+    assert await site.start() == 1
+
+
+@pytest.mark.parametrize(("age_s", "notices"), [(0, 0), (10, 0), (40, 1)])
+async def test_a_clock_that_is_measured_late_shows_that_history_was_new(site, age_s, notices):
+    site.deliver_history()
+    assert await site.run() == 0
+    site.lags.note(AUTHOR, site.now_s - age_s)
+    assert await site.run(2) == notices
 
 
 async def test_a_slow_clock_makes_a_message_from_an_absence_look_like_history(site):
@@ -173,7 +228,7 @@ async def test_a_long_absence_needs_no_witness(site):
     site.topic.counts["published"] = 1
     assert await site.run(11, has_relay=False) == 1
     assert site.topic.stays_until_s > time.monotonic()
-    assert await site.run(20) == 2
+    assert await site.run(20, is_alone=True) == 2
 
 
 async def test_a_notice_waits_for_room_over_restarts(site):

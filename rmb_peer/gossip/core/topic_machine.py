@@ -259,6 +259,11 @@ class TopicMachine:
         if self._authors is not None:
             self._authors.renew(stamp, now_s)
 
+    def recall(self, stamp: Stamp) -> None:
+        """Name a message from before our restart in our digests."""
+        if self._authors is not None:
+            self._authors.recall(stamp)
+
     def is_backlog_needed(self, now_s: float) -> bool:
         """Return whether a slow member may still need messages that this node has published."""
         return self._backlog is not None and self._backlog.retention.is_needed(now_s)
