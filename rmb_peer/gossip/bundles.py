@@ -3,6 +3,7 @@ encrypted for many messages.
 """
 
 import asyncio
+import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -111,13 +112,21 @@ class Bundles:
     """
 
     def __init__(
-        self, route: Route, counts: Counter[str] | None = None, *, compression: bool = True, metered: bool = False
+        self,
+        route: Route,
+        dated: Callable[[PeerId, float], None],
+        counts: Counter[str] | None = None,
+        *,
+        compression: bool = True,
+        metered: bool = False,
     ) -> None:
         """Send by `route`, and count discarded messages in `counts`.
 
+        `dated` is given the time of each acknowledgement, because a direct link has no dated envelopes.
         `compression` allows compressed messages in both directions. `metered` tells peers that we pay by volume.
         """
         self._route = route
+        self._dated = dated
         self._compression = compression
         self._metered = metered
         self._counts = Counter() if counts is None else counts
@@ -165,6 +174,8 @@ class Bundles:
     def received(self, peer: PeerId, bundle: pb.Bundle) -> None:
         """Process the fields of a received bundle that describe the link: capabilities and acknowledgements."""
         state = self._state(peer)
+        if bundle.sent_at_s:
+            self._dated(peer, bundle.sent_at_s)
         if state.decompresses and not bundle.decompresses:  # it has restarted, and could not read what is waiting
             self._counts["dropped"] += state.queue.discard()
         state.decompresses = bundle.decompresses
@@ -252,6 +263,7 @@ class Bundles:
             metered=self._metered,
             number=number,
             acknowledged=state.to_acknowledge,
+            sent_at_s=int(time.time()) if state.to_acknowledge else 0,
         )
         size_bytes = sum(each.size_bytes for each in messages)
         state.sending_bytes += size_bytes

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from rmb_peer.gossip.clock_lags import PAUSE_S, SAMPLES, WAIT_S, ClockLags
+from rmb_peer.gossip.clock_lags import PAUSE_S, VALID_S, WAIT_S, ClockLags
 from rmb_peer.gossip.core.identity import signed_bytes
 from rmb_peer.gossip.core.messages import Gossip, Stamp
 from rmb_peer.gossip.core.publication import Publication, encode_batch, topic_id
@@ -22,13 +22,26 @@ NEWS = topic_id("news")
 
 @pytest.mark.parametrize(
     ("ages_s", "lag_s"),
-    [([], 0), ([1.5], 0), ([-30], 0), ([30], 30), ([31, 30, 45], 30), ([0, 15], 0), ([0] + [30] * SAMPLES, 30)],
+    [([], 0), ([1.5], 0), ([-30], 0), ([30], 30), ([31, 30, 34], 30), ([0, 4], 0), ([0, 4, 4], 4)],
 )
 def test_the_lag_is_the_age_of_the_fastest_recent_envelope(ages_s, lag_s):
-    lags = ClockLags(lambda: 1000)
+    now_s = 1000
+    lags = ClockLags(lambda: now_s)
     for age_s in ages_s:
-        lags.note(7, 1000 - age_s)
+        now_s += VALID_S - 1
+        lags.note(7, now_s - age_s)
     assert (lags.lag_s(7), lags.lag_s(8)) == (lag_s, 0)
+
+
+@pytest.mark.parametrize("passed_s", [1, 600])
+def test_a_clock_that_has_gone_back_is_believed_at_once(passed_s):
+    now_s = 10_000
+    lags = ClockLags(lambda: now_s)
+    lags.note(7, now_s)
+    now_s += passed_s
+    assert lags.may_ask(7) == (passed_s > 1)
+    lags.note(7, now_s - 30)
+    assert lags.lag_s(7) == 30
 
 
 @pytest.mark.parametrize(

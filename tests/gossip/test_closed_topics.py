@@ -32,7 +32,7 @@ def test_what_a_stranger_is_sent_lets_nobody_in():
 async def test_a_list_holds_for_authors_too():
     """A member with another list cannot bring in what a stranger has said."""
     closed, came, counts = ClosedTopics(members={"news": frozenset((8, 9))}), [], Counter()
-    carrier = GatewayCarrier(7, Bundles(None), lambda: closed, lambda *pair: came.append(pair), counts)
+    carrier = GatewayCarrier(7, Bundles(None, print), lambda: closed, lambda *pair: came.append(pair), counts)
     messages = [Message(topic_id("news"), Gossip(Stamp(author, 1, 1), b"x", 0)) for author in (9, 10)]
     for sender in (8, 10):
         carrier.arrived(sender, Bundle(messages=map(codec.encode, messages)).SerializeToString())

@@ -131,7 +131,7 @@ async def test_queues_to_peers(monkeypatch):
     """Their number is bounded, open topics leave space for closed ones, and a message must fit a bundle."""
     monkeypatch.setattr(bundles, "PEERS_MAX", 2)
     forgotten = []
-    made = Bundles(SimpleNamespace(send=lambda *_: None, forget=forgotten.append))
+    made = Bundles(SimpleNamespace(send=lambda *_: None, forget=forgotten.append), print)
     assert not made.add(1, bytes(bundles.BUNDLE_BYTES_MAX + 1))
     while made.add(1, bytes(16_000)):
         pass
@@ -143,6 +143,8 @@ async def test_queues_to_peers(monkeypatch):
 
 async def test_a_bad_message_does_not_drop_the_rest_of_its_bundle():
     counts, received, good = Counter(), [], Message(CLOSED, Prune())
-    carrier = GatewayCarrier(1, Bundles(None), ClosedTopics, lambda peer, message: received.append(message), counts)
+    carrier = GatewayCarrier(
+        1, Bundles(None, print), ClosedTopics, lambda peer, message: received.append(message), counts
+    )
     carrier.arrived(7, Bundle(messages=[b"bad", codec.encode(good)]).SerializeToString())
     assert (received, counts["unreadable"]) == ([good], 1)

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import time
 from collections import Counter, deque
 from types import SimpleNamespace
 
@@ -35,7 +36,8 @@ class End:
     def __init__(self, me, *, closed=None, **settings):
         self.me, self.wire, self.came, self.counts = me, deque(), [], Counter()
         route = SimpleNamespace(send=lambda _, bundle, ended: (self.wire.append(bundle), ended()), forget=lambda _: 0)
-        self.bundles = Bundles(route, self.counts, **settings)
+        self.dates = []
+        self.bundles = Bundles(route, lambda *date: self.dates.append(date), self.counts, **settings)
         rules = closed or ClosedTopics()
         self.carrier = GatewayCarrier(me, self.bundles, lambda: rules, lambda _, m: self.came.append(m), self.counts)
 
@@ -240,3 +242,14 @@ def test_an_idle_metered_link_carries_little_and_stays_up():
     swarm.broadcast(0, b"second")
     swarm.trips(1)
     assert swarm.receivers(b"second") == [1]
+
+
+async def test_a_solicited_bundle_is_dated_without_an_envelope():
+    here, there = End(1), End(2)
+    began_s = int(time.time())
+    here.bundles.solicit(2)
+    await here.deliver(there)
+    await there.deliver(here)
+    ((peer, sent_s),) = here.dates
+    assert peer == 2
+    assert began_s <= sent_s <= time.time()

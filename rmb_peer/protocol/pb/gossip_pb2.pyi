@@ -34,7 +34,7 @@ NOT_SUBSCRIBED: Reason
 BUSY: Reason
 
 class Bundle(_message.Message):
-    __slots__ = ("messages", "acknowledges", "decompresses", "number", "acknowledged", "serves_pieces", "metered")
+    __slots__ = ("messages", "acknowledges", "decompresses", "number", "acknowledged", "serves_pieces", "metered", "sent_at_s")
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     ACKNOWLEDGES_FIELD_NUMBER: _ClassVar[int]
     DECOMPRESSES_FIELD_NUMBER: _ClassVar[int]
@@ -42,6 +42,7 @@ class Bundle(_message.Message):
     ACKNOWLEDGED_FIELD_NUMBER: _ClassVar[int]
     SERVES_PIECES_FIELD_NUMBER: _ClassVar[int]
     METERED_FIELD_NUMBER: _ClassVar[int]
+    SENT_AT_S_FIELD_NUMBER: _ClassVar[int]
     messages: _containers.RepeatedScalarFieldContainer[bytes]
     acknowledges: bool
     decompresses: bool
@@ -49,7 +50,8 @@ class Bundle(_message.Message):
     acknowledged: int
     serves_pieces: bool
     metered: bool
-    def __init__(self, messages: _Optional[_Iterable[bytes]] = ..., acknowledges: _Optional[bool] = ..., decompresses: _Optional[bool] = ..., number: _Optional[int] = ..., acknowledged: _Optional[int] = ..., serves_pieces: _Optional[bool] = ..., metered: _Optional[bool] = ...) -> None: ...
+    sent_at_s: int
+    def __init__(self, messages: _Optional[_Iterable[bytes]] = ..., acknowledges: _Optional[bool] = ..., decompresses: _Optional[bool] = ..., number: _Optional[int] = ..., acknowledged: _Optional[int] = ..., serves_pieces: _Optional[bool] = ..., metered: _Optional[bool] = ..., sent_at_s: _Optional[int] = ...) -> None: ...
 
 class Publication(_message.Message):
     __slots__ = ("epoch", "number", "sent_at_ms", "schema", "data", "reference", "following", "run", "run_first")
