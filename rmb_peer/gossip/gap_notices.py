@@ -136,6 +136,12 @@ class GapNotices:
             if loss and first.number > 1:
                 _note_unmeasured_jump(topic, stamp.author, first, mark)
                 self._owe(topic, loss._replace(after_s=max(loss.after_s, first.local_s(first.epoch, now_s))))
+            elif first.previous_at_ms and self._may_follow_a_gap(topic, stamp.author, first):
+                # One can have been dropped before any site saw it. `first_due` covers a younger epoch or run.
+                began_s = max(first.local_s(at_ms, now_s) for at_ms in (first.epoch, first.run))
+                self._owe(
+                    topic, Loss(stamp.author, max(mark.given_s, began_s), first.local_s(first.previous_at_ms, now_s))
+                )
 
     def not_found(self, topic: JoinedTopic, author: PeerId, arrival: ReceivedPublication) -> None:
         """Note that no peer has supplied a publication's large data. Its number stays free, since it may be resent."""
@@ -211,6 +217,10 @@ class GapNotices:
             author, push = behind.pop()
             if subscriber := topic.subscribers.get(push.list_name):
                 subscriber.behind.setdefault(author, push)
+
+    def _may_follow_a_gap(self, topic: JoinedTopic, author: PeerId, first: Publication) -> bool:
+        last = topic.positions.get(author)
+        return (last is None or first.number > last.number + 1) and not self._buffers(topic, author)
 
     def _doubt(self, watch: _Watch, author: PeerId, sent_s: float) -> None:
         if author not in watch.ledger.marks:

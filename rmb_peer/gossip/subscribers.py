@@ -291,7 +291,7 @@ def count_too_old(counts: Counter[str], topic: str, author: PeerId) -> None:
 
 def _push(subscriber: Subscriber, author: PeerId, publication: Publication, kind: str, value: bytes) -> Push:
     name, topic = subscriber.key
-    epoch, number, sent_at_ms, _, _, _, run, run_first = publication
+    epoch, number, sent_at_ms, _, _, _, run, run_first, _ = publication
     last = subscriber.given.get(author)
     since = last.since if last else first_due(subscriber, author, publication) if kind == "m" else 0
     return Push(name, f"{author} {topic}", epoch, number, kind, value, run, run_first, sent_at_ms, since)

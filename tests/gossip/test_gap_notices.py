@@ -173,6 +173,21 @@ async def test_a_clock_that_is_measured_late_shows_that_history_was_new(site, ag
     assert await site.run(2) == notices
 
 
+@pytest.mark.parametrize(
+    ("previous_s", "run_s", "had", "notices"),
+    [(10, -10, None, 1), (10, -10, 3, 1), (10, -10, 49, 0), (-5, -10, None, 0), (10, 5, None, 0)],
+    ids=["unknown author", "known author", "no gap", "history", "numbers known"],
+)
+async def test_a_first_message_reveals_one_that_no_site_has_seen(site, previous_s, run_s, had, notices):
+    await site.run()
+    previous, run = (int((site.subscriber.since_s + after_s) * 1000) for after_s in (previous_s, run_s))
+    if had:
+        site.topic.positions[AUTHOR] = Position(5, had, 1, 1)
+    first = site.publication()._replace(run=run, run_first=2, previous_at_ms=previous)
+    site.gaps.delivered(site.topic, Stamp(AUTHOR, 2, 1), first, replayed=False)
+    assert await site.run() == notices
+
+
 async def test_a_slow_clock_makes_a_message_from_an_absence_look_like_history(site):
     await site.start()
     site.deliver_history()

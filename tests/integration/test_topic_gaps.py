@@ -36,3 +36,32 @@ async def test_a_restarted_author_names_its_last_message(tmp_path, monkeypatch):
         await author.gateway.start()
         await reader.gateway.start()
         assert (await reader.pop(LIST))["err"]["code"] == 410
+
+
+async def test_an_offline_author_drops_the_first_messages_of_a_subscription(tmp_path, monkeypatch):
+    """Its numbers began before the subscription, so the subscriber cannot name the missed ones."""
+    for name, value in with_constants(tmp_path, {"rmb_peer.gossip.outbox.KEPT_BYTES_MAX": 15_000}).items():
+        monkeypatch.setenv(name, value)
+    async with network(tmp_path, (), ()) as net:
+        author, reader = net.sites
+        await net.relay.stop()
+
+        async def is_offline():
+            await author.redis.lpush(keys.PUBLICATIONS, b'{"top":"probe","json":0,"ret":"my-ret"}')
+            return "warning" in await author.pop()
+
+        await until(is_offline)
+        await subscribe(author, "news")
+        await publish(author, "news", "a" * 10_000)
+        await heard(author, 1)
+        await subscribe(reader, "news")
+
+        async def is_dropped():
+            await publish(author, "news", "b" * 10_000)
+            await heard(author, 1)
+            return await author.redis.xlen(keys.DEAD) > 1
+
+        await until(is_dropped)
+        await net.relay.start()
+        entries = await reader.pop_all(2, LIST)
+        assert [entry["err"]["code"] for entry in entries if entry["err"]] == [410]

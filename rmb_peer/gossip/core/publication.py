@@ -62,6 +62,7 @@ class Publication(NamedTuple):
         run: an id of the gateway process that assigned `number`, which changes when the publisher's gateway restarts; 0
             if not specified.
         run_first: the first sequence number that this gateway process assigned.
+        previous_at_ms: the `sent_at_ms` of the publication before it; 0 if not specified.
     """
 
     epoch: int
@@ -72,6 +73,7 @@ class Publication(NamedTuple):
     reference: Reference | None = None
     run: int = 0
     run_first: int = 0
+    previous_at_ms: int = 0
 
     @property
     def order(self) -> tuple[int, int, int]:
@@ -129,12 +131,13 @@ def batches(publications: Iterable[Publication]) -> Iterator[list[Publication]]:
 
 def encode(publication: Publication) -> bytes:
     """Encode one publication as protobuf."""
-    return _to_wire(publication).SerializeToString()
+    return encode_batch((publication,))
 
 
 def encode_batch(batch: Sequence[Publication]) -> bytes:
     """Encode one or more publications as a single payload."""
     wire = _to_wire(batch[0])
+    wire.previous_at_ms = batch[0].previous_at_ms
     wire.following.extend(map(_to_wire, batch[1:]))
     return wire.SerializeToString()
 
@@ -164,7 +167,7 @@ def decode_batch(content: bytes) -> list[Publication]:
 
 
 def _to_wire(publication: Publication) -> pb.Publication:
-    epoch, number, sent_at_ms, schema, data, reference, run, run_first = publication
+    epoch, number, sent_at_ms, schema, data, reference, run, run_first, _ = publication
     wire = pb.Publication(epoch=epoch, number=number, sent_at_ms=sent_at_ms, schema=schema, data=data)
     wire.run = run
     wire.run_first = run_first
@@ -184,4 +187,5 @@ def _from_wire(wire: pb.Publication) -> Publication:
     schema = wire.schema if wire.HasField("schema") else None
     if schema and len(schema.encode()) > SCHEMA_BYTES_MAX:
         raise InvalidPayloadData(f"a content type has at most {SCHEMA_BYTES_MAX} bytes")
-    return Publication(wire.epoch, wire.number, wire.sent_at_ms, schema, wire.data, reference, wire.run, wire.run_first)
+    origin = wire.run, wire.run_first, wire.previous_at_ms
+    return Publication(wire.epoch, wire.number, wire.sent_at_ms, schema, wire.data, reference, *origin)

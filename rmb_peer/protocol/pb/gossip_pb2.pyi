@@ -54,7 +54,7 @@ class Bundle(_message.Message):
     def __init__(self, messages: _Optional[_Iterable[bytes]] = ..., acknowledges: _Optional[bool] = ..., decompresses: _Optional[bool] = ..., number: _Optional[int] = ..., acknowledged: _Optional[int] = ..., serves_pieces: _Optional[bool] = ..., metered: _Optional[bool] = ..., sent_at_s: _Optional[int] = ...) -> None: ...
 
 class Publication(_message.Message):
-    __slots__ = ("epoch", "number", "sent_at_ms", "schema", "data", "reference", "following", "run", "run_first")
+    __slots__ = ("epoch", "number", "sent_at_ms", "schema", "data", "reference", "following", "run", "run_first", "previous_at_ms")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     SENT_AT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -64,6 +64,7 @@ class Publication(_message.Message):
     FOLLOWING_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     RUN_FIRST_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_AT_MS_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     number: int
     sent_at_ms: int
@@ -73,7 +74,8 @@ class Publication(_message.Message):
     following: _containers.RepeatedCompositeFieldContainer[Publication]
     run: int
     run_first: int
-    def __init__(self, epoch: _Optional[int] = ..., number: _Optional[int] = ..., sent_at_ms: _Optional[int] = ..., schema: _Optional[str] = ..., data: _Optional[bytes] = ..., reference: _Optional[_Union[Reference, _Mapping]] = ..., following: _Optional[_Iterable[_Union[Publication, _Mapping]]] = ..., run: _Optional[int] = ..., run_first: _Optional[int] = ...) -> None: ...
+    previous_at_ms: int
+    def __init__(self, epoch: _Optional[int] = ..., number: _Optional[int] = ..., sent_at_ms: _Optional[int] = ..., schema: _Optional[str] = ..., data: _Optional[bytes] = ..., reference: _Optional[_Union[Reference, _Mapping]] = ..., following: _Optional[_Iterable[_Union[Publication, _Mapping]]] = ..., run: _Optional[int] = ..., run_first: _Optional[int] = ..., previous_at_ms: _Optional[int] = ...) -> None: ...
 
 class Reference(_message.Message):
     __slots__ = ("blake3", "size_bytes")

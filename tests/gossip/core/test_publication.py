@@ -22,6 +22,7 @@ PUBLICATIONS = st.builds(
     st.none() | REFERENCES,
     U64,
     U64,
+    U64,
 )
 
 
