@@ -1,4 +1,4 @@
-"""Finds the NATS entries that a bridge would refuse, and those to which a serious known limit applies.
+"""Finds the NATS entries that a bridge would refuse, and those whose copies have weaker guarantees.
 
 This needs no running bridge, and changes nothing. What cannot be examined gets a caution, and is never a refusal.
 """
@@ -52,7 +52,7 @@ class Findings:
     Attributes:
         refusal: why the bridge would not copy it, with the remedy; empty if it would.
         fault: why its status would fail although it is served, with the remedy.
-        cautions: why a known limit applies to it.
+        cautions: why its guarantees are weaker.
         is_new: it is a subscription that is known to have no position.
     """
 

@@ -1,4 +1,4 @@
-"""The properties of a local NATS stream to which a known limit applies; see `bridges/setup_check.py`."""
+"""The properties of a local NATS stream that weaken the guarantees of a copy; see `bridges/setup_check.py`."""
 
 from collections.abc import Iterator
 from typing import Any

@@ -5,7 +5,7 @@ Both work on running and on stopped bridges.
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any, Protocol
@@ -15,7 +15,7 @@ from rmb_peer.bridges.objects.audit import MISSING, REPLACED, RESTORED, BucketCo
 from rmb_peer.bridges.objects.database import Database
 from rmb_peer.bridges.objects.deletions import Deletions
 from rmb_peer.bridges.objects.local import LocalObjects
-from rmb_peer.bridges.objects.protection import Sample, why_unprotected
+from rmb_peer.bridges.objects.protection import Protection, Sample, why_unprotected
 from rmb_peer.bridges.objects.subscriber_db import FILE, SubscribedBucket, known_author, open_subscribed
 from rmb_peer.bridges.restarts import short
 from rmb_peer.bridges.s3.store import S3Store, StoreError
@@ -38,6 +38,12 @@ class Subscription(Protocol):
         `bridge check` is such a command.
         """
         ...
+
+
+class RunningSubscription(Subscription, Protocol):
+    """Only a running one knows which entry of its trash would have been public."""
+
+    protection: Protection
 
 
 class StoppedSubscription:
@@ -70,7 +76,7 @@ class Operations:
         self._checking: list[tuple[Subscription, int]] = []
 
     async def execute(
-        self, request: dict[str, Any], subscriptions: dict[BucketSubscription, Subscription | None]
+        self, request: dict[str, Any], subscriptions: Mapping[BucketSubscription, RunningSubscription | None]
     ) -> dict[str, Any]:
         """Execute an operator's `check`, `check-progress` or `confirm` command, and return its result as a JSON object.
 
@@ -88,7 +94,9 @@ class Operations:
         selected = select(subscriptions, request.get("bucket"))
         if source := request.get("source"):
             selected = _of_source(selected, request.get("bucket"), str(source))
-        chosen = {one: subscriptions[one] or self._stopped(one) for one in selected}
+        chosen: dict[BucketSubscription, Subscription | None] = {
+            one: subscriptions[one] or self._stopped(one) for one in selected
+        }
         if command == "confirm":
             return await _confirm(chosen)
         self._checking = [(one, one.comparison.listed) for one in chosen.values() if one is not None]
