@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field
+from itertools import chain
 
 from rmb_peer.bridges.configuration.settings import BridgeSettings, SubscriptionSettings
 from rmb_peer.bridges.configuration.subscription import Publication
@@ -15,7 +16,7 @@ from rmb_peer.bridges.core.progress import RANGES_MAX, TOO_MANY_GAPS, Progress
 from rmb_peer.bridges.core.records import Record, from_stored
 from rmb_peer.bridges.core.start import ALL
 from rmb_peer.bridges.core.stores import is_kv_stream
-from rmb_peer.bridges.core.subjects import matches
+from rmb_peer.bridges.core.subjects import matches, overlap
 from rmb_peer.bridges.messages.publications import why_crowding_lease
 from rmb_peer.bridges.messages.rhio_copies import NEEDS_START, RhioCopies
 from rmb_peer.bridges.messages.stream_record import progress_by_filter
@@ -172,8 +173,10 @@ async def _examine_positions(settings: BridgeSettings, found: dict[Entry, Findin
     for wanted in settings.subscribe:
         findings = found[wanted]
         copies = saved.get((wanted.source, wanted.subject), ())
+        related = (saved[one] for one in saved if one[0] == wanted.source and overlap(one[1], wanted.subject))
+        has_position = any(progress.is_used for progress in chain.from_iterable(related))  # it may inherit one
         # These positions may be elsewhere: in the former Redis, or in NATS.
-        findings.is_new = not (former or settings.standby or any(progress.is_used for progress in copies))
+        findings.is_new = not (former or settings.standby or has_position)
         if any(progress.is_chained and progress.ranges_ahead >= RANGES_MAX for progress in copies):
             findings.refusal = TOO_MANY_GAPS
         if former and not settings.standby:

@@ -12,6 +12,7 @@ from rmb_peer.bridges.core.start import ALL, NEW, Start
 from rmb_peer.bridges.nats.login import NatsLogin
 from rmb_peer.bridges.nats.target import Target
 from rmb_peer.bridges.setup_check import examine_streams
+from rmb_peer.bridges.state.positions import open_positions
 from tests.bridges.test_changed_filters import running
 from tests.bridges.test_changed_filters import sites as sites
 from tests.support.bridges import new_follower
@@ -64,6 +65,21 @@ async def test_after_the_loss_of_its_positions_it_needs_a_start(sites, retention
     async with sites.following("s.a", start=Start(sequence=5)) as follower:
         await until(lambda: follower.copies["S"].confirmed >= 5)
         assert sites.published() == 1
+
+
+@pytest.mark.parametrize(("before", "after"), [("s.a", "s.*"), ("s.*", "s.a")])
+async def test_the_check_asks_for_no_start_after_an_edit_of_the_filter(sites, before, after):
+    await sites.say("b0", "a1", "a2", "a3")
+    async with sites.following(before) as follower:
+        await until(lambda: follower.copies["S"].confirmed >= 4)
+    await sites.here.connection.api("STREAM.PURGE.T", {"keep": 1})
+    async with open_positions(None, sites.here.folder) as positions:
+        for name, text in (await sites.saved.load_all()).items():
+            await positions.save(name, text)
+    edited = SubscriptionSettings(after, "T", author=sites.there.author)
+    login = NatsLogin((sites.here.nats.url,))
+    found = await examine_streams(BridgeSettings(nats=login, subscribe=(edited,), data=sites.here.folder))
+    assert (found[edited].refusal, found[edited].cautions) == ("", [])
 
 
 async def test_only_its_own_copies_make_a_subscription_need_a_start(sites):
