@@ -60,7 +60,7 @@ async def test_a_stopped_a_slow_and_a_failing_service(network):
         response = {"ref": request["ref"], "dst": request["src"], "err": {"code": 500, "message": "no database"}}
         await shop.redis.lpush(keys.LOCAL_REPLIES, json.dumps(response))
         await lists(office, "durable_failed")
-        assert "messages: 1 (1 not run). The latest: 'x' for shop" in office.listed()[0].cause
+        assert "messages: 1 (1 failed). The latest: 'x' for shop" in office.listed()[0].cause
         assert (await run_here(main, "dead", *action, "--redis", office.config.redis)).code == 0
         assert office.listed() == []
 

@@ -177,7 +177,7 @@ async def test_no_program_hears_that_its_durable_message_is_malformed(network):
     await hq.send("hq", "heard", **without_zone)
     await hq.send("hq", "call", ret=None)
     await hq.send("hq", "unheard", ret=None, **without_zone)
-    assert ": 1. The latest: 'unheard'" in (await comes(hq, "durable_failed")).cause
+    assert ": 1 (1 not run). The latest: 'unheard'" in (await comes(hq, "durable_failed")).cause
     await run(hq, dead, "acknowledge")
     await healthy(hq)
 
