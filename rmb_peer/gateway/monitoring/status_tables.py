@@ -8,7 +8,8 @@ from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.inspection.durable_messages import queue_label, with_names
 from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.inspection.recent_messages import RecentMessage
-from rmb_peer.inspection.store_reader import DurableQueue, clock_text
+from rmb_peer.inspection.row_texts import HEADS, row_texts
+from rmb_peer.inspection.store_reader import DurableQueue
 from rmb_peer.monitoring.status_page.view import Cell, Table, Tone, shortened
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.tracking import NO_ROW, Row
@@ -98,15 +99,15 @@ def one_way_table(found: Sequence[Row], *, is_complete: bool) -> Table:
     """Return the table of `rmb-peer where --state`. `is_complete` says whether the gateway has searched all places."""
     rows = []
     for row in {(one.site, one.uid): one for one in found}.values():  # a message that moves on is read again
-        notes = row.work * (row.work != row.state), f"due {clock_text(row.due)[:16]}" if row.due else "", row.why
+        name, site, command, state, since, why = map(_short, row_texts(row))
         rows.append(
             (
-                Cell(_short(row.key or row.uid) or "-", find=row.uid, site=row.site),
-                Cell(_short(row.site)),
-                Cell(_short(row.command)),
-                Cell(row.state, _STATE_TONES.get(row.state, "wait")),
-                Cell(clock_text(row.since)[:19] if row.since else "-"),
-                Cell(_short("; ".join(filter(None, notes))) or "-"),
+                Cell(name or "-", find=row.uid, site=row.site),
+                Cell(site),
+                Cell(command),
+                Cell(state, _STATE_TONES.get(state, "wait")),
+                Cell(since or "-"),
+                Cell(why or "-"),
             )
         )
     note = ""
@@ -114,8 +115,7 @@ def one_way_table(found: Sequence[Row], *, is_complete: bool) -> Table:
         extent = f"More than {ROWS_MAX} rows match" if len(rows) > ROWS_MAX else "Only some messages were searched"
         note = f"{extent}, so this list is incomplete. Choose a state or a site, or use rmb-peer where --state."
     empty = f"No message matches{'' if is_complete else ' so far'}. {NO_ROW}."
-    heads = ("key or uid", "site", "command", "state", "since", "why")
-    return Table("One-way messages", heads, tuple(rows[:ROWS_MAX]), empty, note)
+    return Table("One-way messages", HEADS, tuple(rows[:ROWS_MAX]), empty, note)
 
 
 def oldest_cell(queue: Queue) -> Cell:
