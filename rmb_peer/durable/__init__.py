@@ -15,13 +15,13 @@ The path of one message, with the folder of each step:
 7. `ending/`: the message ends, and its program gets the result.
 
 The gateway calls steps 1 and 6 from `gateway/sending/durable_items.py`, which gets the requests and the workers'
-responses from the outbox. `gateway/features/durable_setup.py` creates all parts, and runs their tasks.
+responses from the outbox. `parts.py` creates the parts, and runs their tasks.
 
 Until step 7, the sender can cancel the message by its uid or key (`cancelling.py`). After a failure, either site
 can have it sent again (`resending/`). `tracking/` finds the step at which it is.
 
 This folder has what the steps share: the queues (`queues.py`), their quotas (`quota.py`), the wire format (`wire.py`),
 the table of all endings (`endings.py`), the Redis keys (`keys.py`) and the Lua scripts. Steps 1 and 5 to 7 are guarded
-changes (`changes.py`), which happen once however often they are attempted. `parts.py` joins steps 2 to 4, and
-`local_side.py` the others. DESIGN.md has the reasons.
+changes (`changes.py`), which happen once however often they are attempted. `local_side.py` joins them.
+DESIGN.md has the reasons.
 """

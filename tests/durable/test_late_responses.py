@@ -111,8 +111,8 @@ async def test_the_ordinary_response_of_a_receiver_of_0_10_counts_too(sites, ove
     request = await time_out(shop, hub)
     if not overtakes:
         await settle(shop, hub)
-    await shop.durable.receive_plain(HUB + 1, request["ref"], None)
-    await shop.durable.receive_plain(HUB, request["ref"], error)
+    await shop.local.outcomes.receive_plain(HUB + 1, request["ref"], None)
+    await shop.local.outcomes.receive_plain(HUB, request["ref"], error)
     await settle(shop, hub)
     assert await endings(shop) == left
 
@@ -123,7 +123,7 @@ async def test_a_second_response_that_overtakes_a_failure_does_not_erase_it(site
     await shop.transfer(hub)
     request = await hub.start_job()
     await hub.respond(request, 7)
-    await shop.durable.receive_plain(HUB, request["ref"], None)
+    await shop.local.outcomes.receive_plain(HUB, request["ref"], None)
     await settle(shop, hub)
     assert await endings(shop) == ["failed"]
 

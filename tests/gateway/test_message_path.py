@@ -64,7 +64,7 @@ async def test_every_part_is_connected(tmp_path, monkeypatch):
     path, gate = parts.path, parts.endpoint.gate
     streams, durable, cancel = path.streams, path.durable, path.cancel_command
     assert [path.inbound.streams, path.outbound.streams] == [streams] * 2
-    assert (path.outbound.durable, path.cancellations.durable) == (durable.items, durable)
+    assert (path.outbound.durable._local, path.cancellations.durable) == (durable._local, durable)
     assert collector.parts.topics is parts.topics
     assert followers == [parts.endpoint.pool.links_changed.set]
     live = collector.live()
@@ -74,7 +74,7 @@ async def test_every_part_is_connected(tmp_path, monkeypatch):
     assert expected <= set(collector.metrics().decode().splitlines())
     assert path.inbound.is_cancelled == cancel._cancelled.drops
     assert (cancel.end_durable, cancel.earlier_durable) == (
-        durable.cancelled,
+        durable._local.reports.cancelled,
         durable.receiver.wait_for_earlier_batches,
     )
     assert durable.receiver.on_fetch is not None

@@ -8,18 +8,16 @@ from rmb_peer.apps.session import Session
 from rmb_peer.connections.switch import Switch
 from rmb_peer.durable.ending.key_search import QueuedKeys
 from rmb_peer.durable.files.sweeping import FileSweeper
-from rmb_peer.durable.parts import Durable
+from rmb_peer.durable.receiving.forgotten_cancellations import ForgottenCancellations
 from rmb_peer.durable.sending.fetching import Fetcher
 from rmb_peer.durable.sending.sender import Sender
 from rmb_peer.gateway.app import Gateway
-from rmb_peer.gateway.cancellation.forgotten_cancellations import ForgottenCancellations
 from rmb_peer.gateway.configuration.live_rules import LiveRules
 from rmb_peer.gateway.configuration.name_refresher import NameRefresher
 from rmb_peer.gateway.failover import standby
 from rmb_peer.gateway.failover.standby_status import StandbyStatus
 from rmb_peer.gateway.features.denied_schedules import DeniedSchedules
 from rmb_peer.gateway.features.departed_sites import DepartedSites
-from rmb_peer.gateway.features.durable_setup import DurableMessages
 from rmb_peer.gateway.features.returned_sites import ReturnedSites
 from rmb_peer.gateway.identity.name_mirror import NameMirror
 from rmb_peer.gateway.identity.own_record import OwnRecord, OwnStanding
@@ -48,16 +46,6 @@ SOURCES = {
     DepartedSites: ["endpoint.gate.watch", "queues.rollbacks.listeners", "registry.network().void_listeners"],
     DirectRoute: ["TwinLinks().links.told"],
     DirectRoute.run: ["self.links.on_request"],
-    Durable: [
-        "queue.on_added",
-        "endpoint.gate.watch",
-        "endpoint.gate.watch",
-        "readdressing.names.changes.listeners",
-        "endpoint.gate.owes_report",
-        "rollbacks.listeners",
-        "rollbacks.listeners",
-        "endpoint.on_request",
-    ],
     Fetcher: ["shared.on_delivered", "gate.watch", "gate.owes_report"],
     FileSweeper: ["folder.on_recorded", "rollbacks.listeners"],
     ForgottenCancellations: ["rollbacks.listeners"],
@@ -156,15 +144,6 @@ def test_a_listener_gets_the_events_of_leases(monkeypatch):
     monkeypatch.setattr(lease_events, "_listeners", listeners := [])
     lease_events.listen(print)
     assert listeners == [print]
-
-
-async def test_durable_messages_report_the_problems_of_files(monkeypatch):
-    monkeypatch.setattr(Durable, "__init__", lambda *_, **__: None)
-    monkeypatch.setattr("rmb_peer.gateway.features.durable_setup.FileProblems", file_problems := MagicMock())
-    root = Recorder()
-    root.self.__class__ = DurableMessages
-    await calls_of(DurableMessages.__init__, root)
-    assert file_problems().problems in root.self._problem_sources
 
 
 async def test_a_page_names_its_server():

@@ -24,13 +24,14 @@ from rmb_peer.durable.accepting.intake import Offer
 from rmb_peer.durable.base import Outcome
 from rmb_peer.durable.endings import Ending
 from rmb_peer.durable.local_messages import durable_uid
+from rmb_peer.durable.parts import DurableMessages
 from rmb_peer.durable.receiving.reports import Reply
 from rmb_peer.durable.receiving.signers import SIGNER_BYTES, Signers
 from rmb_peer.endpoint.checks import Arrival
 from rmb_peer.gateway.cancellation.cancel_marks import CancelMarks
 from rmb_peer.gateway.cancellation.cancellations import Cancellations
 from rmb_peer.gateway.cancellation.cancelled import Cancelled
-from rmb_peer.gateway.features.durable_setup import DurableMessages, local_side
+from rmb_peer.gateway.features.durable_setup import durable_rules, local_side
 from rmb_peer.inspection.health import _published_problems
 from rmb_peer.protocol.address import Address
 from rmb_peer.protocol.cancellation import read_cancel_request
@@ -91,6 +92,7 @@ class Site:
         self.lists = ServiceLists(self.client, WaitingLimits())
         self.trimmer = DeadLetterTrimmer(self.client, DeadLetterLimits())
         endpoint = MagicMock(message_bytes_max=2**20, counts=Counter())
+        endpoint.gate.allows = lambda *_: True
         endpoint.gate.policy.allowed_as = lambda *_: ()
         endpoint.gate.guests.sharing = lambda twin: ()
         endpoint.pool.confirms_clock = lambda: True
@@ -104,7 +106,6 @@ class Site:
             durable_share=50,
             files=None,
             redis=self.url,
-            metered=False,
             unread_age=self.unread_age,
         )
         registry = OfflineRegistry()
@@ -112,9 +113,9 @@ class Site:
         self.local = local_side(config, endpoint, queues, names, registry, journal, None)
         self.local.outcomes.still_owed = resolves(set())
         self.durable = DurableMessages(
-            config, endpoint, queues, None, names, registry, journal, lambda *_: True, None,
-            local=self.local, redis_url=self.url, is_cancelled=self.cancelled.has, is_cancelling=NO, is_held=NO,
-            groups=None, tasks=MagicMock(),
+            self.local, endpoint, self.lists, queues.rollbacks, durable_rules(endpoint, None), names, journal,
+            metered=False, redis_url=self.url, is_removed=NO, is_cancelled=self.cancelled.has, is_cancelling=NO,
+            is_held=NO,
         )  # fmt: skip
 
     async def _taken(self, name, kind):
@@ -166,8 +167,11 @@ class Site:
         envelope.request.command = "rmb.cancel"
         async with asyncio.TaskGroup() as tasks:
             search = CancelSearch(self.store, self.lists.removed)
-            durable = {"end_durable": self.durable.cancelled, "remove_replaced": self.durable.receiver.remove_replaced}
-            durable["forget_failure"] = self.durable.forget_failure
+            durable = {
+                "end_durable": self.local.reports.cancelled,
+                "remove_replaced": self.durable.receiver.remove_replaced,
+            }
+            durable["forget_failure"] = self.local.reports.forget_failure
             command = new_cancel_command(search, tasks, cancelled=self.cancelled, **durable)
             while sender.at_relay:
                 arrival = Arrival(envelope, Address(sender.twin), "request", 600, (), 0, sender.at_relay.pop(0))

@@ -4,5 +4,4 @@ At the sender, `cancellations.py` takes a program's cancellation, ends what is s
 the receiver, `cancel_command.py` removes the request from its list or worker. It notes it in `cancelled.py`, which the
 receiving paths ask, so that a request that arrives later is dropped. `cancel_marks.py` limits those notes, and
 `schedule_hold.py` keeps scheduled messages from starting while cancellations may be waiting at a relay.
-`forgotten_cancellations.py` removes the scheduled messages that a restore has brought back after their cancellation.
 """

@@ -15,8 +15,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from rmb_peer.durable.keys import OWED_DEADLINES, OWED_ONE_WAY_PREFIX
 from rmb_peer.durable.sending.transfer import Timing
 from rmb_peer.durable.wire import BATCH_MESSAGES_MAX
-from rmb_peer.gateway.cancellation.cancel_command import MARK_S_MAX
-from rmb_peer.protocol.cancellation import RemoteOutcome
+from rmb_peer.protocol.cancellation import MARK_S_MAX, RemoteOutcome
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Batch
 from rmb_peer.queues import keys
