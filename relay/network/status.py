@@ -15,13 +15,13 @@ from relay.network.foreign_entries import foreign_advice
 from relay.network.listing import ListedSite, SiteListing
 from relay.network.partners.status import PartnerStatus, read_partners
 from relay.network.peer_state import CONTACT_S_MAX, RETIRED, PeerReport, PeerState, PeerStates
-from relay.signin.releases import UPGRADE
 from relay.store.answers import answer_of
 from relay.store.client import Store, is_available
 from relay.store.keys import OUTDATED, REUSABLE, VANISHED
 from rmb_peer.protocol.directory.facts import Site, fact_of
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE, Keys
 from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.protocol.releases import UPGRADE
 from rmb_peer.runtime.display.durations import span_text
 from rmb_peer.runtime.problems import Severity
 

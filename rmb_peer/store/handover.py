@@ -10,10 +10,10 @@ Each process adds these details to the list of members.
 
 import hashlib
 import json
-import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from rmb_peer.protocol.releases import UPGRADE, is_outdated
 from rmb_peer.store.lease_members import Member
 
 NO_RELAY_S = 15.0
@@ -42,7 +42,6 @@ REST_S_MAX = 900.0
 It limits the handovers between processes that pass their checks, and then cannot work.
 """
 
-_UNSUPPORTED_VERSION = re.compile(r"0\.\d\.")
 _CANNOT_WORK, _UNKNOWN, _CAN_WORK = range(3)
 
 
@@ -173,9 +172,9 @@ def differing_rules(members: Sequence[Member]) -> str | None:
 def member_problems(members: Sequence[Member], program: str) -> Iterator[tuple[str, str]]:
     """Yield each problem of the processes, as untrusted text, and what to do. `program` is "gateway" or "bridge"."""
     for one in members:
-        if not one.silent and _UNSUPPORTED_VERSION.match(str(one.details.get("version"))):
+        if not one.silent and is_outdated(str(one.details.get("version"))):
             text = f"The {program} on {one.place} is too old to share data with this version"
-            yield text, "upgrade it to 0.10.0 or later, or stop it"
+            yield text, f"{UPGRADE}, or stop it"
         elif (outage_s := no_relay_s(one)) >= HEAD_START_S:
             text = f"The active {program} on {one.place} has had no relay for {outage_s:.0f} s"
             yield text, f"see its log; after {NO_RELAY_S:.0f} s it hands over to a standby that reaches one"

@@ -14,7 +14,7 @@ from rmb_peer.durable.sending.fetching import Fetcher, waiting_reports
 from rmb_peer.durable.sending.transfer import Shared
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
 from tests.support.durable_pair import FAST, OFFLINE, SOURCE, TWIN, durable_pair
-from tests.support.durable_parts import NO
+from tests.support.durable_parts import NO, resolves
 
 
 @pytest.fixture
@@ -61,7 +61,7 @@ async def test_a_fetched_request_is_not_delivered(pair):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("reason", ["heard", "older release", "nothing awaited"])
+@pytest.mark.parametrize("reason", ["heard", "invalid response", "nothing awaited"])
 async def test_fetches_continue_after_a_loss_and_stop_when_they_are_useless(pair, reason):
     async def route(command, payload):
         return None if fetched.count(TWIN) == 1 else await pair.deliver(command, payload)
@@ -85,8 +85,8 @@ async def test_fetches_continue_after_a_loss_and_stop_when_they_are_useless(pair
         await pair.until(lambda: fetched.count(TWIN) == 2)
         if reason == "heard":
             fetcher.heard_from(TWIN)
-        elif reason == "older release":
-            pair.receiver.on_fetch = None
+        elif reason == "invalid response":
+            pair.receiver.on_fetch = resolves(b"")
         else:
             await pair.redis.zrem(keys.AWAITED_DEADLINES, f"{TWIN} u")
         before, clock = fetched.count(TWIN), fetched.count(3)

@@ -14,7 +14,7 @@ from rmb_peer.durable.endings import Ending
 from rmb_peer.durable.local_messages import request_entry, request_record
 from rmb_peer.durable.resending.retry import Retry
 from rmb_peer.protocol.cancellation import ReplacedRequest
-from rmb_peer.protocol.pb.durable_pb2 import Ack, Message
+from rmb_peer.protocol.pb.durable_pb2 import Message
 from rmb_peer.queues.codec.cancel_messages import parse_cancellation
 from rmb_peer.queues.codec.messages import MalformedMessage, parse_request
 from rmb_peer.queues.keys import CANCELLATIONS, DEAD, LATER, LOCAL_REQUESTS, TRIES_PREFIX
@@ -61,7 +61,6 @@ def test_the_bytes_of_a_replacement_and_what_an_older_receiver_makes_of_it():
     prefixed = b"rmb.replace.work".hex()
     assert message.SerializeToString() == bytes.fromhex(f"120175 1a10{prefixed} 403c 4a016b 5001 80013c b80101")
     assert Message(replaced=True).SerializeToString() == bytes.fromhex("c00101")
-    assert Ack(has_replacements=True).SerializeToString() == bytes.fromhex("4801")
     assert ReplacedRequest("u", "work").encode() == b'{"replaced":"u","cmd":"work"}'
     record.destination = "2"
     letters = [parse_request(request_entry(record, may_replace=may)) for may in (True, False)]

@@ -97,37 +97,6 @@ async def test_an_unconfirmed_letter_is_corrected_twice(sites, is_retried):
     assert (await endings(shop), await jobs(hub)) == ([], [])
 
 
-@pytest.mark.parametrize(
-    ("overtakes", "error", "left"),
-    [
-        (False, None, []),
-        (True, None, ["interrupted"]),
-        (False, (7, "no"), ["failed"]),
-        (True, (7, "no"), ["interrupted"]),
-    ],
-)
-async def test_the_ordinary_response_of_a_receiver_of_0_10_counts_too(sites, overtakes, error, left):
-    shop, hub = sites
-    request = await time_out(shop, hub)
-    if not overtakes:
-        await settle(shop, hub)
-    await shop.local.outcomes.receive_plain(HUB + 1, request["ref"], None)
-    await shop.local.outcomes.receive_plain(HUB, request["ref"], error)
-    await settle(shop, hub)
-    assert await endings(shop) == left
-
-
-async def test_a_second_response_that_overtakes_a_failure_does_not_erase_it(sites):
-    shop, hub = sites
-    await shop.send("job", receipt=None)
-    await shop.transfer(hub)
-    request = await hub.start_job()
-    await hub.respond(request, 7)
-    await shop.local.outcomes.receive_plain(HUB, request["ref"], None)
-    await settle(shop, hub)
-    assert await endings(shop) == ["failed"]
-
-
 @pytest.mark.parametrize(("stored_by", "told"), [("nobody", []), ("0.10.0", []), ("this release", [504])])
 async def test_a_repeat_gets_an_error_only_if_its_first_message_has_failed(sites, stored_by, told):
     shop, hub = sites

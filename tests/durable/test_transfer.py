@@ -166,6 +166,27 @@ async def test_messages_to_another_implementation_fail_clearly(pair, response, s
     assert sign in pair.reported["a"].error[1]
 
 
+async def test_requests_wait_until_an_outdated_receiver_is_upgraded_but_reports_do_not(pair):
+    async def as_0_10(command, payload):
+        ack = Ack.FromString(await pair.deliver(command, payload))
+        ack.ClearField("resend")
+        return ack.SerializeToString()
+
+    async def has_no_report():
+        return not await pair.queue.length(f"{TWIN}/reports")
+
+    pair.route = as_0_10
+    await pair.add("a")
+    await pair.add("report", to=f"{TWIN}/reports", kind=Message.FINISHED)
+    await pair.start_sender()
+    await waits_because(pair, "outdated release: upgrade to 0.11.0")
+    await pair.until(has_no_report)
+    assert "a" not in await pair.delivered()
+    pair.route = pair.deliver
+    await pair.drained()
+    assert "a" in await pair.delivered()
+
+
 async def test_an_interrupted_failure_for_lack_of_support_is_not_reported_as_expiry(pair):
     conclude, reached = pair.conclude, asyncio.Event()
 
@@ -238,7 +259,7 @@ async def test_a_full_list_does_not_disprove_a_batch_that_a_relay_has_rejected(p
             return RefusedByRelay(413, "too large")
         if count:
             pair.route = always(OFFLINE)
-        return Ack(magic=wire.MAGIC, stop=Ack.FULL if count else Ack.NONE).SerializeToString()
+        return Ack(magic=wire.MAGIC, stop=Ack.FULL if count else Ack.NONE, resend={}).SerializeToString()
 
     async def note(destination, field, value):
         await real_note(destination, field, value)

@@ -77,7 +77,6 @@ async def test_every_part_is_connected(tmp_path, monkeypatch):
         durable._local.reports.cancelled,
         durable.receiver.wait_for_earlier_batches,
     )
-    assert durable.receiver.on_fetch is not None
     assert durable._local.outcomes._on_report == gate.outsiders.pardon
     assert gate.owes_report == durable._fetcher.may_owe
     monkeypatch.setattr(streams.sent, "end", lambda source, uid, *_: uid == "open")

@@ -159,8 +159,8 @@ def test_a_member_of_an_unsupported_version_is_a_problem():
     versions = ("0.1.0", "0.9.0", "0.10.0", "0.11.0", "1.0.0")
     members = [Member(False, 0, {"host": version, "version": version}) for version in versions]
     problems = list(member_problems([*members, Member(False, 30, {"version": "0.9.0"})], "gateway"))
-    assert [text.split()[4] for text, _ in problems] == ["0.1.0", "0.9.0"]
-    assert all("upgrade it to 0.10.0" in advice for _, advice in problems)
+    assert [text.split()[4] for text, _ in problems] == ["0.1.0", "0.9.0", "0.10.0"]
+    assert all("upgrade to 0.11.0" in advice for _, advice in problems)
 
 
 def test_silent_and_damaged_members_are_no_problem():

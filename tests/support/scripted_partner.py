@@ -60,7 +60,7 @@ class ScriptedPartner:
 def session(relay, member, *, partners: bool = True, waits: bool = False):
     """A site's rmb.2 session, which has announced `partners` or not."""
     token = make_token(member.signer, Address(member.id), int(time.time()))
-    agent = user_agent("0.10.0", partners=partners)
+    agent = user_agent("0.11.0", partners=partners)
     return _speaking(f"{relay.url}/?{token}", Address(member.id), waits=waits, user_agent_header=agent)
 
 

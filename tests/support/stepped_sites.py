@@ -198,7 +198,6 @@ class Site:
             batch = Batch(version=wire.VERSION, series=ids[0].series, messages=[one.message for one in records])
             for one, message in zip(ids, batch.messages, strict=True):
                 message.number, message.keep_s, message.wants_copy = one.number, KEEP_S, message.one_way
-            batch.knows_result_2 = True
             response = await other.durable.receiver.receive(self.twin, batch.SerializeToString(), True, signers=SIGNERS)
             ack = Ack.FromString(response)
             outcomes = [

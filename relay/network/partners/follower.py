@@ -17,11 +17,11 @@ from relay.network.partners.imports import Import
 from relay.network.partners.link_state import CONTACT_S_MAX, LISTED_MAX, LinkState, LinkStates
 from relay.network.partners.returned import EntryRenewal, take_returned
 from relay.registry.store import RegistryStore
-from relay.signin.releases import UPGRADE
 from rmb_peer.protocol.directory.facts import Relay
 from rmb_peer.protocol.directory.keys_fact import KEYS_PLACE
 from rmb_peer.protocol.directory.partner_facts import VOID, Partner, PartnerRelay
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
+from rmb_peer.protocol.releases import UPGRADE
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
 from rmb_peer.registry.network.relay_entries import fetch_relay_entries
 from rmb_peer.registry.read_limits import PageBudget

@@ -15,11 +15,11 @@ from typing import Any
 from relay.monitoring.registry_copy import ADVICE, Condition, CopyState
 from relay.registry.mirror.copy import RegistryCopy
 from relay.registry.mirror.pages import PAGE, list_in, position_in, read_page, read_twins
-from relay.signin.releases import UPGRADE
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.protocol.errors import BadRequest, InvalidSignature
 from rmb_peer.protocol.name_record import SignedName
+from rmb_peer.protocol.releases import UPGRADE
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.change_feed import EXCLUDED_MAX
 from rmb_peer.registry.errors import NotAdmitted, RegistryRefused, RegistryUnavailable

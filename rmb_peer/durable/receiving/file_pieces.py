@@ -139,7 +139,6 @@ class FilePieces:
         await self._store_batch(source, batch, first.sealed, first.signers, ack, codes, may_push=may_push)
         if not ack.results:
             first.ack.MergeFrom(ack)
-        for one, message, result in zip(waiting, messages, ack.results, strict=False):
+        for one, result in zip(waiting, ack.results, strict=False):
             one.ack.results.append(result)
-            one.ack.has_scheduled, one.ack.has_replacements = bool(message.not_before_s), bool(message.replaces)
         await self._files.end(source, messages, ack.results)

@@ -34,7 +34,7 @@ async def still_awaited(link: Link, twin: int, uids: Sequence[str]) -> set[str]:
     if not uids:
         return set()
     response = await ask_about(link, twin, uids, new_run())
-    return set(uids).difference(response.unknown) if response.run else set()  # no run: it ignored the question
+    return set(uids).difference(response.unknown)
 
 
 async def ask_about(link: Link, twin: int, uids: Sequence[str], run: int) -> Batch:

@@ -95,7 +95,7 @@ async def test_no_key_is_endorsed_that_is_unsaved_unintended_or_on_the_relay(tmp
 
 async def test_only_those_known_to_follow_are_not_named(redis):
     book, signer = ContactBook(redis, time.time), Ed25519Signer(bytes(32))
-    for twin, agent in enumerate((user_agent("0.10.0", partners=True), user_agent("0.10.0"), ""), 1):
+    for twin, agent in enumerate((user_agent("0.11.0", partners=True), user_agent("0.11.0"), ""), 1):
         book.signed_in(twin, agent)
     await book.write()
     names = "new", "adopted", None, "unseen", "removed"

@@ -34,7 +34,7 @@ async def test_two_sites_with_trouble_are_on_the_first_screen(tmp_path, monkeypa
         slow, failed = await relay.join("office", "staff"), await relay.join("warehouse", "staff")
         clients = [relay.client(slow), relay.client(failed)]
         for client in clients:
-            client.user_agent_header = "rmb-peer/0.10.0 (directory)"
+            client.user_agent_header = "rmb-peer/0.11.0 (directory)"
 
         async def backdate():
             await relay.redis.hset(keys.PROBLEMS_SINCE, failed.id, f'{{"durable_failed": {int(time.time()) - 720}}}')

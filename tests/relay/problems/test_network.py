@@ -153,10 +153,10 @@ async def test_an_outdated_site_is_rejected_and_named(network):
 
     async def reject(name):
         client = relay.now.client(await relay.now.join(name))
-        client.user_agent_header = "rmb-peer/0.9.0 (directory, partners)"
+        client.user_agent_header = "rmb-peer/0.10.0 (directory, partners)"
         with pytest.raises(InvalidStatus) as rejected:
             await client
-        assert b"upgrade to 0.10.0 or later" in rejected.value.response.body
+        assert b"upgrade to 0.11.0 or later" in rejected.value.response.body
         await relay.shows("network_site_outdated")
         assert re.search(rf"sites: {name} \(last \d+ s ago\)\.", relay.now.app.network.monitor.notices[0].text)
 

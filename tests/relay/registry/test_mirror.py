@@ -197,7 +197,7 @@ async def test_a_registry_is_copied_without_its_forgeries_unless_it_is_outdated(
         options = {"on_rejected": lambda: rejected.append(1), "now_s": lambda: now[0]}
         async with follower_of(url, stores[1], **options) as (copy, catch_up):
             assert (await catch_up()).condition == Condition.UNREACHABLE
-            assert "upgrade to 0.10.0" in caplog.records[-1].fields["reason"]
+            assert "upgrade to 0.11.0" in caplog.records[-1].fields["reason"]
             host.answers["GET /changes"] = (200, {"feed": "f", "next": 2, "twins": [], "names": []})
             state = await catch_up()
             assert (state.condition, state.public, len(rejected)) == (Condition.CURRENT, False, 2)
