@@ -55,6 +55,7 @@ LAYERS = {
         durable.generations durable.key_lookup
         transport registry monitoring bao.files durable.wire
         durable.backlog durable.endings bao
+        durable.scripts
         queues embedded durable.base durable.keys
         durable.lanes
         store bao.core

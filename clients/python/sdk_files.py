@@ -8,7 +8,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 
 FULL_ONLY = ("rmb_peer.sdk.direct", "rmb_peer.testing.network", "rmb_peer.testing.services")
-DATA = ("py.typed", "queues/lua/*.lua")
+DATA = ("py.typed", "queues/lua/**/*.lua", "store/lua/**/*.lua")
 
 
 def imported_names(node: ast.AST) -> Iterator[str]:

@@ -7,6 +7,7 @@ A merge also applies them to the registry: a site gets its id, and loses its rec
 import heapq
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
+from functools import partial
 from itertools import groupby, islice
 from typing import Any, NamedTuple
 
@@ -16,7 +17,6 @@ from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store
 from relay.store.disk import sync_to_disk
-from relay.store.lua import read_lua
 from relay.store.script_keys import DELETION_KEYS
 from rmb_peer.protocol.directory.entry import BEFORE_ALL, DIGEST_MODULUS, Entry, Place, Version
 from rmb_peer.protocol.directory.facts import (
@@ -38,6 +38,7 @@ from rmb_peer.protocol.directory.keys_fact import Keys
 from rmb_peer.protocol.directory.state import Directory
 from rmb_peer.protocol.errors import InvalidSignature
 from rmb_peer.registry.errors import RegistryUnavailable
+from rmb_peer.store.lua_folder import LuaFolder
 
 EVERY_CHANNEL = "*"
 
@@ -63,13 +64,8 @@ MERGE_KEYS = (
 
 KEY_REPLACED = "the network's signing key was replaced, and this relay serves nobody until it has the new directory"
 
-
-def _script(*names: str) -> str:
-    registry = read_lua("relay.registry", "exclusion", "deletion")
-    return registry + read_lua("relay.directory", "projection", *names, modulus=DIGEST_MODULUS)
-
-
-MERGE_SCRIPT = _script("arrivals", "merge")
+_lua = partial(LuaFolder("relay/directory"), MODULUS=DIGEST_MODULUS)
+MERGE_SCRIPT = _lua("merge.lua")
 
 
 class Position(NamedTuple):
@@ -150,7 +146,7 @@ class DirectoryStore:
         self.before_receive: list[Callable[[list[Entry]], Awaitable[None]]] = []
         self.after_receive: list[Callable[[list[Merged], list[Entry]], Awaitable[None]]] = []
         self._merge = merge_script or self._redis.register_script(MERGE_SCRIPT)
-        self._labelled = self._redis.register_script(read_lua("relay.directory", "labelled"))
+        self._labelled = self._redis.register_script(_lua("labelled.lua"))
 
     async def merge(self, entries: Sequence[Entry], *, seen: Position | None = None) -> list[Merged] | None:
         """Atomically add verified entries, at most about `PAGE`, and return those that were new.
@@ -188,7 +184,7 @@ class DirectoryStore:
 
     async def reset(self, signed_by: NetworkKeys, entries: Sequence[Entry]) -> bool:
         """Atomically replace all entries and their effects, if the key is later. See `reset_directory`."""
-        script = self._redis.register_script(_script("arrivals", "reset", "merge"))
+        script = self._redis.register_script(_lua("reset.lua"))
         arguments = _arguments(entries, (), None, _generation_of(signed_by))
         return await answer_of(script(keys=[*MERGE_KEYS, keys.REGISTRY_FEED], args=arguments)) is not None
 
@@ -200,7 +196,7 @@ class DirectoryStore:
         """Make this copy void until a `reset`, if the key is later. The first of its entries states the keys."""
         listed = orjson.dumps([entry.to_json() for entry in entries])
         arguments = [_generation_of(signed_by), (signed_by.recovery or b"").hex(), listed]
-        await answer_of(self._redis.register_script(_script("later"))(keys=MERGE_KEYS, args=arguments))
+        await answer_of(self._redis.register_script(_lua("later.lua"))(keys=MERGE_KEYS, args=arguments))
         await self.sync_to_disk()
 
     async def later(self) -> list[Entry]:

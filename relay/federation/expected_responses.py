@@ -20,13 +20,13 @@ from typing import Any
 
 from relay.store.client import STORE_ERRORS, Store, unless_shard_hangs
 from relay.store.keys import AWAITED
-from relay.store.lua import read_lua
 from rmb_peer.protocol.envelope import destination_of, parse_envelope, source_of
 from rmb_peer.protocol.errors import InvalidPayloadData
 from rmb_peer.protocol.lifetime import LIFETIME_S_MAX
 from rmb_peer.protocol.names import STREAM_UID_PREFIX
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.store.lua_folder import LuaFolder
 
 WAITING_MAX = 100_000
 """Maximum number of forwarded requests that Redis remembers (about 10 MB).
@@ -61,7 +61,7 @@ class ExpectedResponses:
         """
         self._store: Any = store  # the standalone and cluster clients have incompatible type hints
         self._now_s = now_s
-        self._note = self._store.register_script(read_lua("relay.federation", "awaited"))
+        self._note = self._store.register_script(LuaFolder("relay/federation")("awaited.lua"))
         self._calls = asyncio.Semaphore(CALLS_MAX)
 
     async def note(self, data: bytes, expires_at_s: int) -> None:

@@ -34,7 +34,6 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.connection import LARGE_BYTES
-from rmb_peer.store.script import KeyedScript
 
 RETRY_S = (0.05, 1.0)
 """Initial and maximum retry delay for Redis calls; short, because Redis is nearby."""
@@ -54,7 +53,6 @@ The saved result keeps a retried batch from being stored twice. This time is lon
 _DROPPED_READ = 100
 """Number of evicted envelopes that one Redis call fetches, so that their senders can be notified."""
 
-_APPEND = KeyedScript(APPEND)
 
 _LOG = get_logger("mailboxes")
 
@@ -139,7 +137,7 @@ class Appender:
         keys, arguments = self._pack(batch)
         large = any(len(item.data) >= LARGE_BYTES for item in batch)
         give_up_at = asyncio.get_running_loop().time() + self._append_s_max
-        call = partial(self._calls.run, _APPEND, keys, arguments, large=large)
+        call = partial(self._calls.run, APPEND, keys, arguments, large=large)
         try:
             answer = await persist(call, give_up_at, _LOG, RETRY_S)
         except STORE_ERRORS as error:

@@ -8,8 +8,7 @@ count by pub/sub. So the session's process always notices envelopes that other p
 """
 
 from relay.mailboxes.base import Receipt
-from relay.store.lua import read_lua
-from rmb_peer.store.full import DESPITE_FULL
+from relay.mailboxes.scripts import lua
 
 ENTRY_SECONDS = 24 * 3600
 """Seconds until a session's presence entry in Redis expires if it is not renewed.
@@ -23,7 +22,7 @@ ENTRIES_SWEPT_AT = 32
 There is one entry per connected session, and most twins have fewer sessions than this.
 """
 
-KEEP = DESPITE_FULL + read_lua("relay.mailboxes", "presence", swept_at=ENTRIES_SWEPT_AT)
+KEEP = lua("presence.lua", SWEPT_AT=ENTRIES_SWEPT_AT)
 
 RESTORED = -1
 """Result of the Lua script `KEEP` if a session's presence entry was missing and has been written again.

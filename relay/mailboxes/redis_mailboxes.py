@@ -86,7 +86,6 @@ which is the most that a client can leave unacknowledged.
 """
 
 _READ = KeyedScript(READ)
-_REMOVE = KeyedScript(REMOVE)
 
 _LOG = get_logger("mailboxes")
 
@@ -330,7 +329,7 @@ class RedisMailboxes(Mailboxes):
         for item in items:
             keys += (self._layout.mailbox(item.owner), stored_key(item.owner.twin), shares_key(item.owner))
             arguments += (mailbox_field(item.owner), len(item.ids), *map(id_text, item.ids))
-        answers: list[bytes] = await self._calls.run(_REMOVE, keys, arguments)
+        answers: list[bytes] = await self._calls.run(REMOVE, keys, arguments)
         return answers
 
 

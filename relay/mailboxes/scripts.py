@@ -7,8 +7,8 @@ from functools import partial
 
 from relay.mailboxes.base import EntryId, MailboxFailed
 from relay.store.client import says_no
-from relay.store.lua import read_lua
-from rmb_peer.store.full import DESPITE_FULL
+from rmb_peer.store.lua_folder import LuaFolder
+from rmb_peer.store.script import KeyedScript
 
 FIELD = b"_"
 """Name of the only field of a stream entry; it holds the serialised envelope (spec rmb 6.7)."""
@@ -16,18 +16,18 @@ FIELD = b"_"
 KEEP_LONGER_S = 60
 """Seconds added to the TTL of a mailbox's Redis stream, so that not every appended envelope has to extend the TTL."""
 
-_counting = partial(read_lua, "relay.mailboxes", "counters", longer=KEEP_LONGER_S)
+lua = partial(LuaFolder("relay/mailboxes"), LONGER_S=KEEP_LONGER_S)
 
-COUNTERS = _counting()
-"""The start of every script that changes a mailbox."""
-
-APPEND = _counting("presence_tell", "shares", "append")
-REMOVE = _counting("shares", "remove")
-CHECK = _counting("check")
-WALK = DESPITE_FULL + _counting("walk")
-SETTLE = DESPITE_FULL + _counting("settle")
-READ = read_lua("relay.mailboxes", "read")
-SET_SUMS = DESPITE_FULL + read_lua("relay.mailboxes", "set_sums")
+APPEND, REMOVE = KeyedScript(lua("append.lua")), KeyedScript(lua("remove.lua"))
+WITH_CHANGE = {
+    APPEND: KeyedScript(lua("with_change.lua", "--@include append.lua")),
+    REMOVE: KeyedScript(lua("with_change.lua", "--@include remove.lua")),
+}
+CHECK = lua("check.lua")
+WALK = lua("walk.lua")
+SETTLE = lua("settle.lua")
+READ = lua("read.lua")
+SET_SUMS = lua("set_sums.lua")
 
 
 def read_id(text: bytes) -> EntryId:

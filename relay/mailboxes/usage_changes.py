@@ -5,28 +5,18 @@ the changes to each shard's total once a second.
 """
 
 from collections.abc import Sequence
-from functools import cache
 from typing import Any
 
 from relay.mailboxes.base import StorageUsage
-from relay.mailboxes.scripts import COUNTERS
+from relay.mailboxes.scripts import WITH_CHANGE
 from relay.store.script_calls import ScriptCalls
 from rmb_peer.store.script import KeyedScript
 from rmb_peer.store.slots import Node, slot_of
 from rmb_peer.store.topology import Topology
 
-_WITH_CHANGE = """
-local function main()
-{}
-end
-local reply = main()
-if type(reply) == 'table' and reply.err then return reply end
-return {{reply, sums_count, sums_bytes}}
-"""
-
 
 class UsageChanges(ScriptCalls):
-    """Runs scripts that begin with `COUNTERS`, and sums their changes by shard. A call that fails is not counted."""
+    """Runs the scripts of `WITH_CHANGE`, and sums their changes by shard. A call that fails is not counted."""
 
     def __init__(self, calls: ScriptCalls, topology: Topology) -> None:
         self._calls = calls
@@ -36,7 +26,7 @@ class UsageChanges(ScriptCalls):
     async def run(
         self, script: KeyedScript, keys: Sequence[str], arguments: Sequence[str | bytes | int], *, large: bool = False
     ) -> Any:
-        reply, count, size = await self._calls.run(_with_change(script), keys, arguments, large=large)
+        reply, count, size = await self._calls.run(WITH_CHANGE[script], keys, arguments, large=large)
         shard = self._topology.owner(slot_of(keys[0]))
         earlier_count, earlier_size = self._changes.get(shard, (0, 0))
         self._changes[shard] = earlier_count + count, earlier_size + size
@@ -48,9 +38,3 @@ class UsageChanges(ScriptCalls):
 
     async def close(self) -> None:
         await self._calls.close()
-
-
-@cache
-def _with_change(script: KeyedScript) -> KeyedScript:
-    assert script.source.startswith(COUNTERS)
-    return KeyedScript(COUNTERS + _WITH_CHANGE.format(script.source.removeprefix(COUNTERS)))

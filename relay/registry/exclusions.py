@@ -8,10 +8,10 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from relay.registry.errors import TwinDeleted
+from relay.registry.scripts import lua
 from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store
-from relay.store.lua import read_lua
 from relay.store.script_keys import DELETION_KEYS, SCRIPT_KEYS
 
 _BATCH = 500
@@ -33,12 +33,10 @@ class ExclusionStore:
         self.published = published
         self.network: str | None = None
         self._delete_claim, self._suspend, self._readmit = (
-            self._redis.register_script(read_lua("relay.registry", "exclusion", name))
-            for name in ("delete_claim", "suspend", "readmit")
+            self._redis.register_script(lua(name)) for name in ("delete_claim.lua", "suspend.lua", "readmit.lua")
         )
         self._delete, self._drop_name = (
-            self._redis.register_script(read_lua("relay.registry", "exclusion", "deletion", name))
-            for name in ("delete", "drop_name")
+            self._redis.register_script(lua(name)) for name in ("delete.lua", "drop_name.lua")
         )
 
     async def delete(self, twin_id: int, *, forget: bool = False) -> bool:

@@ -11,6 +11,7 @@ from typing import Any
 import orjson
 
 from relay.registry.errors import IdNotYours, RegistryFull, TwinDeleted, VersionNotGreater
+from relay.registry.scripts import lua
 from relay.registry.store import Claimed, RegistryStore
 from relay.routing_rules import Refusal
 from relay.signin.admission import not_admitted
@@ -19,7 +20,6 @@ from relay.signin.membership import AdmissionControl
 from relay.store.answers import answer_of
 from relay.store.client import Store
 from relay.store.keys import PROVISIONAL_ACCOUNTS, PROVISIONAL_RECORDS
-from relay.store.lua import read_lua
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.cached import CachedRegistry
@@ -48,7 +48,7 @@ class ProvisionalIds:
         self._redis: Any = redis
         self.registry = registry
         self._membership = membership
-        self._script = self._redis.register_script(read_lua("relay.registry", "provisional"))
+        self._script = self._redis.register_script(lua("provisional.lua"))
 
     async def add(self, account: bytes, network: str) -> Claimed:
         """Reserve a twin id for an account until its client presents an admission ticket.

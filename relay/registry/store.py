@@ -15,11 +15,11 @@ import orjson
 from relay.registry.errors import IdNotYours, NameConflict, RegistryClosed, RegistryFull, TwinDeleted, VersionNotGreater
 from relay.registry.exclusions import ExclusionStore
 from relay.registry.reader import WATCH_POLL_S, RegistryReader, read_stored
+from relay.registry.scripts import lua
 from relay.settings.config import TWINS_MAX
 from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store
-from relay.store.lua import read_lua
 from rmb_peer.protocol.address import TWIN_ID_MAX
 from rmb_peer.protocol.errors import InvalidSignature
 from rmb_peer.protocol.name_record import SignedName
@@ -77,12 +77,12 @@ class RegistryStore(RegistryReader, Registry):
         self._claim_keep_s = claim_keep_s
         self.exclusions = ExclusionStore(redis, clock, self.stir, published=self._STANDALONE)
         self._deleted = [keys.DELETED_KEYS] if self._STANDALONE else []  # all replicas must decide alike
-        self._claim_script = self._script(read_lua("relay.registry", "claim"))
-        self._reserve_script = self._script(read_lua("relay.registry", "reserve"))
-        self._adopt_script = self._script(read_lua("relay.registry", "adopt"))
-        self._store_script = self._script(read_lua("relay.registry", "store_record"))
-        self._replace_script = self._script(read_lua("relay.registry", "replace_record"))
-        self._name_script = self._script(read_lua("relay.registry", "store_name"))
+        self._claim_script = self._script(lua("claim.lua"))
+        self._reserve_script = self._script(lua("reserve.lua"))
+        self._adopt_script = self._script(lua("adopt.lua"))
+        self._store_script = self._script(lua("store_record.lua"))
+        self._replace_script = self._script(lua("replace_record.lua"))
+        self._name_script = self._script(lua("store_name.lua"))
 
     def _script(self, source: str) -> StoreScript:
         """Register a Lua script that writes to the registry, and return a callable that runs it.

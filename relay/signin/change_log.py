@@ -3,9 +3,9 @@
 from collections.abc import Iterable
 from typing import Any
 
-from relay.store.lua import read_lua
+from rmb_peer.store.lua_folder import LuaFolder
 
-_LOG_CHANGE = read_lua("relay.signin", "change_log")
+_LOG_CHANGE = LuaFolder("relay/signin")("change_log.lua")
 
 
 async def log_change(store: Any, counter: str, log: str, twins: Iterable[int], kept: int) -> None:

@@ -6,30 +6,14 @@ from typing import Any, NamedTuple
 from rmb_peer.durable import keys
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.lanes import Lane, explained
+from rmb_peer.durable.scripts import lua
 
 Call = Callable[..., Awaitable[Any]]
 """A function that runs one Redis command, given as its words, and returns the reply with strings as bytes."""
 
-_PAGE = """
-local page, rows = redis.call("SSCAN", KEYS[1], ARGV[1], "COUNT", 500), {}
-for i, name in ipairs(page[2]) do
-  local state = redis.call("HMGET", ARGV[3] .. name, "bytes", "progress", "refused", "error", "key", "shared")
-  local oldest = redis.call("ZRANGE", ARGV[2] .. name, 0, 0)[1]
-  rows[i] = { redis.call("ZCARD", ARGV[2] .. name), state[1] or 0, oldest or "", unpack(state, 2, 6) }
-end
-return { page[1], rows }
-"""
+_PAGE = lua("backlog_page.lua")
 
-_DEADLINES = """
-local page = redis.call("SSCAN", KEYS[1], ARGV[1], "COUNT", 500)
-local rows = ARGV[1] == "0" and redis.call("ZRANGE", KEYS[2], 0, 499, "WITHSCORES") or {}
-for _, name in ipairs(page[2]) do
-  local oldest = redis.call("ZRANGE", ARGV[2] .. name, 0, 0)[1]
-  local deadline = oldest and redis.call("ZSCORE", KEYS[2], oldest)
-  if deadline then table.insert(rows, oldest); table.insert(rows, deadline) end
-end
-return { page[1], rows }
-"""
+_DEADLINES = lua("backlog_deadlines.lua")
 
 
 class Progress(NamedTuple):

@@ -4,13 +4,13 @@ Redis has no index of those. A script reads the records in short steps, and neve
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from importlib.resources import files
 from typing import Any, NamedTuple
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.base import MessageId
+from rmb_peer.durable.scripts import lua
 
-_PAGE = files("rmb_peer.durable").joinpath("key_lookup.lua").read_text("utf-8")
+_PAGE = lua("key_lookup.lua")
 
 
 class SentMessage(NamedTuple):

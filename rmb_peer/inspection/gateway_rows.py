@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.tracking import NO_RESPONSE, Query, Row, query_json, read_page
-from rmb_peer.store.full import DESPITE_FULL
+from rmb_peer.queues.scripts import lua
 
 PAGE_S_MAX = 30.0
 """The first query for a key builds an index, which takes some seconds beside a large backlog."""
 
-_PUSH = f'{DESPITE_FULL} redis.call("LPUSH", KEYS[1], ARGV[1])'
+_PUSH = lua("push_query.lua")
 
 
 class NoGateway(Exception):

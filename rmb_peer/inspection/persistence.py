@@ -48,6 +48,6 @@ def persistence_text(persistence: dict[str, bool | None]) -> str:
 
 def _uses_durable(redis: Any) -> bool:
     since_s = redis.time()[0] - IN_USE_S
-    if redis.exists(durable_keys.DESTINATIONS, durable_keys.AWAITED_DEADLINES, durable_keys.OWED_DEADLINES):
+    if redis.exists(durable_keys.DESTINATIONS, durable_keys.AWAITED_DEADLINES, keys.OWED_DEADLINES):
         return True
     return any(redis.zcount(key, since_s, "+inf") for key in (durable_keys.SENDERS, durable_keys.RECEIVERS))

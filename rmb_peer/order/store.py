@@ -13,12 +13,12 @@ import orjson
 from rmb_peer.queues import keys
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.lists.list_room import ListRoom
-from rmb_peer.queues.scripts import script_source, with_size_check
+from rmb_peer.queues.scripts import lua
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.capacity import Capacity
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, LARGE_BYTES, pack
-from rmb_peer.store.full import DESPITE_FULL, call_of
+from rmb_peer.store.full import call_of
 from rmb_peer.store.script import Script
 
 TAKE_COUNT = 512
@@ -133,12 +133,12 @@ class OrderStore:
         self._room = ListRoom(call_of(self._clients[0]), capacity)
         self.accepts_value = self._store.accepts_value
         outbox = (keys.ORDER_OUTBOX, keys.ORDER_STAMP)
-        self._take = Script(DESPITE_FULL + with_size_check("order_take.lua"), (keys.ORDERED, *outbox), (TAKE_COUNT,))
+        self._take = Script(lua("order_take.lua"), (keys.ORDERED, *outbox), (TAKE_COUNT,))
         self._finish = Script(
-            script_source("order_finish.lua"), outbox, (keys.LIST_ENTRIES_MAX, keys.CALLER_GONE, keys.UNREAD_ERROR_S)
+            lua("order_finish.lua"), outbox, (keys.LIST_ENTRIES_MAX, keys.CALLER_GONE, keys.UNREAD_ERROR_S)
         )
         self._hand_over = Script(
-            script_source("list_room.lua") + script_source("order_hand_over.lua"),
+            lua("order_hand_over.lua"),
             (keys.ORDER_POSITIONS,),
             (keys.LIST_ENTRIES_MAX, LIST_BYTES_MAX, TRAIL_MAX),
         )

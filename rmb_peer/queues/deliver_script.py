@@ -9,16 +9,14 @@ from rmb_peer.protocol.causes import cause_of
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import DeadLetter, Delivery, DeliveryResult
 from rmb_peer.queues.records.marks import digests_and_names
-from rmb_peer.queues.scripts import with_constants
-from rmb_peer.store.full import DESPITE_FULL
+from rmb_peer.queues.scripts import lua
 from rmb_peer.store.script import Script
 
 MARKS_SPARE_S = 60
 """Extra lifetime of a response's deduplication keys, to allow for clock skew between Redis and the gateway."""
 
-_SOURCE = with_constants("marks.lua", "answered.lua", "deliver.lua")
-DELIVER = Script(_SOURCE, [])
-DELIVER_DESPITE_FULL = Script(DESPITE_FULL + _SOURCE, [keys.PROBE])
+DELIVER = Script(lua("deliver.lua", DESPITE_FULL=False), [])
+DELIVER_DESPITE_FULL = Script(lua("deliver.lua", DESPITE_FULL=True), [keys.PROBE])
 
 _WITHOUT_PAYLOAD = re.compile(rb'{"ver":1,"ref":"[^"]*","dat":"","src":')
 

@@ -20,10 +20,10 @@ from rmb_peer.queues.codec.cancel_messages import (
 from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX, is_key
 from rmb_peer.queues.codec.messages import MalformedMessage
 from rmb_peer.queues.codec.program_side import ordered_cancellation_json
+from rmb_peer.queues.keys import CLIENT_LIST_PREFIX
 from rmb_peer.sdk.calls import check_timeout
 from rmb_peer.sdk.durable import NOT_SUPPORTED, TOO_OLD
 from rmb_peer.sdk.errors import GatewayError, StoreUnavailable
-from rmb_peer.sdk.reply_lists import REPLY_LIST_PREFIX
 from rmb_peer.store import exceptions
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
@@ -92,7 +92,7 @@ async def cancel_request(
     `url` and `address` name the gateway's Redis. For `references`, see `Cancellation`.
     """
     check_timeout(timeout_s)
-    confirm = REPLY_LIST_PREFIX + uuid.uuid4().hex
+    confirm = CLIENT_LIST_PREFIX + uuid.uuid4().hex
     entry = checked_cancellation(uid, key, sites, command, confirm, references)
     progress = _Progress()
     async with blocking_connection(url, address, timeout_s) as redis:
@@ -119,7 +119,7 @@ async def cancel_in_order(
 
     `push` must not repeat an entry that Redis may have stored: the repeat could cancel a later message.
     """
-    confirm = REPLY_LIST_PREFIX + uuid.uuid4().hex
+    confirm = CLIENT_LIST_PREFIX + uuid.uuid4().hex
     distinct = list(dict.fromkeys(sites))
     progress = _OrderedProgress(len(distinct))
     end_s = time.monotonic() + timeout_s

@@ -11,7 +11,7 @@ from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues.codec.program_side import Request as Entry
 from rmb_peer.queues.codec.program_side import answer_json
 from rmb_peer.queues.codec.stream_credit import read_credit
-from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.scripts import lua
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.errors import FAILED, STOPPED, TOOK_TOO_LONG, ServiceError
@@ -25,7 +25,6 @@ from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import LARGE_BYTES
 from rmb_peer.store.errors import reason_of
-from rmb_peer.store.full import DESPITE_FULL
 from rmb_peer.store.library import AWAY
 from rmb_peer.store.script import KeyedScript
 
@@ -33,7 +32,7 @@ STOP_GRACE_S = 10.0
 """Seconds that a stream may continue after its service was told to stop. Without a limit, it might never end."""
 
 _TOO_LARGE = 413
-_PUSH = KeyedScript(DESPITE_FULL + script_source("push_part.lua"))
+_PUSH = KeyedScript(lua("push_part.lua"))
 _LOG = get_logger("serve")
 
 

@@ -1,12 +1,5 @@
 """The names and time limits that a client's calls and streams share for their Redis lists."""
 
-REPLY_LIST_PREFIX = "rmb-call."
-"""Prefix of the Redis lists on which clients receive responses.
-
-It does not start with `msgbus.`, so a remote twin cannot push to such a list by naming it as a command. It also avoids
-the gateway's own prefix `rmb:`.
-"""
-
 POP_S_MAX = 5
 """Timeout, in whole seconds, of the Redis BRPOP with which a client waits for responses.
 

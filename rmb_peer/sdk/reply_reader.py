@@ -2,7 +2,7 @@
 
 import asyncio
 
-from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.scripts import lua
 from rmb_peer.sdk.batches import batch_size
 from rmb_peer.sdk.reply_lists import SILENCE_S_MAX
 from rmb_peer.store import exceptions
@@ -15,7 +15,7 @@ from rmb_peer.store.script import Script
 NUMBER_TTL_S = 3600
 """Seconds for which Redis keeps the number of the last removed batch. TCP gives up a delayed command long before."""
 
-_REMOVE = script_source("remove_batch.lua")
+_REMOVE = lua("remove_batch.lua")
 
 
 class ReplyReader:

@@ -15,14 +15,14 @@ from itertools import islice
 from redis.exceptions import NoPermissionError, OutOfMemoryError, ResponseError
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.scripts import lua
 from rmb_peer.runtime.concurrency.tasks import Stopped, end_tasks, is_set_within, unless_stopped
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.sdk.batches import batch_size
 from rmb_peer.sdk.reconnect import RedisRetryBackoff
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import ANSWER_S_MAX, StoreConnection, pack
-from rmb_peer.store.full import DESPITE_FULL, POLL_S, pipeline_despite_full, raise_unless_full
+from rmb_peer.store.full import POLL_S, pipeline_despite_full, raise_unless_full
 from rmb_peer.store.library import AWAY
 from rmb_peer.store.script import KeyedScript
 
@@ -41,12 +41,8 @@ RECHECK_S = 5.0
 _UNBLOCK_S = 0.05  # CLIENT UNBLOCK is retried, because it may arrive just before the BLMOVE
 _PAUSE_S = 0.5
 _IS_STOPPING = pack(("EXISTS", keys.STOPPING))
-_TAKE_WHEN_FULL = KeyedScript(DESPITE_FULL + script_source("take_when_full.lua"))
-_KEEP_OLDEST = KeyedScript(f"""{DESPITE_FULL}
--- KEYS: lease list, queue. A Redis user without LMOVE keeps the newer requests too, and runs them next.
-for _ = 2, redis.call("LLEN", KEYS[1]) do redis.pcall("LMOVE", KEYS[1], KEYS[2], "LEFT", "RIGHT") end
-return redis.call("LINDEX", KEYS[1], -1)
-""")
+_TAKE_WHEN_FULL = KeyedScript(lua("take_when_full.lua"))
+_KEEP_OLDEST = KeyedScript(lua("keep_oldest.lua"))
 _LOG = get_logger("serve")
 
 

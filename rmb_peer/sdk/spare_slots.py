@@ -14,7 +14,7 @@ from redis.exceptions import OutOfMemoryError
 
 from rmb_peer.protocol.shares import share_of
 from rmb_peer.queues.lists.cancel_search import STEP_BYTES, STEP_ENTRIES
-from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.scripts import lua
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.sdk.leasing import Slot
 from rmb_peer.sdk.request_reader import RequestReader
@@ -34,7 +34,7 @@ TWIN_SHARE = 4
 _TWIN = re.compile(rb'"src": ?"(\d+)[":]')  # as in `take_spare.lua`
 _NAME_FIELD = b'"src_name":"'
 _HEAD_BYTES = 1024
-_SEARCH = KeyedScript(script_source("take_spare.lua"))
+_SEARCH = KeyedScript(lua("take_spare.lua"))
 
 
 class Spares:

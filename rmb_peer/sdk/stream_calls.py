@@ -9,13 +9,14 @@ from dataclasses import dataclass
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.cancel_messages import cancel_json
+from rmb_peer.queues.keys import CLIENT_LIST_PREFIX
 from rmb_peer.sdk.calls import Answer, Call, ResponseTracker, request_entry
 from rmb_peer.sdk.durable import NOT_SUPPORTED
 from rmb_peer.sdk.errors import CallError, GatewayError, NoAnswer, StoreUnavailable
 from rmb_peer.sdk.last_seen import TimeoutExplainer
 from rmb_peer.sdk.other_gateway import CHECK_S, NO_NAMES, OtherGatewayCheck
 from rmb_peer.sdk.pushing import MAY_BE_SENT, GatewayClock, push
-from rmb_peer.sdk.reply_lists import LATE_S, REPLY_LIST_PREFIX, TAKE_BACK_S_MAX
+from rmb_peer.sdk.reply_lists import LATE_S, TAKE_BACK_S_MAX
 from rmb_peer.sdk.streams import STREAMS_MAX, PartSequence, PopConnections
 from rmb_peer.sdk.tracing import begin_call
 from rmb_peer.store import exceptions
@@ -67,7 +68,7 @@ class StreamCalls:
         reference = uuid.uuid4().hex
         began_s = time.monotonic()
         span = begin_call(call)
-        reply_list = REPLY_LIST_PREFIX + reference
+        reply_list = CLIENT_LIST_PREFIX + reference
         sequence = PartSequence(call)
         stream = self._open[reference] = _Open(reference, reply_list, b"", timeout_s, sequence)
 

@@ -23,6 +23,7 @@ from rmb_peer.store.data_format import FORMAT, RELEASE, RESTORING, VERSION, chec
 from rmb_peer.store.dump_commands import Command, commands_for, is_list
 from rmb_peer.store.errors import StoreCause, store_cause
 from rmb_peer.store.replicas import MARKER
+from rmb_peer.store.scripts import lua
 from rmb_peer.store.whole_cluster import steady_primaries
 
 if TYPE_CHECKING:
@@ -43,15 +44,7 @@ BATCH_KEYS_MAX = 512
 BATCH_BYTES = 8 * 1024 * 1024
 """Target size of one batch of keys copied from or to Redis. A backup adapts the number of keys per batch to it."""
 
-_DUMP = """
-local time = redis.call("TIME")
-local found = {time[1] * 1000 + math.floor(time[2] / 1000)}
-for _, key in ipairs(KEYS) do
-  found[#found + 1] = redis.call("PTTL", key)
-  found[#found + 1] = redis.call("DUMP", key)
-end
-return found
-"""
+_DUMP = lua("dump.lua")
 """Lua script that returns the server time and each key's TTL and DUMP. Ten times as fast as separate commands."""
 
 

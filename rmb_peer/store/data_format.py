@@ -24,10 +24,10 @@ NEW_KEY_FORMAT = 3
 """The version of a relay's data once its network's signing key was replaced. A reader must reject the former key."""
 
 COMPACT_FORMAT = 2
-"""The version of a gateway's data once it has sets of deduplication marks. `queues/lua/marks.lua` writes both."""
+"""The version of a gateway's data once it has sets of deduplication marks. `marks.lua` writes both."""
 
 FILES_FORMAT = 3
-"""The version of a gateway's data while messages have files. `durable/unneeded_files.lua` raises and lowers it."""
+"""The version of a gateway's data while messages have files. `unneeded_files.lua` raises and lowers it."""
 
 VERSION = "version"
 RELEASE = "release"

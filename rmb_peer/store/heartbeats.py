@@ -7,44 +7,9 @@ rule for what it must save. All are saved if the server has replicas, is older t
 import time
 
 from rmb_peer.store.full import Call
+from rmb_peer.store.scripts import lua
 
-FILE_STATE = """
-local function file_state()
-  local is_known, is_allowed = pcall(function() return redis.set_repl and redis.acl_check_cmd('INFO') end)
-  local info = is_known and is_allowed and redis.pcall('INFO', 'persistence', 'replication')
-  if type(info) ~= 'string' then return end
-  local function field(name)
-    local _, at = info:find('\\n' .. name .. ':', 1, true)
-    return at and info:match('^%w+', at + 1)
-  end
-  local run, rewrites = field('master_replid'), field('aof_rewrites')
-  local size, buffered = field('aof_current_size'), field('aof_buffer_length')
-  if run and rewrites and size and buffered and field('connected_slaves') == '0' then
-    return run .. ' ' .. rewrites, run .. ' ' .. rewrites .. ' ' .. size + buffered
-  end
-end
-local function file_end()
-  local _, position = file_state()
-  return position
-end
-local function may_have_restarted(earlier_end)
-  local file = file_state()
-  return not file or file:match('^%w+') ~= earlier_end:match('^%w+')
-end
-local function write(is_saved, ...)
-  if is_saved then return redis.call(...) end
-  redis.set_repl(redis.REPL_REPLICA)
-  redis.call(...)
-  redis.set_repl(redis.REPL_ALL)
-end
-"""
-"""Lua functions for the start of a script.
-
-`file_state` returns nothing if every write must be saved. Otherwise it returns a text that changes with each restart
-and each rewrite of the file. The text of `file_end` also changes with each saved write of an earlier command.
-"""
-
-FILE_END = f"{FILE_STATE} return file_end() or ''"
+FILE_END = lua("file_end.lua")
 """Lua script that tells a writer where the file ends after its saved write."""
 
 RESTORED_S = 50 * 365 * 86_400
@@ -53,29 +18,10 @@ RESTORED_S = 50 * 365 * 86_400
 SAVE_EVERY_S = 900.0
 """Seconds after which a value is saved although only its times have changed."""
 
-_RENEW = f"""{FILE_STATE}
-local key, life_ms = KEYS[1], ARGV[2]
-if redis.pcall('GET', key) ~= ARGV[1] then
-  local left_ms = redis.call('PTTL', key)
-  if left_ms > {RESTORED_S * 1000} then
-    redis.call('PEXPIRE', key, life_ms)
-  elseif left_ms > life_ms + 60000 then -- the clock was set back
-    redis.call('PEXPIRE', key, life_ms + 60000)
-  end
-  return false
-end
-local file = file_state()
-local function stamp() return file .. ' ' .. redis.call('PEXPIRETIME', key) end
-if file and stamp() ~= ARGV[3] then
-  redis.set_repl(redis.REPL_AOF)
-  redis.call('PEXPIRE', key, '{2 * RESTORED_S * 1000}')
-end
-write(not file, 'PEXPIRE', key, life_ms)
-return file and stamp() or ''
-"""
+_RENEW = lua("renew.lua", RESTORED_MS=RESTORED_S * 1000, KEPT_MS=str(2 * RESTORED_S * 1000))
 
-_SET_FIELD = f"{FILE_STATE} write(not file_state(), 'HSET', KEYS[1], ARGV[1], ARGV[2])"
-_UPTIME = f"{FILE_STATE} return file_state() and redis.call('INFO', 'server'):match('uptime_in_seconds:(%d+)')"
+_SET_FIELD = lua("set_field.lua")
+_UPTIME = lua("uptime.lua")
 
 
 class Renewal:

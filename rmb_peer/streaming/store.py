@@ -4,7 +4,6 @@ import hashlib
 import logging
 from collections.abc import Collection, Sequence
 from enum import IntEnum
-from importlib.resources import files
 from typing import Literal
 
 import orjson
@@ -19,7 +18,7 @@ from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
-from rmb_peer.store.full import DESPITE_FULL
+from rmb_peer.store.lua_folder import LuaFolder
 from rmb_peer.store.script import Script
 from rmb_peer.streaming.core.receiving import Batch
 from rmb_peer.streaming.core.sending import Position, Saved
@@ -61,14 +60,14 @@ class StreamStore:
     def __init__(self, address: StoreAddress) -> None:
         self._client = StoreClient(address)
         self._redis = RetryingStore(self._client)
-        scripts = files("rmb_peer.streaming")
+        lua = LuaFolder("rmb_peer/streaming")
         self._push = Script(
-            DESPITE_FULL + scripts.joinpath("push.lua").read_text("utf-8"),
+            lua("push.lua"),
             (keys.DEADLINES, keys.STREAMS_RECEIVED),
             (keys.BACKLOG_PREFIX, keys.CALLER_GONE, keys.UNREAD_ERROR_S),
         )
         self._save = Script(
-            DESPITE_FULL + scripts.joinpath("save.lua").read_text("utf-8"),
+            lua("save.lua"),
             (keys.STREAMS_SENT, keys.STREAM_COMMANDS),
             (CREDIT_LIST_S,),
         )

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.queues import keys
+from rmb_peer.queues.keys import OWED_PREFIX
 from tests.clients.calling import failure
 from tests.clients.own_redis import HostName, dead_host, give_job, own_redis, succeeded
 from tests.support.ports import CLOSED, server_port

@@ -20,8 +20,8 @@ from redis.asyncio import Redis
 from rmb_peer.cli import main
 from rmb_peer.commands.shared.request_arguments import DATA_BYTES_MAX
 from rmb_peer.embedded.valkey import EmbeddedValkey
+from rmb_peer.queues.keys import CLIENT_LIST_PREFIX
 from rmb_peer.sdk import client as client_module
-from rmb_peer.sdk.client import REPLY_LIST_PREFIX
 from tests.support.gateway_script import response, scripted_gateway
 from tests.support.ports import CLOSED
 from tests.support.processes import Ended, background, exit_code, run_peer, start_peer
@@ -70,7 +70,7 @@ async def test_the_request_is_exactly_that_of_the_redis_api(redis_url: str, redi
     assert list(request) == ["ver", "ref", "cmd", "exp", "dat", "tag", "dst", "ret", "shm", "now"]
     own = request.pop("ret")
     assert request.pop("ref")
-    assert own.startswith(REPLY_LIST_PREFIX)
+    assert own.startswith(CLIENT_LIST_PREFIX)
     assert not own.startswith(("msgbus.", "rmb:"))
     assert request == {
         "ver": 1, "cmd": "zos.a", "exp": 10, "dat": _b64(b'{"a": 1}'), "tag": "fail-fast",

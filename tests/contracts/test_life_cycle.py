@@ -13,8 +13,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from rmb_peer.durable import keys, wire
-from rmb_peer.queues.keys import DEAD, LOCAL_REQUESTS
+from rmb_peer.durable import wire
+from rmb_peer.queues.keys import DEAD, KEYS_PREFIX, LOCAL_REQUESTS
 from tests.support.stepped_sites import HUB, KEEP_S, SHOP, in_seconds, job_of, settle, stepped_sites
 
 SEEDS = int(os.environ.get("LIFE_CYCLE_SEEDS", "12"))
@@ -199,7 +199,7 @@ class Machine:
             assert job.effects or job.unwanted or name in lettered, "a job has vanished"
         for name, job in self.jobs.items():
             if job.key and not any(one.starts for one in self.family(name)):
-                until_s = await self.hub.redis.zscore(f"{keys.KEYS_PREFIX}{SHOP}", wire.key_digest(job.key.encode()))
+                until_s = await self.hub.redis.zscore(f"{KEYS_PREFIX}{SHOP}", wire.key_digest(job.key.encode()))
                 assert until_s is None, "a key stays taken that no worker has had"
 
 

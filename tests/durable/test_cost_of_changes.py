@@ -2,8 +2,7 @@
 
 import pytest
 
-from rmb_peer.durable.keys import OWED_ONE_WAY_PREFIX
-from rmb_peer.queues.keys import CANCELLATIONS, LATER
+from rmb_peer.queues.keys import CANCELLATIONS, LATER, OWED_ONE_WAY_PREFIX
 from tests.durable.test_keys import sites as sites
 from tests.support.stepped_sites import SHOP, in_seconds, settle
 

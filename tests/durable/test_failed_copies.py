@@ -20,8 +20,8 @@ from rmb_peer.durable.sending.transfer import Shared, Timing
 from rmb_peer.gateway.monitoring.held_back import sender_problems
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position, Record
 from rmb_peer.queues.database.retrying_store import RetryingStore
-from rmb_peer.queues.keys import EXPIRY_CLOCK, lease_list
-from rmb_peer.queues.leasing.lease_upkeep import _SOURCE as WORKER_SCRIPT
+from rmb_peer.queues.keys import EXPIRY_CLOCK, FAILED_PREFIX, lease_list
+from rmb_peer.queues.leasing.lease_upkeep import _SCRIPT as WORKER_SCRIPT
 from rmb_peer.queues.lists import held_senders
 from rmb_peer.queues.lists.quotas import WaitingLimits
 from rmb_peer.queues.lists.service_lists import ServiceLists
@@ -49,7 +49,7 @@ async def take_report(site: Site, *lacks: str) -> Message:
         7,
         Batch(after=Position(series=batch.series, number=report.number), lacking=lacks),
     )
-    assert not await site.redis.keys(keys.FAILED_PREFIX + "*")
+    assert not await site.redis.keys(FAILED_PREFIX + "*")
     return report
 
 
@@ -106,7 +106,7 @@ async def test_the_worker_script_keeps_only_a_failed_one_way_message(site: Site,
     await site.receive(UID, one_way=one_way, wants_copy=True, payload=b'{"n":1,"one_way":true}')
     entry = await work(site, "take", 60)
     await work(site, "finish", entry, json.dumps({"ref": UID, "dst": "7", "err": error}))
-    assert await site.redis.get(f"{keys.FAILED_PREFIX}7 {UID}") == (entry if one_way and error else None)
+    assert await site.redis.get(f"{FAILED_PREFIX}7 {UID}") == (entry if one_way and error else None)
     assert not await site.letters()
 
 

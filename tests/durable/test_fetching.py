@@ -13,6 +13,7 @@ from rmb_peer.durable.sending.departures import Departures
 from rmb_peer.durable.sending.fetching import Fetcher, waiting_reports
 from rmb_peer.durable.sending.transfer import Shared
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message, Position
+from rmb_peer.queues.keys import OWED_PREFIX
 from tests.support.durable_pair import FAST, OFFLINE, SOURCE, TWIN, durable_pair
 from tests.support.durable_parts import NO, resolves
 
@@ -98,7 +99,7 @@ async def test_fetches_continue_after_a_loss_and_stop_when_they_are_useless(pair
 
 
 async def test_an_audit_names_only_requests_that_are_neither_owed_nor_reported_to_that_twin(pair):
-    await pair.redis.hset(f"{keys.OWED_PREFIX}{SOURCE} owed", "request", "")
+    await pair.redis.hset(f"{OWED_PREFIX}{SOURCE} owed", "request", "")
     await pair.add("reported", to=f"{SOURCE}/reports", kind=Message.FINISHED)
     await pair.add("in format 1", to=SOURCE, kind=Message.FINISHED)
     await pair.add("to another", to=f"{SOURCE}0/reports", kind=Message.FINISHED)

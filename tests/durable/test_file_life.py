@@ -29,7 +29,16 @@ from rmb_peer.protocol.ids import request_uid
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Message
 from rmb_peer.queues.codec.messages import parse_request, parse_response
 from rmb_peer.queues.database.retrying_store import RetryingStore
-from rmb_peer.queues.keys import DEAD, FILES_OUT, FORMAT, LATER, LOCAL_REPLIES, LOCAL_REQUESTS
+from rmb_peer.queues.keys import (
+    DEAD,
+    FILE_RETRIES_PREFIX,
+    FILES,
+    FILES_OUT,
+    FORMAT,
+    LATER,
+    LOCAL_REPLIES,
+    LOCAL_REQUESTS,
+)
 from rmb_peer.queues.lists.cancel_search import CancelSearch, mark_of
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.store.data_format import COMPACT_FORMAT, FILES_FORMAT, DataUnfit, check_format
@@ -144,7 +153,7 @@ async def test_retries_keep_their_file_on_the_way_through_a_busy_senders_list(la
         assert await lab.kept() == 1
         await lab.finish(second, 8)
     assert await lab.kept() == 0
-    assert not await lab.redis.keys(keys.FILE_RETRIES_PREFIX + "*")
+    assert not await lab.redis.keys(FILE_RETRIES_PREFIX + "*")
 
 
 @pytest.mark.parametrize("is_scheduled", [False, True])
@@ -273,7 +282,7 @@ async def test_a_directory_that_has_had_files_is_created_only_on_request(lab: Ke
 
 
 async def test_a_file_is_deleted_when_its_message_ends_however_many_wait(lab: Keeper, monkeypatch) -> None:
-    await lab.redis.hset(keys.FILES, mapping={f"9 {number}": f"in/{number}" for number in range(1000)})
+    await lab.redis.hset(FILES, mapping={f"9 {number}": f"in/{number}" for number in range(1000)})
     lab.folder.busy.update(lab.folder.received / str(number) for number in range(1000))
     monkeypatch.setattr(sweeping, "SWEEP_COUNT", 1)
     monkeypatch.setattr(lab.site.local, "files", lab.folder)
@@ -319,7 +328,7 @@ async def test_a_file_that_has_grown_since_its_acceptance_stays_and_is_reported(
     uid = await lab.send_file()
     (lab.folder.held / uid).write_bytes(b"scan, and its rest")
     await lab.finish(uid)
-    assert (await lab.kept(), await lab.redis.exists(keys.FILES, keys.ACCEPTED_SIZES)) == (1, 0)
+    assert (await lab.kept(), await lab.redis.exists(FILES, keys.ACCEPTED_SIZES)) == (1, 0)
     watch = problems.FileProblems(lab.folder, RetryingStore(lab.site.client))
     for now_s in time.time(), time.time() + problems.OLD_S + 1:
         await watch.look(now_s)

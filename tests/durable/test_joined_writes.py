@@ -6,9 +6,9 @@ import pytest
 from redis.exceptions import OutOfMemoryError, ResponseError
 
 from rmb_peer.durable import keys
-from rmb_peer.durable.queues import queue_script
 from tests.durable.test_local_programs import Site
 from tests.durable.test_local_programs import site as site
+from tests.support.queue_scripts import on_queues
 from tests.support.services import valkey
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
@@ -21,7 +21,7 @@ STATE = 'return { redis.call("ZRANGE", "set", 0, -1, "WITHSCORES"), redis.call("
 
 
 def joined(source: str) -> str:
-    return queue_script(source).load[-1]
+    return on_queues(source)
 
 
 @pytest.mark.parametrize("end", ["", 'redis.call("LLEN", "text")', 'later("ZADD", "text", 1, "x")', 'error("ERR")'])

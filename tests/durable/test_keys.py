@@ -17,7 +17,7 @@ from rmb_peer.protocol.cancellation import ReplacedRequest
 from rmb_peer.protocol.pb.durable_pb2 import Message
 from rmb_peer.queues.codec.cancel_messages import parse_cancellation
 from rmb_peer.queues.codec.messages import MalformedMessage, parse_request
-from rmb_peer.queues.keys import CANCELLATIONS, DEAD, LATER, LOCAL_REQUESTS, TRIES_PREFIX
+from rmb_peer.queues.keys import CANCELLATIONS, DEAD, LATER, LOCAL_REQUESTS, OWED_DEADLINES, TRIES_PREFIX
 from rmb_peer.queues.leasing.janitor import Janitor
 from tests.support.stepped_sites import EVERY_ENDING, HUB, KEEP_S, LIST, SHOP, in_seconds, job_of, settle, stepped_sites
 
@@ -176,7 +176,7 @@ async def test_the_cancellation_of_a_uid_leaves_a_correction_with_its_key(sites,
     assert is_delivered or correction in result["detail"]
     await settle(shop, hub)
     assert await errors(shop) == [("wrong", 499)] * 2
-    assert await hub.redis.zrange(keys.OWED_DEADLINES, 0, -1) == [f"{SHOP} {correction}".encode()]
+    assert await hub.redis.zrange(OWED_DEADLINES, 0, -1) == [f"{SHOP} {correction}".encode()]
 
 
 async def test_a_correction_that_the_cancelled_message_has_kept_out_can_be_retried(sites):

@@ -9,8 +9,8 @@ import pytest
 
 from rmb_peer.durable import keys
 from rmb_peer.durable.lanes import report_queue
-from rmb_peer.queues.keys import DEAD_INDEX, lease_list
-from rmb_peer.queues.leasing.lease_upkeep import _SOURCE as WORKER_SCRIPT
+from rmb_peer.queues.keys import DEAD_INDEX, FAILED_PREFIX, lease_list
+from rmb_peer.queues.leasing.lease_upkeep import _SCRIPT as WORKER_SCRIPT
 from tests.durable.test_keys import endings, jobs
 from tests.durable.test_keys import sites as sites
 from tests.support.stepped_sites import EVERY_ENDING, HUB, KEEP_S, SHOP, settle
@@ -207,7 +207,7 @@ async def test_only_an_acknowledgement_within_keep_deletes_the_copy(sites, pass_
         await hub.local.reports.sweep(time.time())
         assert await endings(hub) == kept
     assert await hub.transfer(shop)
-    assert not await hub.redis.exists(keys.COPY_DEADLINES, *await hub.redis.keys(keys.FAILED_PREFIX + "*"))
+    assert not await hub.redis.exists(keys.COPY_DEADLINES, *await hub.redis.keys(FAILED_PREFIX + "*"))
     assert (await endings(shop), await endings(hub)) == (["failed"], kept)
 
 
@@ -220,7 +220,7 @@ async def fail_late(shop, hub, pass_days, key="k"):
 
 
 async def leftovers(hub):
-    return await hub.redis.keys(keys.FAILED_PREFIX + "*") + await hub.redis.keys(keys.LATE_LETTER_PREFIX + "*")
+    return await hub.redis.keys(FAILED_PREFIX + "*") + await hub.redis.keys(keys.LATE_LETTER_PREFIX + "*")
 
 
 async def test_a_copy_uses_its_senders_room_until_it_is_taken_over(sites, pass_days):
@@ -302,7 +302,7 @@ async def test_a_former_version_finds_the_copy_and_no_list_to_retry_its_letter_i
     shop, hub = sites
     await fail_late(shop, hub, pass_days)
     (letter,) = (await hub.letters()).values()
-    assert await hub.redis.get(f"{keys.FAILED_PREFIX}{SHOP} {letter[b'uid'].decode()}") == letter[b"raw"]
+    assert await hub.redis.get(f"{FAILED_PREFIX}{SHOP} {letter[b'uid'].decode()}") == letter[b"raw"]
     assert (letter[b"kind"], letter.get(b"list")) == (b"unfinished", None)
 
 

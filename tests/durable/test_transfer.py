@@ -15,7 +15,7 @@ from rmb_peer.endpoint.answers import ErrorAnswer
 from rmb_peer.protocol.errors import InvalidPayloadData, MessageTooLarge, RefusedByRelay
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message, Record
 from rmb_peer.queues.base import Delivery
-from rmb_peer.queues.keys import SERVICE_LIST_S
+from rmb_peer.queues.keys import KEY_USES_PREFIX, KEYS_PREFIX, SERVICE_LIST_S
 from tests.support.durable_pair import OFFLINE, SOURCE, TWIN, durable_pair
 
 
@@ -346,13 +346,13 @@ async def test_what_the_receiver_remembers_of_a_sender_is_bounded(pair):
 
 async def test_keys_expire_only_with_a_batch_and_also_those_of_a_silent_sender(pair):
     pair.start_receiver()
-    silent = [f"{prefix}999" for prefix in (keys.KEYS_PREFIX, keys.KEY_USES_PREFIX)]
+    silent = [f"{prefix}999" for prefix in (KEYS_PREFIX, KEY_USES_PREFIX)]
     await pair.redis.zadd(keys.SENDERS, {"999": 1})
     await pair.redis.zadd(silent[0], {"expired": 1, "valid": 2**40})
     await pair.redis.hset(silent[1], mapping={"expired": "", "valid": ""})
     for number in (1, 2):
         await receive(pair, {"key": b"%d" % number}, first=number, signers=Signers(b"o" * 12, b"o" * 12))
-    assert [await pair.redis.ttl(f"{prefix}{SOURCE}") for prefix in (keys.KEYS_PREFIX, keys.KEY_USES_PREFIX)] == [
+    assert [await pair.redis.ttl(f"{prefix}{SOURCE}") for prefix in (KEYS_PREFIX, KEY_USES_PREFIX)] == [
         -1,
         -1,
     ]
@@ -364,7 +364,7 @@ async def test_the_signers_of_keys_are_forgotten_with_them_and_older_keys_have_n
     pair.start_receiver(keys=2)
     await receive(pair, {"key": b"older release", "keep_s": 200_000})
     await receive(pair, {"key": b"evicted"}, {"key": b"k", "keep_s": 100_000}, first=2, signers=thief)
-    assert await pair.redis.hkeys(f"{keys.KEY_USES_PREFIX}{SOURCE}") == [wire.key_digest(b"k")]
+    assert await pair.redis.hkeys(f"{KEY_USES_PREFIX}{SOURCE}") == [wire.key_digest(b"k")]
     messages = ({"key": key, "command": "other"} for key in (b"older release", b"k"))
     assert (await receive(pair, *messages, first=4, signers=owner)).results == [1, 0]
 
@@ -437,7 +437,7 @@ async def test_a_receiver_that_is_rolled_back_is_waited_for_also_after_a_restart
 async def test_a_key_of_format_1_has_no_command_and_so_stays_a_duplicate(pair):
     signers, first = Signers(b"a" * 12, b"a" * 12), {"key": b"k"}
     await receive(pair, first, signers=signers)
-    ((name, use),) = (await pair.redis.hgetall(uses := f"{keys.KEY_USES_PREFIX}{SOURCE}")).items()
+    ((name, use),) = (await pair.redis.hgetall(uses := f"{KEY_USES_PREFIX}{SOURCE}")).items()
     assert (await receive(pair, first | {"command": "other"}, first=2, signers=signers)).results == [409]
     await pair.redis.hset(uses, name, use[:28])
     ack = await receive(pair, first, first | {"command": "other"}, first=3, signers=signers)

@@ -12,7 +12,6 @@ from rmb_peer.durable import keys as durable_keys
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.generations import journal_hash
 from rmb_peer.durable.key_lookup import unfinished
-from rmb_peer.durable.queues import queue_script
 from rmb_peer.durable.wire import failure_text, rejection_text
 from rmb_peer.gateway.monitoring.status_searches import read_search
 from rmb_peer.inspection.answer import SHOWN_MAX, search
@@ -27,6 +26,7 @@ from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues import keys
 from rmb_peer.queues.records.journal_chunks import Event, pack
 from tests.support.processes import run_here
+from tests.support.queue_scripts import on_queues
 
 SUFFIX = "#0123456789abcdef"
 NOW_S = int(time.time())
@@ -49,7 +49,7 @@ class Site:
         message = Message(uid=uid, payload=payload, key=key.encode(), not_before_s=not_before_s)
         record = Record(message=message, reference=reference)
         name = str(MessageId(uid, "7", 1, self.number, THEN_S))
-        self.redis.eval(queue_script("durable_add(unpack(ARGV))").load[-1], 0, name, record.SerializeToString(), NOW_S)
+        self.redis.eval(on_queues("durable_add(unpack(ARGV))"), 0, name, record.SerializeToString(), NOW_S)
         self.redis.hset(durable_keys.STATE_PREFIX + "7", "error", error)
 
     def finish(self, uid, key, twin=7, at_s=THEN_S, ref=None, *, has_clear_key=True):

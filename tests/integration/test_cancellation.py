@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from rmb_peer.cli import main
-from rmb_peer.durable.keys import OWED_DEADLINES
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.cancel_messages import cancel_json
+from rmb_peer.queues.keys import OWED_DEADLINES
 from rmb_peer.sdk import Call, CallError, Client, DirectClient, RemoteError, Request, Service
 from tests.sdk.test_service import serving
 from tests.support.gateways import request_json

@@ -105,7 +105,7 @@ async def test_a_key_is_an_error_for_another_command_and_a_marked_duplicate_for_
     assert await sent("order.cancel", "1") == (1, 409, False)
     assert (await b.redis.llen("msgbus.order.new"), await b.redis.llen("msgbus.order.cancel")) == (1, 0)
     await b.respond(await b.pop("msgbus.order.new"))
-    for place, unfinished in ((b, durable_keys.OWED_DEADLINES), (a, durable_keys.AWAITED_DEADLINES)):
+    for place, unfinished in ((b, keys.OWED_DEADLINES), (a, durable_keys.AWAITED_DEADLINES)):
         await until(partial(place.redis.exists, unfinished), equals=0)  # or the next test finds this message
 
 
@@ -127,8 +127,8 @@ async def test_an_evicted_list_is_never_taken_for_processed(net, policy):
         await b.redis.config_set("maxmemory", before, "maxmemory-policy", policy)
         assert await b.redis.ttl(LIST) == -1
         await b.redis.delete(LIST)  # taken by a service, or evicted if that was possible
-        (owed,) = await b.redis.zrange(durable_keys.OWED_DEADLINES, 0, -1)
-        await b.redis.zadd(durable_keys.OWED_DEADLINES, {owed: (await b.redis.time())[0] - 1})
+        (owed,) = await b.redis.zrange(keys.OWED_DEADLINES, 0, -1)
+        await b.redis.zadd(keys.OWED_DEADLINES, {owed: (await b.redis.time())[0] - 1})
         await until(lambda: a.redis.exists(durable_keys.AWAITED_DEADLINES), equals=0)
         errors = [json.loads(one)["err"]["message"] for one in await a.redis.lrange("my-ret", 0, -1)]
         assert ["evicted" in text for text in errors] == [policy == "allkeys-lru"]

@@ -7,7 +7,7 @@ import pytest
 
 from rmb_peer.commands import dead
 from rmb_peer.durable import keys
-from rmb_peer.queues.keys import DEAD
+from rmb_peer.queues.keys import DEAD, FAILED_PREFIX
 from rmb_peer.sdk import Client, Request, Service, ServiceError
 from tests.support.processes import run_here
 from tests.support.programs import Site, network
@@ -43,7 +43,7 @@ async def test_a_failed_message_has_one_dead_letter_with_its_content(tmp_path: P
         serving = asyncio.create_task(service.serve())
         try:
             await until(lambda: a.redis.xlen(DEAD), equals=COUNT)
-            await until(lambda: b.redis.keys(keys.FAILED_PREFIX + "*"), equals=[])
+            await until(lambda: b.redis.keys(FAILED_PREFIX + "*"), equals=[])
             empty = [fields[b"reason"] for _, fields in await a.redis.xrange(DEAD) if not fields[b"raw"]]
             assert [b"is a dead letter at lisbon" in reason for reason in empty] == [True] * DROPPED
             assert await b.redis.xlen(DEAD) == DROPPED

@@ -35,7 +35,7 @@ async def send(site: Site, **fields: Any) -> None:
 async def settled(net: Network) -> None:
     """Wait until nothing is queued, awaited or owed, and check that no further entry has come."""
     for site in net.sites:
-        names = (durable_keys.DEADLINES, durable_keys.AWAITED_DEADLINES, durable_keys.OWED_DEADLINES)
+        names = (durable_keys.DEADLINES, durable_keys.AWAITED_DEADLINES, keys.OWED_DEADLINES)
         await until(lambda site=site, names=names: site.redis.exists(*names), equals=0)
         assert not await site.redis.exists("my-ret", "msgbus.order")
 

@@ -37,7 +37,7 @@ async def test_messages_wait_through_a_kill_and_then_run_in_order(net: Network) 
     a, b = net.sites
     at_s = int(time.time()) + 6.5
     await a.redis.lpush(keys.LOCAL_REQUESTS, *(request(at_s, json=n, ordering_key="k") for n in range(12)))
-    await until(lambda: b.redis.zcard(durable_keys.OWED_DEADLINES), equals=12)
+    await until(lambda: b.redis.zcard(keys.OWED_DEADLINES), equals=12)
     await b.gateway.kill()
     await send(a, at_s, json=12, ordering_key="k", receipt="finished")
     await b.gateway.start()
@@ -65,9 +65,9 @@ async def test_a_waiting_message_holds_up_nothing_and_its_cancellation_frees_its
     at_s = int(time.time()) + 3 * 86400
     fields = {"key": "once", "ordering_key": "k", "keep": 3 * 86400, "exp": 600}
     uid = (await delivered(a, at_s, **fields))["uid"]
-    assert await b.redis.zscore(durable_keys.OWED_DEADLINES, f"{a.twin} {uid}") > at_s + 600
+    assert await b.redis.zscore(keys.OWED_DEADLINES, f"{a.twin} {uid}") > at_s + 600
     assert await a.redis.zscore(durable_keys.AWAITED_DEADLINES, f"{b.twin} {uid}") > at_s + 600 + fields["keep"]
-    assert await b.redis.zcount(f"{durable_keys.KEYS_PREFIX}{a.twin}", at_s + 86400, "+inf") == 1
+    assert await b.redis.zcount(f"{keys.KEYS_PREFIX}{a.twin}", at_s + 86400, "+inf") == 1
     await send(a, None, json="now", ordering_key="k")
     await b.respond(received := await b.pop("msgbus.prices"))
     assert (received["json"], "not_before" in received) == ("now", False)
@@ -132,7 +132,7 @@ async def test_a_worker_has_the_whole_keep_from_the_scheduled_time(net: Network)
     (member,) = await b.redis.zrange(keys.LATER, 0, -1)
     entry = json.loads(member[member.index(b"{") :])
     assert (entry["now"], entry["exp"]) in ((at_s, keep_s), (at_s, keep_s + 1))  # the sender rounds up
-    assert await b.redis.zcount(f"{durable_keys.KEYS_PREFIX}{a.twin}", at_s + keep_s, at_s + keep_s) == 1
+    assert await b.redis.zcount(f"{keys.KEYS_PREFIX}{a.twin}", at_s + keep_s, at_s + keep_s) == 1
     assert await a.redis.zscore(durable_keys.AWAITED_DEADLINES, f"{b.twin} {uid}") > at_s + 2 * keep_s
     assert await cancelled(a, uid) == 0
     await a.pop()

@@ -152,7 +152,7 @@ async def test_only_the_open_requests_of_a_wrongly_removed_site_are_requeued(acm
     await porto.redis.lpush(queue_keys.LOCAL_REQUESTS, request_json(lisbon.id, cmd="load", exp=600, keep=600))
     await lisbon.stop()
     assert await porto.redis.delete(f"{durable_keys.AWAITED_PREFIX}{lisbon.id} {json.loads(given_up)['ref']}")
-    assert await lisbon.redis.delete(f"{durable_keys.OWED_PREFIX}{porto.id} {json.loads(reported)['ref']}")
+    assert await lisbon.redis.delete(f"{queue_keys.OWED_PREFIX}{porto.id} {json.loads(reported)['ref']}")
 
     await replace_key(relay, [*genuine, removal], 1)
     await has_followed(relay, porto)

@@ -7,8 +7,8 @@ import time
 import pytest
 
 from rmb_peer.cli import main
-from rmb_peer.durable.keys import OWED_DEADLINES
 from rmb_peer.queues import keys
+from rmb_peer.queues.keys import OWED_DEADLINES
 from rmb_peer.sdk import Service
 from tests.integration.test_cancellation import cancel
 from tests.queues.test_retry import skip_pause

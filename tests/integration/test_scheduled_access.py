@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 import pytest
 
 from rmb_peer.commands import dead
-from rmb_peer.durable.keys import KEYS_PREFIX
 from rmb_peer.queues import keys
+from rmb_peer.queues.keys import KEYS_PREFIX
 from tests.integration.test_network_groups import Network
 from tests.integration.test_partner_names import run
 from tests.support.named_network import named_relay

@@ -11,7 +11,7 @@ from redis.exceptions import ResponseError
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.leasing.lease_upkeep import await_workers, let_workers_finish
-from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.scripts import lua
 from rmb_peer.sdk import Service, leasing
 from rmb_peer.store.library import open_redis
 from tests.support.gateways import request_json, response_json
@@ -90,7 +90,7 @@ async def test_a_service_begins_nothing_until_the_next_start(tmp_path):
         serving = asyncio.create_task(service.serve())
         try:
             await until(has_reacted)
-            assert await redis.eval(script_source("take_spare.lua"), 2, QUEUE, "spare", 9, 9999, 0) == 0
+            assert await redis.eval(lua("take_spare.lua"), 2, QUEUE, "spare", 9, 9999, 0) == 0
             assert await redis.llen(QUEUE) == 3
             await await_workers(redis, is_embedded=True)
             assert [(await answered(redis))["ref"] for _ in range(3)] == list("abc")

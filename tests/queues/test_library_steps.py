@@ -13,7 +13,7 @@ from rmb_peer.queues.codec.messages import local_error
 from rmb_peer.queues.deliver_script import deliver_arguments
 from rmb_peer.queues.leasing.lease_upkeep import publish_script
 from rmb_peer.queues.leasing.worker_reports import LATE_HANDLERS
-from rmb_peer.queues.scripts import with_constants
+from rmb_peer.queues.scripts import lua
 from tests.support.requests import entry
 from tests.support.services import valkey
 
@@ -102,7 +102,7 @@ async def test_a_caller_repeats_each_step_on_a_full_redis(redis):
 
 async def test_only_the_list_of_a_library_expires_and_gets_not_run(redis):
     deliveries = [Delivery(name, local_error("r", code, "no"), (), 0) for name in (RET, "own") for code in (103, 504)]
-    script = with_constants("marks.lua", "answered.lua", "deliver.lua")
+    script = lua("deliver.lua", DESPITE_FULL=False)
     await redis.eval(script, 0, *deliver_arguments(deliveries, "0000", [0] * 4))
     assert await redis.ttl(RET) > 0 > await redis.ttl("own")
     errors = await redis.rpop(RET, 2) + await redis.rpop("own", 2)

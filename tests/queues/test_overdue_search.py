@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import pytest
 
 from rmb_peer.apps.rights import acl_rules
-from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.gateway import site_store
 from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.receiving.waiting_requests import OVERRUN_S, WaitingRequests
@@ -17,6 +16,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.base import Delivery
 from rmb_peer.queues.codec.messages import OutgoingResponse, incoming_request, incoming_response, parse_response
 from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.keys import OWED_PREFIX
 from rmb_peer.queues.leasing.lease_upkeep import publish_script
 from rmb_peer.queues.lists.cancel_search import STEP_ENTRIES
 from rmb_peer.queues.lists.quotas import WaitingLimits

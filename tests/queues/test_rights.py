@@ -15,7 +15,6 @@ from redis.exceptions import NoPermissionError
 
 from relay.app import RelayApp
 from relay.settings.config import RelayConfig
-from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.inspection.answer import search
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.address import Address
@@ -24,6 +23,7 @@ from rmb_peer.queues.base import DeadLetter, Delivery, JournalLimits, PendingReq
 from rmb_peer.queues.database.connection import connect
 from rmb_peer.queues.database.instance_guard import InstanceGuard, gateway_client_name
 from rmb_peer.queues.database.large_values import LARGE_BYTES
+from rmb_peer.queues.keys import OWED_PREFIX
 from rmb_peer.queues.leasing.janitor import Janitor
 from rmb_peer.queues.leasing.lease_upkeep import publish_script
 from rmb_peer.queues.records.journal_chunks import pack

@@ -15,8 +15,8 @@ from urllib.parse import urlsplit
 import orjson
 import pytest
 
-from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.queues import keys
+from rmb_peer.queues.keys import OWED_PREFIX
 from rmb_peer.queues.leasing.janitor import Janitor
 from rmb_peer.runtime.processes.program import kill_group
 from rmb_peer.sdk import Request, Service, leasing

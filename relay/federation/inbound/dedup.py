@@ -22,6 +22,7 @@ from typing import Any
 from relay.store.client import STORE_ERRORS, Store
 from relay.store.keys import posted_key
 from rmb_peer.runtime.logs import event, get_logger
+from rmb_peer.store.lua_folder import LuaFolder
 
 BEGUN_MS = 60_000
 """How long a post from another relay stays marked as in progress in Redis.
@@ -53,15 +54,7 @@ _BEGUN = b"b"
 _STORED = b"s"
 _REFUSED = b"r"
 
-_BEGIN = """
-local held = redis.call('GET', KEYS[1])
-local mine = 'b' .. ARGV[3]
-if held and held ~= mine and (string.sub(held, 1, 1) ~= 'r' or held == 'r' .. ARGV[1]) then
-  return string.sub(held, 1, 1)
-end
-redis.call('SET', KEYS[1], mine, 'PX', ARGV[2])
-return ''
-"""
+_BEGIN = LuaFolder("relay/federation/inbound")("begin.lua")
 
 _LOG = get_logger("relay.federation")
 

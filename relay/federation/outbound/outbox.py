@@ -33,6 +33,7 @@ from relay.federation.outbound.outbox_records import (
 )
 from relay.federation.outbound.transport import QueuedEnvelope
 from relay.mailboxes.base import APPEND_S_MAX
+from relay.mailboxes.scripts import READ
 from relay.store.batcher import Batcher
 from relay.store.client import STORE_ERRORS, Store, by_group, is_cluster, persist, says_no
 from relay.store.keys import (
@@ -47,12 +48,11 @@ from relay.store.keys import (
 )
 from relay.store.lanes import batcher_for
 from relay.store.lease import RELEASE
-from relay.store.lua import read_lua
 from relay.store.script_calls import script_calls
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.connection import LARGE_BYTES
-from rmb_peer.store.full import DESPITE_FULL
+from rmb_peer.store.lua_folder import LuaFolder
 from rmb_peer.store.script import KeyedScript
 
 START = "0-0"
@@ -114,10 +114,11 @@ It covers a relay that crashes mid-move and restarts within a day.
 ENTRY_BYTES = 100
 """Bytes added to each envelope's size when an outbox's byte limit is checked, so that empty envelopes count too."""
 
-_PUT, _REMOVE = (KeyedScript(read_lua("relay.federation.outbound", "shares", name)) for name in ("put", "remove"))
-_LOOK, _NOTE = (KeyedScript(DESPITE_FULL + read_lua("relay.federation.outbound", name)) for name in ("look", "note"))
-_READ = KeyedScript(read_lua("relay.mailboxes", "read"))
-_PICK = KeyedScript(read_lua("relay.federation.outbound", "pick"))
+_lua = LuaFolder("relay/federation/outbound")
+_PUT, _REMOVE, _LOOK, _NOTE, _PICK = (
+    KeyedScript(_lua(name)) for name in ("put.lua", "remove.lua", "look.lua", "note.lua", "pick.lua")
+)
+_READ = KeyedScript(READ)
 _RELEASE = KeyedScript(RELEASE)
 
 _LOG = get_logger("federation")

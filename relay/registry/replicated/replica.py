@@ -17,11 +17,11 @@ from relay.registry.store import RegistryStore, StoreScript
 from relay.store import keys
 from relay.store.answers import answer_of
 from relay.store.client import Store
-from relay.store.lua import read_lua
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.twin_record import SignedTwin
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.urls import SHARED_FEED_PREFIX
+from rmb_peer.store.lua_folder import LuaFolder
 
 OUTCOME_S = 60
 """Time for which Redis keeps the result of applying a log entry, so that the submitting process can read it."""
@@ -52,7 +52,7 @@ Commit = Callable[[Sequence[bytes]], Awaitable[None]]
 """A function that commits entries to the log, and applies them to the replica."""
 
 _PIECE_BYTES_MAX = 32 << 20
-_HERE = "relay.registry.replicated"
+_lua = LuaFolder("relay/registry/replicated")
 
 
 class Position(NamedTuple):
@@ -107,14 +107,14 @@ class RegistryReplica(RegistryStore):
         self._now_s = 0.0
         self._at = self._next = 0
         self._checksum = ""
-        self._begin = self._redis.register_script(read_lua(_HERE, "begin"))
-        self._piece = self._redis.register_script(read_lua(_HERE, "piece"))
-        self._install = self._script(read_lua(_HERE, "install"))
+        self._begin = self._redis.register_script(_lua("begin.lua"))
+        self._piece = self._redis.register_script(_lua("piece.lua"))
+        self._install = self._script(_lua("install.lua"))
         self._pass = self._script("")
         self._mark_whole = self._script("redis.call('HSET', KEYS[1], 'whole', 1)")
 
     def _script(self, source: str) -> StoreScript:
-        step = super()._script(f"local function rule(KEYS, ARGV)\n{source}\nend\n{read_lua(_HERE, 'step')}")
+        step = super()._script(_lua("step.lua", source))
         guards = (keys.AGREED_POSITION, keys.REGISTRY_FEED)
 
         async def run(keys: Sequence[str] = (), args: Sequence[Any] = ()) -> Any:

@@ -12,6 +12,7 @@ from google.protobuf.message import DecodeError
 from rmb_peer.commands.bulk.selection import Selection
 from rmb_peer.durable import keys
 from rmb_peer.durable.lanes import site_of
+from rmb_peer.durable.scripts import lua
 from rmb_peer.durable.wire import command_of
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
@@ -22,32 +23,9 @@ POLL_S = 0.05
 _ORDERS = 2**48
 """A mark is below `keys.WITHDRAWN_SCORE` by less than 1, and rises with the queue score: errors come in that order."""
 
-# KEYS: queue. ARGV: range of scores, prefix of the records. Returns the id, score and record of the first messages.
-_PAGE = """
-local found = redis.call("ZRANGE", KEYS[1], ARGV[1], ARGV[2], "BYSCORE", "LIMIT", 0, 500, "WITHSCORES")
-local rows, bytes = {}, 0
-for i = 1, #found, 2 do
-  local record = redis.call("GET", ARGV[3] .. found[i]) or ""
-  rows[#rows + 1], bytes = { found[i], found[i + 1], record }, bytes + #record
-  if bytes >= 4 * 1024 * 1024 then break end
-end
-return rows
-"""
+_PAGE = lua("queue_page.lua")
 
-# KEYS: deadlines, queue, its state, a key that never exists. ARGV: 1 to change nothing, then pairs of mark and id.
-# Returns how many still waited, and how many of those may have arrived.
-_MARK = """
-if ARGV[1] ~= "1" then redis.call("DEL", KEYS[4]) end -- after a first write, a full Redis runs the script
-local sent, marked, uncertain = tonumber(redis.call("HGET", KEYS[3], "sent")) or 0, 0, 0
-for i = 2, #ARGV, 2 do
-  local order = redis.call("ZSCORE", KEYS[2], ARGV[i + 1])
-  if order then
-    if ARGV[1] ~= "1" then redis.call("ZADD", KEYS[1], "LT", ARGV[i], ARGV[i + 1]) end
-    marked, uncertain = marked + 1, uncertain + (tonumber(order) <= sent and 1 or 0)
-  end
-end
-return { marked, uncertain }
-"""
+_MARK = lua("mark_withdrawn.lua")
 
 
 class Marked(NamedTuple):

@@ -8,8 +8,8 @@ from typing import Any
 
 import orjson
 
-from rmb_peer.durable.keys import FILES
 from rmb_peer.queues import keys
+from rmb_peer.queues.keys import FILES
 from rmb_peer.queues.leasing.leases import GIVEN_UP
 
 _GONE_TEXT = "the receiver was restored from a backup, without this message's file: a worker may have processed it"

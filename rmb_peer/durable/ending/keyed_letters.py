@@ -4,9 +4,8 @@ import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from rmb_peer.durable.queues import lua_source
+from rmb_peer.durable.scripts import lua
 from rmb_peer.queues.database.retrying_store import RetryingStore
-from rmb_peer.queues.dead.dead_totals import INDEX_KEYS, indexed_source
 from rmb_peer.queues.keys import DEAD
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.store.script import Script
@@ -31,8 +30,8 @@ class KeyedLetters:
     def __init__(self, store: RetryingStore, journal: Journal) -> None:
         self._store = store
         self._journal = journal
-        self._read = Script(lua_source("keyed_letters.lua"), (DEAD,))
-        self._purge = Script(indexed_source("dead_remove.lua"), INDEX_KEYS, ("", 0))
+        self._read = Script(lua("keyed_letters.lua"), (DEAD,))
+        self._purge = Script(lua("dead_remove.lua"), (DEAD,), ("", 0))
         self._by_key: dict[bytes, list[KeyedLetter]] = {}
         self._count = 0
         self._last = _START

@@ -11,18 +11,15 @@ from rmb_peer.durable import keys
 from rmb_peer.durable.backlog import Call
 from rmb_peer.durable.changes import Change
 from rmb_peer.durable.generations import SiteKey, without_suffix
+from rmb_peer.durable.scripts import lua
 from rmb_peer.protocol.pb.durable_pb2 import Record
 from rmb_peer.queues.codec.cancel_messages import CancelResult
 from rmb_peer.runtime.lru import Lru
-from rmb_peer.store.full import DESPITE_FULL
 
 AWAITED_MAX = 20_000
 """Number of proofs that can wait for a site's response."""
 
-_KEEP = f"""{DESPITE_FULL}
-if redis.call("EXISTS", KEYS[3]) == 1 then return end
-if redis.call("HEXISTS", KEYS[1], ARGV[1]) == 1 then redis.call("HSET", KEYS[2], ARGV[1], ARGV[2]) end
-"""
+_KEEP = lua("keep_unstarted.lua")
 
 
 class Proof(NamedTuple):

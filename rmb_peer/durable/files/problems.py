@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from rmb_peer.durable import keys
 from rmb_peer.durable.files.folder import CHANGED, Folder
 from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.keys import FILES
 from rmb_peer.runtime.concurrency.ticks import next_tick
 from rmb_peer.runtime.problems import Problem, Severity
 
@@ -68,7 +68,7 @@ class FileProblems:
         folder = self._folder
         unsent = await asyncio.to_thread(_old_files, now_s, folder.out)
         if unknown := await asyncio.to_thread(_old_files, now_s, folder.held, folder.received):
-            unknown -= set(map(os.fsdecode, await self._store.call(("HVALS", keys.FILES))))
+            unknown -= set(map(os.fsdecode, await self._store.call(("HVALS", FILES))))
         if unknown:  # the sweeper may have deleted a file and its field since the listing
             unknown &= await asyncio.to_thread(_old_files, now_s, folder.held, folder.received)
         changed = {one for one in await asyncio.to_thread(_old_files, math.inf, folder.held) if one.endswith(CHANGED)}

@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from rmb_peer.durable import keys
 from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.keys import FILE_RETRIES_PREFIX
 
 _END = """
 for _, key in ipairs(KEYS) do
@@ -15,4 +15,4 @@ end
 async def end_retries(store: RetryingStore, names: Sequence[str]) -> None:
     """Note that these requests, each `<twin> <uid>`, have got a response or are cancelled."""
     if names:
-        await store.call(("EVAL", _END, len(names), *(keys.FILE_RETRIES_PREFIX + name for name in names)))
+        await store.call(("EVAL", _END, len(names), *(FILE_RETRIES_PREFIX + name for name in names)))

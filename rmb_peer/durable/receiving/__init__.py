@@ -1,6 +1,6 @@
 """Steps 4 and 6: the receiver's gateway stores a message, and later reports what became of it.
 
-`receiver.py` checks a batch, and stores it with one script (`batch_script.py`, `../receiving.lua`). That drops a
+`receiver.py` checks a batch, and stores it with one script (`batch_script.py`, `receiving.lua`). That drops a
 retransmission or the repeat of a key (`signers.py`), removes a message that this one replaces, and pushes it to its
 service's list. A scheduled message waits in the retry set. From then on, the receiver *owes* a report.
 `forgotten_cancellations.py` removes the scheduled messages that a restore has brought back after their cancellation.

@@ -4,7 +4,7 @@ import math
 import time
 
 from rmb_peer.durable import keys
-from rmb_peer.durable.queues import lua_source
+from rmb_peer.durable.scripts import lua
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.keys import PROBE
 from rmb_peer.store.facts import ServerFacts
@@ -24,7 +24,7 @@ class Evictions:
     def __init__(self, store: RetryingStore) -> None:
         self.mark = b""
         self._store = store
-        self._script = Script(lua_source("evictions.lua"), (PROBE, keys.EVICTIONS))
+        self._script = Script(lua("evictions.lua"), (PROBE, keys.EVICTIONS))
         self._read_s = self._of_any_s = self._of_expiring_s = -math.inf
 
     async def refresh(self, *, now: bool = False) -> None:

@@ -13,6 +13,7 @@ from rmb_peer.durable.local_messages import journal_key
 from rmb_peer.durable.receiving.signers import Signers
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Batch, Message
 from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.keys import KEYS_PREFIX
 from rmb_peer.queues.records.journal import Journal
 
 TOGETHER_MAX = 64
@@ -114,7 +115,7 @@ class FilePieces:
         positions, keys_until_s = await self._store.call_many(
             [
                 ("HMGET", f"{keys.POSITIONS_PREFIX}{source}", f"{batch.series:x}", f"{batch.after.series:x}"),
-                ("ZMSCORE", f"{keys.KEYS_PREFIX}{source}", *(wire.key_digest(one.key) for one in messages)),
+                ("ZMSCORE", f"{KEYS_PREFIX}{source}", *(wire.key_digest(one.key) for one in messages)),
             ]
         )
         own, before = (int((position or b"0").split()[0]) for position in positions)

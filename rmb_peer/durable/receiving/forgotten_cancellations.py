@@ -12,7 +12,6 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 
-from rmb_peer.durable.keys import OWED_DEADLINES, OWED_ONE_WAY_PREFIX
 from rmb_peer.durable.sending.transfer import Timing
 from rmb_peer.durable.wire import BATCH_MESSAGES_MAX
 from rmb_peer.protocol.cancellation import MARK_S_MAX, RemoteOutcome
@@ -21,6 +20,7 @@ from rmb_peer.protocol.pb.durable_pb2 import Batch
 from rmb_peer.queues import keys
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.database.rollbacks import Rollbacks
+from rmb_peer.queues.keys import OWED_DEADLINES, OWED_ONE_WAY_PREFIX
 from rmb_peer.queues.lists.cancel_search import CancelSearch, mark_of, twin_of
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.site_names import SiteNames

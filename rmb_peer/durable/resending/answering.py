@@ -11,6 +11,7 @@ from rmb_peer.durable import keys, wire
 from rmb_peer.durable.endings import Ending, reported_ending
 from rmb_peer.durable.resending.exchange import Exchange
 from rmb_peer.durable.resending.letters import resend
+from rmb_peer.durable.scripts import lua
 from rmb_peer.durable.sending.fetching import SLOWER
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.pb.durable_pb2 import Message, Resend
@@ -19,7 +20,6 @@ from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.runtime.lru import Lru
 from rmb_peer.store.errors import reason_of
-from rmb_peer.store.full import DESPITE_FULL
 from rmb_peer.store.library import open_synchronous_redis
 from rmb_peer.store.script import Script
 
@@ -45,7 +45,7 @@ class Answering:
         self._waiting: set[int] = set()
         self._resent: Lru[tuple[int, str], bool] = Lru(4 * wire.RESEND_UIDS_MAX)
         """For a request that is repeated because its response was lost."""
-        self._on_set = Script(f"{DESPITE_FULL} redis.call(ARGV[1], KEYS[1], ARGV[2])", (keys.RESEND_POLLED,))
+        self._on_set = Script(lua("set_member.lua"), (keys.RESEND_POLLED,))
         self._polled: set[int] = set()
         self._has_news: set[int] = set()
         self._is_due = asyncio.Event()

@@ -1,17 +1,13 @@
 """The script that changes the receiver's record of failures, and an operator's steps with it."""
 
 from collections.abc import Iterable
-from importlib.resources import files
 
+from rmb_peer.durable.scripts import lua
 from rmb_peer.inspection.handler_failures import Failures
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.queues.keys import PROBE
-from rmb_peer.store.full import DESPITE_FULL
 
-FUNCTIONS = files("rmb_peer.durable").joinpath("failures.lua").read_text("utf-8")
-
-SOURCE = f"{DESPITE_FULL}\n{FUNCTIONS}return failures[ARGV[1]](unpack(ARGV, 2)) or 0"
-"""Calls one of the `FUNCTIONS`, which its first argument names. Its one key may be any."""
+SOURCE = lua("failure_steps.lua")
 
 
 def ask(store: StoreReader, twin: int, chosen: Iterable[Failures]) -> None:

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Collection
 
-from rmb_peer.durable.changes import CLIENT_LIST_PREFIX
 from rmb_peer.durable.endings import Ending
 from rmb_peer.durable.resending.retry import CANCELLED, RESTORED, Retry
 from rmb_peer.inspection.dead_groups import fields_of, sites_of
@@ -12,6 +11,7 @@ from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.pb.durable_pb2 import Resend
 from rmb_peer.queues import keys
 from rmb_peer.queues.dead.dead_totals import FAILED_FIELD
+from rmb_peer.queues.keys import CLIENT_LIST_PREFIX
 
 PATIENCE_S = 2.0
 """Seconds that a retry waits for room. The receiver then asks again for the rest."""

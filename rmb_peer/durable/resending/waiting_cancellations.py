@@ -15,7 +15,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.codec.cancel_messages import Cancellation, parse_cancellation
 from rmb_peer.queues.codec.messages import MalformedMessage, parse_request
 from rmb_peer.queues.lists.cancel_search import STEP_BYTES, STEP_ENTRIES
-from rmb_peer.queues.scripts import with_size_check
+from rmb_peer.queues.scripts import lua
 
 
 class _Waiting(NamedTuple):
@@ -94,7 +94,7 @@ def _requests(store: StoreReader) -> Iterator[bytes]:
 
 def _newest_first(store: StoreReader, name: str) -> Iterator[bytes]:
     """Yield the entries of an input list. Some are repeated if the gateway dequeues meanwhile."""
-    source = with_size_check("cancel_input.lua")
+    source = lua("cancel_input.lua")
     unread = -1 if store.call("TYPE", name) == b"list" else 0
     while unread:
         unread, entries = store.call("EVAL", source, 0, 0, name, "read", unread, STEP_ENTRIES, STEP_BYTES)

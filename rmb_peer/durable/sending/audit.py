@@ -15,6 +15,7 @@ from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.errors import RmbError
 from rmb_peer.protocol.pb.durable_pb2 import Batch, Message
 from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.keys import OWED_ONE_WAY_PREFIX, OWED_PREFIX
 from rmb_peer.store.address import Command
 
 ASK_S_MAX = 10.0
@@ -54,7 +55,7 @@ async def unknown_requests(store: RetryingStore, twin: int, uids: Sequence[str],
     """
     commands: list[Command] = []
     for uid in uids:  # in the order in which a request passes through them, so that a concurrent report is not missed
-        commands.append(("EXISTS", f"{keys.OWED_PREFIX}{twin} {uid}"))
+        commands.append(("EXISTS", f"{OWED_PREFIX}{twin} {uid}"))
         commands.append(("ZRANGE", keys.INDEX, f"[{uid} {twin}", f"({uid} {twin}0", "BYLEX", "LIMIT", 0, 8))
         commands.append(("EXISTS", f"{keys.AWAITED_PREFIX}{twin} {uid}"))
     found = await store.call_many(commands) if uids else []
@@ -67,8 +68,8 @@ async def unknown_requests(store: RetryingStore, twin: int, uids: Sequence[str],
 
 async def held_requests(store: RetryingStore, twin: int, cursor: int) -> Batch:
     """Return a page of the keyed one-way requests from `twin` that are owed a report, for `lost_versions.py`."""
-    cursor, found = await store.call(("ZSCAN", f"{keys.OWED_ONE_WAY_PREFIX}{twin}", cursor, "COUNT", HELD_COUNT))
-    commands = [("HGET", keys.OWED_PREFIX.encode() + name, "request") for name in found[::2]]
+    cursor, found = await store.call(("ZSCAN", f"{OWED_ONE_WAY_PREFIX}{twin}", cursor, "COUNT", HELD_COUNT))
+    commands = [("HGET", OWED_PREFIX.encode() + name, "request") for name in found[::2]]
     requests = map(_REQUESTS.parse, filter(None, await store.call_many(commands) if commands else ()))
     held = [Message(uid=one.uid, command=one.command, key=one.key) for one in requests if one.key]
     return Batch(version=wire.VERSION, held=held, held_from=int(cursor))

@@ -8,7 +8,8 @@ from functools import partial
 from rmb_peer.durable import keys
 from rmb_peer.durable.base import MessageId
 from rmb_peer.durable.lanes import is_report_queue, site_of
-from rmb_peer.durable.queues import DurableQueue, lua_source, parse_any_record
+from rmb_peer.durable.queues import DurableQueue, parse_any_record
+from rmb_peer.durable.scripts import lua
 from rmb_peer.durable.tracking.rows import delivered_row, ended_row, failed_row, waiting_row
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues.codec.tracking import Row
@@ -25,7 +26,7 @@ Steps = AsyncGenerator[tuple[str, Row | None], None]
 _POSITION = re.compile(
     r"(0\S+|1) -?(inf|\d{1,19}(\.\d+)?) \S.*|2 \d{1,19}-\d{1,19}|3 \(?\d{1,19}-\d{1,19} \d{1,9}|", re.ASCII
 )
-_PAGE_AFTER = lua_source("page_after.lua")
+_PAGE_AFTER = lua("page_after.lua")
 
 
 class Places:

@@ -5,10 +5,10 @@ import json
 import time
 from contextlib import suppress
 
-from rmb_peer.durable.keys import OWED_DEADLINES
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.gateway.features.durable_setup import Queues
 from rmb_peer.protocol.directory.fields import COMMON
+from rmb_peer.queues.keys import OWED_DEADLINES
 from rmb_peer.queues.lists.cancel_search import pause_after, search_script
 from rmb_peer.queues.lists.retry_census import REST_FACTOR
 from rmb_peer.registry.network_view import NetworkView

@@ -11,7 +11,6 @@ import time
 from collections.abc import Awaitable, Callable, Collection
 
 from rmb_peer.durable import wire
-from rmb_peer.durable.keys import OWED_PREFIX
 from rmb_peer.durable.link import EndpointLink
 from rmb_peer.durable.sending.audit import still_awaited
 from rmb_peer.endpoint.endpoint import Endpoint
@@ -22,6 +21,7 @@ from rmb_peer.protocol.errors import RmbError
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.database.rollbacks import Rollbacks
 from rmb_peer.queues.dead.withheld import Letter, WithheldLetters
+from rmb_peer.queues.keys import OWED_PREFIX
 from rmb_peer.queues.lists.cancel_search import mark_of, twin_of
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.errors import RegistryUnavailable

@@ -10,14 +10,14 @@ from pathlib import Path
 from rmb_peer.durable.accepting.intake import Offer
 from rmb_peer.durable.files.folder import Folder, UnusableFolder
 from rmb_peer.durable.files.taking import take_first
-from rmb_peer.durable.keys import FILES, FILES_USED
+from rmb_peer.durable.keys import FILES_USED
 from rmb_peer.durable.local_side import LocalPrograms
 from rmb_peer.durable.wire import WHOLE_BYTES_MAX
 from rmb_peer.gateway.sending.group_lane import GroupLane
 from rmb_peer.protocol.errors import BadRequest, MessageTooLarge, RmbError
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.database.rollbacks import Rollbacks
-from rmb_peer.queues.keys import FILES_OUT
+from rmb_peer.queues.keys import FILES, FILES_OUT
 from rmb_peer.runtime.concurrency.loop_threads import DaemonThreads
 from rmb_peer.store.address import Command
 

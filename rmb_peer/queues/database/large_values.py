@@ -10,7 +10,7 @@ from collections.abc import Callable
 from redis import exceptions
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.scripts import script_source, with_size_check
+from rmb_peer.queues.scripts import lua
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import pack
@@ -126,5 +126,5 @@ class LargeValues:
         await self._store.close()
 
 
-_PARCEL = script_source("parcel.lua")
-_ENTRY_AT = with_size_check("entry_at.lua")
+_PARCEL = lua("parcel.lua")
+_ENTRY_AT = lua("entry_at.lua")

@@ -40,7 +40,7 @@ from rmb_peer.queues.lists.quotas import WaitingLimits
 from rmb_peer.queues.lists.service_lists import ServiceLists
 from rmb_peer.queues.records import backlog
 from rmb_peer.queues.records.answered import AnsweredRecords
-from rmb_peer.queues.scripts import with_constants
+from rmb_peer.queues.scripts import lua
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.batches import in_batches
@@ -66,7 +66,7 @@ _REQUEST_PREFIXES = (keys.BACKLOG_PREFIX, keys.OPEN_PREFIX, keys.TOLD_PREFIX)
 _ANY_BYTES = "latin-1"
 """The encoding for uids read from Redis. Valid uids are ASCII; latin-1 preserves every byte of a corrupt one."""
 
-_REMEMBER = Script(with_constants("remember.lua"), [])
+_REMEMBER = Script(lua("remember.lua"), [])
 REMEMBER_TWINS_MAX = 10_000
 """Batch size for storing pending requests in Redis, counted in destination twins.
 

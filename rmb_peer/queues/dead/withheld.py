@@ -5,9 +5,8 @@ from typing import NamedTuple
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.database.retrying_store import RetryingStore
-from rmb_peer.queues.dead.dead_totals import INDEX_KEYS, indexed_source
 from rmb_peer.queues.lists.cancel_search import STEP_BYTES, STEP_ENTRIES, pause_after
-from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.scripts import lua
 from rmb_peer.store.script import Script
 
 
@@ -29,9 +28,9 @@ class WithheldLetters:
 
     def __init__(self, store: RetryingStore) -> None:
         self._store = store
-        search = script_source("expiry.lua") + script_source("withheld_search.lua")
+        search = lua("withheld_search.lua")
         self._search = Script(search, (keys.DEAD,), (STEP_ENTRIES, STEP_BYTES))
-        self._return = Script(indexed_source("withheld_return.lua"), INDEX_KEYS)
+        self._return = Script(lua("withheld_return.lua"), (keys.DEAD,))
 
     async def read(self) -> list[Letter]:
         """Return the letters that could run again, in order."""

@@ -10,7 +10,7 @@ from rmb_peer.queues.codec.destinations import with_destination
 from rmb_peer.queues.codec.messages import MalformedMessage, OutgoingRequest, local_error, parse_request
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.lists.cancel_search import STEP_BYTES, STEP_ENTRIES, pause_after
-from rmb_peer.queues.scripts import with_size_check
+from rmb_peer.queues.scripts import lua
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.store.connection import LARGE_BYTES
 from rmb_peer.store.script import Script
@@ -19,7 +19,7 @@ STEPS_MAX = 100
 """Maximum number of steps of one search: it reads the newest 25,000 requests, or about 100 MiB."""
 
 _LISTS = keys.LOCAL_REQUESTS, keys.TAKING_REQUESTS
-_SCRIPT = Script(with_size_check("cancel_input.lua"), (), (keys.UNREAD_ERROR_S,))
+_SCRIPT = Script(lua("cancel_input.lua"), (), (keys.UNREAD_ERROR_S,))
 
 
 class TooManyRequests(Exception):

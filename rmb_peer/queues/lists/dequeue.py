@@ -36,13 +36,13 @@ from redis.exceptions import OutOfMemoryError
 from rmb_peer.queues import keys
 from rmb_peer.queues.base import GATHER_RESPONSES_S, DeadLetter, MessageKind, TakenItem
 from rmb_peer.queues.database.large_values import LARGE_BYTES, LargeValues
-from rmb_peer.queues.scripts import with_size_check
+from rmb_peer.queues.scripts import lua
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.connection import Packed, pack
-from rmb_peer.store.full import DESPITE_FULL, POLL_S, Reserve, call_of
+from rmb_peer.store.full import POLL_S, Reserve, call_of
 from rmb_peer.store.script import Script
 
 TAKE_BYTES_MAX = 8 * 1024 * 1024
@@ -154,7 +154,7 @@ class Dequeuer:
         self._large_values = large_values
         self._bury = bury
         self._entry_bytes_max = entry_bytes_max
-        self._read_range = Script(with_size_check("outbox_read.lua"), (keys.OUTBOX,), (entry_bytes_max,))
+        self._read_range = Script(lua("outbox_read.lua"), (keys.OUTBOX,), (entry_bytes_max,))
         self._watches = (
             _ListWatch(address, keys.LOCAL_REQUESTS, keys.TAKING_REQUESTS, b"q", answer_s_max),
             _ListWatch(address, keys.LOCAL_REPLIES, keys.TAKING_REPLIES, b"r", answer_s_max),
@@ -177,11 +177,11 @@ class Dequeuer:
 
     def keep_uid_key(self, key: bytes) -> None:
         """Make the first take after a flush store `key` again, in one step with its items. Empty stands for no key."""
-        source = with_size_check("take.lua")
+        source, anyway = (lua("take.lua", DESPITE_FULL=one) for one in (False, True))
         settings = (LARGE_BYTES, keys.OUTBOX_LARGE_PREFIX, key, self._entry_bytes_max)
         self._script = Script(source, _KEYS, settings)
-        self._take_all = Script(DESPITE_FULL + source, _KEYS, settings)
-        self._take_responses = Script(DESPITE_FULL + source, [keys.PROBE, keys.PROBE, *_KEYS[2:]], settings)
+        self._take_all = Script(anyway, _KEYS, settings)
+        self._take_responses = Script(anyway, [keys.PROBE, keys.PROBE, *_KEYS[2:]], settings)
 
     async def take(self, count_max: int, *, may_time_out: bool = False) -> list[TakenItem]:
         """Move local programs' requests and responses into the outbox, and return up to `count_max` of them.

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from rmb_peer.queues import keys
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.lists.service_lists import SCAN_COUNT
-from rmb_peer.queues.scripts import script_source
+from rmb_peer.queues.scripts import lua
 from rmb_peer.runtime.logs import event, get_logger
 from rmb_peer.store.script import Script
 
@@ -47,7 +47,7 @@ class UnreadResponses:
         self._store = store
         self._age_s_max = age_s_max
         self._clock = clock
-        self._script = Script(script_source("unread.lua"), (), ())
+        self._script = Script(lua("unread.lua"), (), ())
         self._seen: dict[bytes, _Seen] = {}
         self._unread: list[int] = []
         self._deleted = 0

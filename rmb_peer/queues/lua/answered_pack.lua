@@ -1,6 +1,9 @@
 -- Replaces records, whose uids begin with the same two characters, by a pack. Each keeps its expiry. A record without one is
 -- left out: it is gone, or pending again after a rollback.
--- ARGV: the compressed records, the joined digests of their marks, then their uids. It follows `answered.lua`.
+-- ARGV: the compressed records, the joined digests of their marks, then their uids.
+--@include rmb_peer/store/lua/lib/despite_full.lua
+--@include lib/answered.lua
+despite_full()
 local uids, now, last, expiries, names = { unpack(ARGV, 3) }, tonumber(redis.call("TIME")[1]), 0, {}, {}
 for i, uid in ipairs(uids) do
   local name = keys.BACKLOG_PREFIX .. uid

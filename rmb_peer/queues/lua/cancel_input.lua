@@ -3,7 +3,7 @@
 --   "read", number of unread entries (-1 for all), entry limit, byte limit, optionally the size limit of an entry;
 --     returns the new number and the entries
 --   or "remove", the request, its reply list, an error for each destination; returns 1, or 0 if it has left
--- Needs `shortened.lua`.
+--@include lib/shortened.lua
 local list = ARGV[2]
 if ARGV[3] == "remove" then
   if redis.call("LREM", list, 1, ARGV[4]) == 0 then return 0 end

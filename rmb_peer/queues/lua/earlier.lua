@@ -2,6 +2,8 @@
 -- KEYS: the record, dead letters
 -- ARGV: unused
 -- Returns: the Unix millisecond of that moment, and the size of the dead letters then; 0 once all of those are gone
+--@include rmb_peer/store/lua/lib/despite_full.lua
+despite_full()
 local EARLIER, DEAD = KEYS[1], KEYS[2]
 if redis.call("EXISTS", EARLIER) == 0 then
   local now = redis.call("TIME")

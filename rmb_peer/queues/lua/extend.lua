@@ -1,6 +1,8 @@
 -- Makes heartbeats last at least a given time, also those that have expired.
 -- KEYS: heartbeats
 -- ARGV: seconds
+--@include rmb_peer/store/lua/lib/despite_full.lua
+despite_full()
 for _, key in ipairs(KEYS) do
   local left_s = redis.call("TTL", key)
   if left_s == -2 then

@@ -1,7 +1,10 @@
 -- Removes an entry from its worker's lease list and pushes the response, unless the request has an outcome.
 -- KEYS: lease list, reply list, dead letters
--- ARGV: the entry, the response or "", reason for a dead letter or "", dead letter group, the queue
--- Returns: 1, or 0 if the entry was already finished or cancelled, or was requeued and there is no response
+-- ARGV: the entry or its SHA-1, the response or "", reason for a dead letter or "", dead letter group, the queue
+-- Returns: 1, or 0 if the entry was already finished or cancelled, or was requeued and there is no response;
+--   nil, without any change, if the lease list lacks the entry with that SHA-1
+--@include lib/requeued.lua
+--@include lib/keep_failed.lua
 local SMALL_BYTES, FINISHED = 1024, "finished"
 
 -- LREM writes its argument to the append-only file, so a large entry is first replaced, if the login may do that.
@@ -14,6 +17,12 @@ local function remove(list, entry)
   return redis.call("LREM", list, -1, entry) == 1
 end
 
+local ARGV = ARGV
+if values.BY_DIGEST then
+  local held = redis.pcall("LINDEX", KEYS[1], -1)
+  if type(held) ~= "string" or redis.sha1hex(held) ~= ARGV[1] then return false end
+  ARGV = { held, unpack(ARGV, 2) }
+end
 redis.call("LLEN", KEYS[2]) -- a key of a wrong type fails here, before anything is removed
 redis.call("XLEN", KEYS[3])
 if not remove(KEYS[1], ARGV[1]) then

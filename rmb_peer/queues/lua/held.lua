@@ -5,10 +5,9 @@
 -- Returns: for each pair, a digest of each entry, the oldest first; none if the worker is silent.
 --          A digest is the SHA-1 of the entry's start, which has its id.
 local ENTRIES_MAX, HEAD_BYTES = 16, 1024
-local STREAMS_SENT = "rmb:streams:sent" -- `keys.py`
 local found, streams = {}, {}
 if not ARGV[1] then
-  for _, state in ipairs(redis.pcall("HVALS", STREAMS_SENT)) do
+  for _, state in ipairs(redis.pcall("HVALS", keys.STREAMS_SENT)) do
     streams[state:match('^%["[^"]*","([^"]*)"') or ""] = true
   end
 end

@@ -1,10 +1,11 @@
 -- Atomically pushes committed messages to a group's list, up to its limits, and advances the group's log position.
--- It follows `list_room.lua`.
 -- KEYS: the positions of all groups
 -- ARGV: list length limit, list byte limit, trail length; the group, its list, its trail, its sizes, the expected position,
 --   the position after all messages and its checksum, then for each message: the position after it, its checksum, its
 --   value. A checksum may be empty
 -- Returns: the new position, the number pushed, and why it stopped: "full", a Redis error, or "" (unexpected position)
+--@include lib/list_room.lua
+read_room()
 local entries_max, bytes_max, trail_max = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
 local group, list, trail, sizes, before = unpack(ARGV, 4, 8)
 local position = redis.call("HGET", KEYS[1], group) or ""

@@ -2,7 +2,9 @@
 -- KEYS: the input list, the outbox, its stamp
 -- ARGV: count limit, byte limit, the stamp for a new batch
 -- Returns: the stamp, and the batch, newest first
--- Needs `shortened.lua`.
+--@include rmb_peer/store/lua/lib/despite_full.lua
+--@include lib/shortened.lua
+despite_full()
 local input, outbox, stamp = unpack(KEYS)
 if redis.call("EXISTS", outbox) == 0 then
   local count, bytes = tonumber(ARGV[1]), 0

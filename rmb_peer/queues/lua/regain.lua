@@ -2,6 +2,7 @@
 -- KEYS: lease list
 -- ARGV: the request, its command
 -- Returns: "held"; "shared" if another worker has it; "ended" if it has an outcome or was cancelled
+--@include lib/requeued.lua
 local request, command = ARGV[1], ARGV[2]
 local function holds(lease) return redis.pcall("LINDEX", lease, -1) == request end
 if holds(KEYS[1]) then return "held" end

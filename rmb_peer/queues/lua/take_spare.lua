@@ -4,7 +4,7 @@
 -- Returns: the request; or the number of entries to skip in the next call, which is 0 after the newest
 local entries_left, bytes_left, skipped = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
 local HEAD_BYTES = 1024
-if redis.pcall("EXISTS", "rmb:alive:gateway:stopping") == 1 then return 0 end -- `keys.py`
+if redis.pcall("EXISTS", keys.STOPPING) == 1 then return 0 end
 local excluded = {}
 for i = 4, #ARGV do excluded[ARGV[i]] = true end
 

@@ -7,8 +7,13 @@
 --   value: JSON up to the value of its last key, `missed`
 --   run (0: none), first number of the run, time of sending, first number that the gateway remembers pushing (0: none)
 -- Returns: for each 0 pushed, 1 duplicate, 2 the list is full, 3 not a list, or its program has gone, 4 too old,
---   5 no room (`list_room.lua` and `topic_reader.lua` precede this file); then the write counter
+--   5 no room; then the write counter
 -- Two fields per publisher: "epoch number", and under "runs " the same, then run, time, and " run:number" of earlier runs.
+--@include rmb_peer/store/lua/lib/despite_full.lua
+--@include lib/list_room.lua
+--@include lib/topic_reader.lua
+if values.DESPITE_FULL then despite_full() end
+read_room()
 local unread_max, entries_max, now = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
 local RETENTION_MS, EARLIER_BYTES_MAX = 600000, 1024
 local BACKLOG_FRACTION = 1 / LEFT_MULTIPLE -- beyond `unread_max`, a list leaves as much room as it takes
@@ -47,8 +52,9 @@ end
 local function deliver(list, given, author, epoch, number, kind, value, run, run_first, sent_at, since)
   epoch, number, run, sent_at, since = tonumber(epoch), tonumber(number), tonumber(run), tonumber(sent_at), tonumber(since)
   local last = read_position(given, author, sent_at)
-  local dropped, first, restarted, earlier = nil, since > 0 and math.min(since, number) or number, false, ""
+  local first, restarted, earlier = since > 0 and math.min(since, number) or number, false, ""
   if last then
+    local dropped
     dropped, first, restarted, earlier = follow(last, epoch, number, run, tonumber(run_first), sent_at)
     if dropped then return kind == "m" and dropped or 1 end
   elseif kind == "o" and since == 0 then

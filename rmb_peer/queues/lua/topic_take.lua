@@ -2,7 +2,9 @@
 -- KEYS: the staging list of the BLMOVE, the input list, the batch
 -- ARGV: count limit, byte limit
 -- Returns: the batch, newest first
--- Needs `shortened.lua`.
+--@include rmb_peer/store/lua/lib/despite_full.lua
+--@include lib/shortened.lua
+despite_full()
 if redis.call("EXISTS", KEYS[3]) == 0 then
   local left, bytes_left = tonumber(ARGV[1]), tonumber(ARGV[2])
   for _, list in ipairs({ KEYS[1], KEYS[2] }) do

@@ -1,7 +1,8 @@
--- Describes the dead letters that `departed.lua` has noted a sender for. It follows `expiry.lua`, and is bounded.
+-- Describes the dead letters that `departed.lua` has noted a sender for. It is bounded.
 -- KEYS: dead letters
 -- ARGV: entry limit, byte limit, the id after which to start
 -- Returns: the last id that was read, then the fields of each `Letter` in `withheld.py`
+--@include lib/expiry.lua
 local found, bytes_left = { ARGV[3] }, tonumber(ARGV[2])
 for _ = 1, tonumber(ARGV[1]) do
   local row, letter = redis.call("XRANGE", KEYS[1], "(" .. found[1], "+", "COUNT", 1)[1], {}

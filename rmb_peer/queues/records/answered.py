@@ -16,10 +16,9 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.base import DamagedRecord, PendingRequest
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.records.marks import digests_and_names
-from rmb_peer.queues.scripts import with_constants
+from rmb_peer.queues.scripts import lua
 from rmb_peer.runtime.concurrency.sweeper import Sweeper
 from rmb_peer.store.address import Command
-from rmb_peer.store.full import DESPITE_FULL
 from rmb_peer.store.script import Script
 
 PACK_RECORDS = 64
@@ -33,9 +32,8 @@ LOOKUPS_MAX = 16
 
 _FIELDS = ("reference", "reply_to", "ttl_s", "destinations", "wants_json", "command", "written", "member", "expected")
 _row_of = attrgetter(*_FIELDS)
-_PACK = Script(DESPITE_FULL + with_constants("answered.lua", "answered_pack.lua"), [keys.PROBE])
-_FIND_EACH = "local found = {} for i = 1, #ARGV do found[i] = find_packed(ARGV[i]) end return found"
-_FIND = Script(with_constants("answered.lua") + _FIND_EACH, [])
+_PACK = Script(lua("answered_pack.lua"), [keys.PROBE])
+_FIND = Script(lua("find_answered.lua"), [])
 
 
 class AnsweredRecords:

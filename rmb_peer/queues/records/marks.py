@@ -9,7 +9,7 @@ import orjson
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.database.retrying_store import RetryingStore
-from rmb_peer.queues.scripts import with_constants
+from rmb_peer.queues.scripts import lua
 from rmb_peer.store.client import StoreClient
 from rmb_peer.store.script import Script
 
@@ -17,17 +17,7 @@ DIGEST_BYTES = 12
 """With ten million stored marks, one new message in 10**21 is taken for a duplicate."""
 
 _HASH = blake2b(digest_size=DIGEST_BYTES)  # a copy is cheaper than a new one
-_FIND_EACH = """
-local digests, names = unpack(cjson.decode(ARGV[1]))
-local seen, found = find_marks(digests, names), {}
-for i = 2, #ARGV do
-  local packed = find_packed(ARGV[i])
-  if packed then seen[packed[3]] = true end
-end
-for i, digest in ipairs(digests) do found[i] = seen[digest] or 0 end
-return found
-"""
-_FIND = Script(with_constants("marks.lua", "answered.lua") + _FIND_EACH, [])
+_FIND = Script(lua("find_marks.lua"), [])
 
 
 def digests_and_names(marks: Sequence[str]) -> tuple[list[str], list[str]]:

@@ -8,9 +8,10 @@ from logging.handlers import BufferingHandler
 import pytest
 
 from rmb_peer.commands import backup, cancel, restore
-from rmb_peer.durable.keys import FAILED_PREFIX, LOST, LOST_ENDED
+from rmb_peer.durable.keys import LOST, LOST_ENDED
 from rmb_peer.durable.sending import fetching
 from rmb_peer.queues import keys
+from rmb_peer.queues.keys import FAILED_PREFIX
 from rmb_peer.runtime.logs import get_logger
 from tests.gateway.stories.steps import WEEK_S, pop, run
 from tests.support.processes import run_here

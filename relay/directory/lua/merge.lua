@@ -1,0 +1,3 @@
+-- Adds verified entries to the directory.
+--@include lib/merging.lua
+return merge()

@@ -1,0 +1,74 @@
+-- Finds and removes the waiting messages that later ones replace.
+-- Nothing is indexed for it, so other messages cost nothing.
+-- An original is a table with `uid` and `list`. One that waits also has `entry`, and `member` if it is in the retry set.
+--@include rmb_peer/queues/lua/lib/free_key.lua
+
+-- Returns the originals that hold the keys of the table `lists`, which has the list for each key.
+local function holders(twin, lists)
+  local PAGE, found, missing, first = 500, {}, 0, 0
+  for _ in pairs(lists) do missing = missing + 1 end
+  while missing > 0 do
+    local names = redis.call("ZRANGE", keys.OWED_ONE_WAY_PREFIX .. twin, first, first + PAGE - 1)
+    for _, name in ipairs(names) do
+      local key = redis.call("HGET", keys.OWED_PREFIX .. name, "key")
+      if lists[key] and not found[key] and redis.call("HEXISTS", keys.OWED_PREFIX .. name, "freed") == 0 then
+        found[key], missing = { uid = name:sub(#twin + 2), list = lists[key] }, missing - 1
+      end
+    end
+    if #names < PAGE then break end
+    first = first + PAGE
+  end
+  return found
+end
+
+-- Fills in where each of these originals waits, unless a worker has had it. Each place is read at most once.
+local function locate(twin, originals, now_s)
+  local sought, times = {}, {}
+  for _, original in pairs(originals) do
+    local start_s = tonumber(redis.call("ZSCORE", keys.OWED_ONE_WAY_PREFIX .. twin, twin .. " " .. original.uid))
+    if start_s then sought[original.uid], times[math.max(start_s, now_s)] = original, true end
+  end
+
+  local function examine(text, from, list, member)
+    local uid, source = text:match('^{"ver":1,"ref":"([^"]*)","src":"(%d+)"', from)
+    local original = source == twin and sought[uid]
+    if not original or original.list ~= list then return end
+    sought[uid] = nil
+    if not has_had_worker(text:sub(from)) then original.entry, original.member = text:sub(from), member end
+  end
+
+  for time_s in pairs(redis.call("TYPE", keys.LATER).ok == "zset" and times or {}) do
+    local first = time_s > now_s and redis.call("ZCOUNT", keys.LATER, "-inf", "(" .. time_s) or 0
+    for rank = first, redis.call("ZCOUNT", keys.LATER, "-inf", time_s) - 1 do
+      if not next(sought) then return end
+      local member = redis.call("ZRANGE", keys.LATER, rank, rank)[1]
+      local _, last, size = member:find("^00%d*:(%d+):") -- `SCHEDULED_MARK` in `queues/keys.py`
+      if last then examine(member, last + size + 1, keys.COMMAND_PREFIX .. member:sub(last + 1, last + size), member) end
+    end
+  end
+
+  local lengths = {}
+  for _, original in pairs(sought) do lengths[original.list] = tonumber(redis.pcall("LLEN", original.list)) end
+  for list, length in pairs(lengths) do
+    for index = 0, length - 1 do
+      if not next(sought) then return end
+      examine(redis.call("LINDEX", list, index), 1, list)
+    end
+  end
+end
+
+local refunds = {} -- the list and size of each entry that has left a service's list
+
+-- Removes an original that waits, and frees its key. `receiving/reports.py` then reports that it was replaced.
+local function remove_original(twin, original)
+  if original.member then
+    local rank = redis.call("ZRANK", keys.LATER, original.member)
+    redis.call("ZREMRANGEBYRANK", keys.LATER, rank, rank) -- ZREM would write the payload to the disk again
+  else
+    redis.call("LREM", original.list, 1, original.entry)
+    refunds[#refunds + 1] = { original.list, #original.entry }
+  end
+  local owed = free_key(twin, original.uid, original.entry)
+  if owed then redis.call("HSET", owed, "untaken", "replaced") end
+  redis.call("ZADD", keys.OWED_DEADLINES, "XX", 0, twin .. " " .. original.uid)
+end
