@@ -28,7 +28,7 @@ class NameMirror:
         call: Call,
         rollbacks: Rollbacks,
         *,
-        is_outsider: Callable[[int], bool] = lambda twin: False,
+        is_outsider: Callable[[int], bool],
     ) -> None:
         """Create the mirror; `call` sends one Redis command. `is_outsider` returns whether a twin may call nothing."""
         self._is_outsider = is_outsider
