@@ -45,20 +45,15 @@ LAYERS = {
         testing
         commands
         gateway remaphore http
-        connections apps folders
+        connections apps folders inspection
         order durable streaming
         px
         bridges gossip sdk
         direct
         endpoint
-        inspection
-        durable.generations durable.key_lookup
-        transport registry monitoring bao.files durable.wire
-        durable.backlog durable.endings bao
-        durable.scripts
-        queues embedded durable.base durable.keys
-        durable.lanes
-        store bao.core
+        transport registry monitoring bao
+        queues embedded
+        store
         runtime
         protocol
     """,
@@ -358,6 +353,11 @@ def test_the_rules_are_about_rooms_that_exist() -> None:
     assert {PROTOCOL, *SHARED, *APPS, *COMPUTED_IMPORTS, *CLASSIFIERS, *SINGLE_SEARCHES} <= present
 
 
+def test_the_layers_hide_no_circle_of_packages() -> None:
+    """With a part in a lower layer, a package could import one that imports it. The relay has its own test for that."""
+    assert not [room for room in LAYERS["rmb_peer"].split() if "." in room]
+
+
 def test_every_module_has_a_layer() -> None:
     """A module without a layer could import anything."""
     assert {name for name in map(module_name, FILES) if not layer_of(name)} == set(PACKAGES)
@@ -525,6 +525,8 @@ OFFENDERS = {
         "take it as an argument",
     ),
     "layer-up": ("relay.mailboxes.x", "import relay.delivery.feed", "relay.delivery is none"),
+    "layer-pair": ("rmb_peer.durable.resending.x", "import rmb_peer.inspection.health", "rmb_peer.inspection is none"),
+    "layer-module": ("rmb_peer.endpoint.x", "from rmb_peer.durable import keys", "rmb_peer.durable is none"),
     "layer-partners": ("relay.network.partners.x", "import relay.app", "relay.app is none"),
     "layer-neighbour": ("rmb_peer.gateway.x", "from rmb_peer.remaphore import links", "rmb_peer.remaphore is none"),
     "layer-inner": ("relay.federation.outbound.x", "from relay.federation.inbound import gate", "inbound is none"),

@@ -22,7 +22,7 @@ from rmb_peer.runtime.display.tables import print_table
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from rmb_peer.inspection.dead_letter import Letter
+    from rmb_peer.durable.letters.letter import Letter
     from rmb_peer.inspection.store_reader import StoreReader
 
 PROG = "rmb-peer dead"
@@ -331,7 +331,7 @@ def _retry(store: "StoreReader", arguments: argparse.Namespace) -> int:
 
 def _purge(store: "StoreReader", arguments: argparse.Namespace) -> int:
     from rmb_peer.commands.bulk.chosen import carry_out, chosen_letters
-    from rmb_peer.inspection.store_reader import PAGE
+    from rmb_peer.durable.letters.reader import PAGE
 
     missing: list[str] = []
     ids = (letter.id for letter in chosen_letters(PROG, store, arguments, missing, "reading"))

@@ -18,7 +18,7 @@ The gateway calls steps 1 and 6 from `gateway/sending/durable_items.py`, which g
 responses from the outbox. `parts.py` creates the parts, and runs their tasks.
 
 Until step 7, the sender can cancel the message by its uid or key (`cancelling.py`). After a failure, either site
-can have it sent again (`resending/`). `tracking/` finds the step at which it is.
+can have its dead letter (`letters/`) sent again (`resending/`). `tracking/` finds the step at which it is.
 
 This folder has what the steps share: the queues (`queues.py`), their quotas (`quota.py`), the wire format (`wire.py`),
 the table of all endings (`endings.py`), the Redis keys (`keys.py`) and the Lua scripts. Steps 1 and 5 to 7 are guarded

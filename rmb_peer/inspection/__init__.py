@@ -1,5 +1,5 @@
-"""Inspection of a gateway's Redis.
+"""Shows what a gateway's Redis holds, and changes no message.
 
-Commands such as `where`, `status`, `queues` and `dead` use it. So does the running gateway, for its status page, its
-metrics and the resending of dead letters.
+Commands such as `where`, `status`, `queues` and `dead` use it. So does the running gateway, for its status page and its
+metrics.
 """

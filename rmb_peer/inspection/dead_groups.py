@@ -1,13 +1,11 @@
-"""What dead letters say about their messages, and their groups by site, command, ending and reason. No I/O."""
+"""The groups of dead letters by site, command, ending and reason. No I/O."""
 
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from rmb_peer.inspection.dead_letter import Letter
-from rmb_peer.protocol.errors import BadRequest
-from rmb_peer.queues.codec import json_fields, lenient_json
+from rmb_peer.durable.letters.letter import Letter, fields_of, sites_of
 from rmb_peer.runtime.display.error_text import abridged, without_wire_prefix
 
 GROUPS_MAX = 200
@@ -46,21 +44,6 @@ def ending_texts(letter: Letter) -> tuple[str, str]:
     """Return a letter's ending, and what handlers have done with its message; empty unless that was durable."""
     ending = letter.ending
     return ("", "") if ending is None else (ending.value.label, ending.value.work)
-
-
-def fields_of(letter: Letter) -> dict[str, Any]:
-    """Return the fields of a letter's message; none if it is not a JSON object."""
-    try:
-        return json_fields.object_of(letter.raw)
-    except BadRequest:
-        return lenient_json.object_of(letter.raw) or {}
-
-
-def sites_of(letter: Letter, fields: dict[str, Any]) -> list[str]:
-    """Return the other sites of a letter's message, as names or decimal twin ids: its destinations, or its source."""
-    found = fields.get("dst" if letter.goes_back_to and not letter.list_name else "src")
-    sites = found if isinstance(found, list) else [found]
-    return [str(site).partition(":")[0] for site in sites if isinstance(site, int | str)]
 
 
 def letter_groups(letters: Iterable[Letter], names: Mapping[int, str]) -> list[LetterGroup]:

@@ -7,12 +7,10 @@ from collections.abc import Iterator
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.tracking import NO_RESPONSE, Query, Row, query_json, read_page
-from rmb_peer.queues.scripts import lua
+from rmb_peer.store.full import run_despite_full
 
 PAGE_S_MAX = 30.0
 """The first query for a key builds an index, which takes some seconds beside a large backlog."""
-
-_PUSH = lua("push_query.lua")
 
 
 class NoGateway(Exception):
@@ -38,7 +36,7 @@ def gateway_page(store: StoreReader, query: Query) -> tuple[list[Row], str | Non
         raise NoGateway("the gateway is not running")
     reply_list = f"rmb-where.{uuid.uuid4().hex}"
     entry = query_json(query, reply_list)
-    store.call("EVAL", _PUSH, 1, keys.QUERIES, entry)
+    store.run(run_despite_full, [("LPUSH", keys.QUERIES, entry)])
     end_s = time.monotonic() + PAGE_S_MAX
     while (popped := store.call("BRPOP", reply_list, 1)) is None:  # within the timeout of the connection
         if time.monotonic() > end_s or store.gateway_state()["stale"]:

@@ -9,9 +9,10 @@ from typing import NamedTuple
 from google.protobuf.message import DecodeError
 
 from rmb_peer.durable import keys
+from rmb_peer.durable.letters.reader import PAGE
 from rmb_peer.inspection.durable_messages import site_text
 from rmb_peer.inspection.retries import ScheduledQueue
-from rmb_peer.inspection.store_reader import PAGE, StoreReader
+from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.pb.durable_pb2 import Record
 
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Literal
 
-from rmb_peer.inspection.dead_letter import Letter
+from rmb_peer.durable.letters.letter import Letter
 from rmb_peer.inspection.durable_messages import position_text
 from rmb_peer.inspection.search import Trace
 from rmb_peer.inspection.store_reader import PendingState, clock_text

@@ -21,10 +21,10 @@ from rmb_peer.durable.accepting.intake import Offer
 from rmb_peer.durable.base import MessageId, Outcome
 from rmb_peer.durable.files import folder, problems, sweeping, troubles
 from rmb_peer.durable.files.taking import take_first
+from rmb_peer.durable.letters.letter import Letter
+from rmb_peer.durable.letters.stream import DeadStream
 from rmb_peer.durable.local_messages import durable_uid
 from rmb_peer.gateway.sending.file_lane import check_directory, prepare_directory
-from rmb_peer.inspection.dead_letter import Letter
-from rmb_peer.inspection.dead_stream import DeadStream
 from rmb_peer.protocol.ids import request_uid
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Message
 from rmb_peer.queues.codec.messages import parse_request, parse_response

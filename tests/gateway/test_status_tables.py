@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from rmb_peer.durable.letters.letter import Letter
 from rmb_peer.gateway.monitoring import status_searches, status_source
 from rmb_peer.gateway.monitoring.status_tables import (
     ROWS_MAX,
@@ -14,7 +15,6 @@ from rmb_peer.gateway.monitoring.status_tables import (
     one_way_table,
     with_names,
 )
-from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.inspection.recent_messages import RecentMessage
 from rmb_peer.monitoring.status_page.view import Table

@@ -2,8 +2,8 @@
 
 import json
 
+from rmb_peer.durable.letters.letter import Letter
 from rmb_peer.inspection.dead_groups import GROUPS_MAX, OTHER, letter_groups
-from rmb_peer.inspection.dead_letter import Letter
 
 NAMES = {7: "lisbon", 8: "8@acme"}
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from rmb_peer.inspection.dead_letter import Letter
+from rmb_peer.durable.letters.letter import Letter
 from rmb_peer.inspection.search import Trace
 from rmb_peer.inspection.store_reader import LeasedRequest, OutboxEntry, PendingState
 from rmb_peer.inspection.timeline import Timeline, timeline

@@ -9,9 +9,8 @@ from typing import Any
 from rmb_peer.commands.bulk.selection import selection_of
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.commands.shared.store import is_confirmed, print_json
-from rmb_peer.durable.resending.failures import ask
+from rmb_peer.durable.resending.failures import LEFT, Failures, ask, outcomes_text
 from rmb_peer.inspection.durable_messages import site_text
-from rmb_peer.inspection.handler_failures import LEFT, Failures, outcomes_text
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.runtime.display.tables import print_table
 

@@ -8,7 +8,7 @@ from rmb_peer.commands.bulk.letters import is_selected, passes_filters
 from rmb_peer.commands.bulk.selection import selection_of
 from rmb_peer.commands.shared.command_line import complain
 from rmb_peer.commands.shared.store import is_confirmed
-from rmb_peer.inspection.dead_letter import Letter
+from rmb_peer.durable.letters.letter import Letter
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.queues.dead.dead_totals import FAILED_FIELD
 from rmb_peer.queues.keys import DEAD

@@ -3,8 +3,8 @@
 import argparse
 
 from rmb_peer.commands.bulk.selection import Selection
-from rmb_peer.inspection.dead_groups import ending_texts, fields_of, sites_of
-from rmb_peer.inspection.dead_letter import Letter
+from rmb_peer.durable.letters.letter import Letter, fields_of, sites_of
+from rmb_peer.inspection.dead_groups import ending_texts
 
 
 def is_selected(letter: Letter, selection: Selection) -> bool:

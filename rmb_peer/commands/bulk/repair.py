@@ -8,9 +8,9 @@ from rmb_peer.commands.bulk.chosen import carry_out, chosen_letters
 from rmb_peer.commands.shared.command_line import EXIT_FAILED, EXIT_OK, complain
 from rmb_peer.commands.shared.store import print_json
 from rmb_peer.durable.endings import Ending
+from rmb_peer.durable.letters.versions import RejectedReplacements
 from rmb_peer.durable.resending.retry import NOT_FAILURES, OUTDATED, Retry
 from rmb_peer.inspection.dead_offers import Left, left_by_repair
-from rmb_peer.inspection.dead_versions import RejectedReplacements
 from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.queues.dead.dead_totals import FAILED_FIELD
 from rmb_peer.runtime.display.printable import printable

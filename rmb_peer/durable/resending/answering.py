@@ -9,11 +9,11 @@ from redis.exceptions import RedisError
 
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.endings import Ending, reported_ending
+from rmb_peer.durable.letters.reader import LetterReader
 from rmb_peer.durable.resending.exchange import Exchange
 from rmb_peer.durable.resending.letters import resend
 from rmb_peer.durable.scripts import lua
 from rmb_peer.durable.sending.fetching import SLOWER
-from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.pb.durable_pb2 import Message, Resend
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
@@ -100,7 +100,7 @@ class Answering:
     def _resend(self, twin: int, uids: Sequence[str]) -> dict[str, Resend.Outcome]:
         with open_synchronous_redis(self._redis_url, answer_s_max=ANSWER_S_MAX) as redis:
             return resend(
-                StoreReader(redis), uids, lambda site: site == str(twin) or self._names.pinned_id(site) == twin
+                LetterReader(redis), uids, lambda site: site == str(twin) or self._names.pinned_id(site) == twin
             )
 
     async def _poll(self, twin: int) -> None:

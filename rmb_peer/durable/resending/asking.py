@@ -9,8 +9,7 @@ from collections.abc import Callable, Mapping
 from rmb_peer.durable import keys, wire
 from rmb_peer.durable.lanes import report_queue
 from rmb_peer.durable.resending.exchange import Exchange
-from rmb_peer.durable.resending.failures import SOURCE
-from rmb_peer.inspection.handler_failures import ENDED, outcomes_text
+from rmb_peer.durable.resending.failures import ENDED, SOURCE, outcomes_text
 from rmb_peer.protocol.pb.durable_pb2 import Resend
 from rmb_peer.queues.keys import PROBE
 from rmb_peer.runtime.concurrency.tasks import TaskGroup

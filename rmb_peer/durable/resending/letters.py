@@ -3,11 +3,10 @@
 from collections.abc import Callable, Collection
 
 from rmb_peer.durable.endings import Ending
+from rmb_peer.durable.letters.letter import Letter, fields_of, sites_of
+from rmb_peer.durable.letters.reader import LetterReader
+from rmb_peer.durable.letters.versions import RejectedReplacements
 from rmb_peer.durable.resending.retry import CANCELLED, RESTORED, Retry
-from rmb_peer.inspection.dead_groups import fields_of, sites_of
-from rmb_peer.inspection.dead_letter import Letter
-from rmb_peer.inspection.dead_versions import RejectedReplacements
-from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.pb.durable_pb2 import Resend
 from rmb_peer.queues import keys
 from rmb_peer.queues.dead.dead_totals import FAILED_FIELD
@@ -20,7 +19,7 @@ _STAYS = {CANCELLED: Resend.GONE, RESTORED: Resend.UNFIT}
 """The outcomes for the reasons of `Retry`. Any other reason is a lack of room."""
 
 
-def resend(store: StoreReader, uids: Collection[str], is_asker: Callable[[str], bool]) -> dict[str, Resend.Outcome]:
+def resend(store: LetterReader, uids: Collection[str], is_asker: Callable[[str], bool]) -> dict[str, Resend.Outcome]:
     """Return the outcome for each uid. `is_asker` returns whether a letter's destination is the asking site."""
     outcomes = dict.fromkeys(uids, Resend.GONE)
     chosen: dict[str, str] = {}

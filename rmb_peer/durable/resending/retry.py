@@ -14,13 +14,12 @@ from typing import NamedTuple
 
 from rmb_peer.durable.allowance import OVERHEAD_BYTES, Allowance
 from rmb_peer.durable.keys import TOTALS
+from rmb_peer.durable.letters.letter import Letter, fields_of, sites_of
+from rmb_peer.durable.letters.reader import PAGE, LetterReader
+from rmb_peer.durable.letters.stream import FILE_GONE, KEY_TAKEN, LATE_COPY, NO_TARGET
 from rmb_peer.durable.quota import copy_bytes_by_twin
 from rmb_peer.durable.resending.waiting_cancellations import WaitingCancellations
 from rmb_peer.embedded.disk_space import DiskSpace
-from rmb_peer.inspection.dead_groups import fields_of, sites_of
-from rmb_peer.inspection.dead_letter import Letter
-from rmb_peer.inspection.dead_stream import FILE_GONE, KEY_TAKEN, LATE_COPY, NO_TARGET
-from rmb_peer.inspection.store_reader import PAGE, StoreReader
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.durable_fields import durability_of
@@ -65,7 +64,7 @@ class _Route(NamedTuple):
 class Retry:
     """One bulk retry: `add` each letter, and then iterate over `run`."""
 
-    def __init__(self, store: StoreReader, patience_s: float, on_stay: Callable[[str, str], None]) -> None:
+    def __init__(self, store: LetterReader, patience_s: float, on_stay: Callable[[str, str], None]) -> None:
         """`patience_s` is how long to wait for room. `on_stay` gets the id of each letter that stays, and why."""
         self._store = store
         self._patience_s = patience_s

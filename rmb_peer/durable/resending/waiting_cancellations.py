@@ -6,10 +6,9 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from rmb_peer.durable.generations import kept_start, without_suffix
-from rmb_peer.inspection.dead_groups import fields_of
-from rmb_peer.inspection.dead_letter import Letter
-from rmb_peer.inspection.dead_versions import Subject, subjects_of
-from rmb_peer.inspection.store_reader import StoreReader
+from rmb_peer.durable.letters.letter import Letter, fields_of
+from rmb_peer.durable.letters.reader import LetterReader
+from rmb_peer.durable.letters.versions import Subject, subjects_of
 from rmb_peer.protocol.groups import is_marked_group
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.cancel_messages import Cancellation, parse_cancellation
@@ -28,7 +27,7 @@ class _Waiting(NamedTuple):
 class WaitingCancellations:
     """A snapshot. Take it before reading the letters: a cancellation that it lacks has then deleted its own."""
 
-    def __init__(self, store: StoreReader) -> None:
+    def __init__(self, store: LetterReader) -> None:
         self._twins = {name: str(twin) for twin, name in store.site_names().items()}
         self._accepted_rank: dict[str, int] = {}
         self._by_key: dict[str, list[_Waiting]] = {}
@@ -73,7 +72,7 @@ class WaitingCancellations:
         return given.isdecimal() != site.isdecimal() and {given, site}.isdisjoint(self._twins.values())
 
 
-def _entries(store: StoreReader) -> Iterator[Cancellation]:
+def _entries(store: LetterReader) -> Iterator[Cancellation]:
     """Read along a cancellation's way, so that one which moves is still found. The gateway reports malformed ones."""
     for raw in _requests(store):
         with suppress(MalformedMessage):
@@ -86,13 +85,13 @@ def _entries(store: StoreReader) -> Iterator[Cancellation]:
                 yield parse_cancellation(raw)
 
 
-def _requests(store: StoreReader) -> Iterator[bytes]:
+def _requests(store: LetterReader) -> Iterator[bytes]:
     yield from _newest_first(store, keys.LOCAL_REQUESTS)
     yield from _newest_first(store, keys.TAKING_REQUESTS)
     yield from store.outbox_requests()
 
 
-def _newest_first(store: StoreReader, name: str) -> Iterator[bytes]:
+def _newest_first(store: LetterReader, name: str) -> Iterator[bytes]:
     """Yield the entries of an input list. Some are repeated if the gateway dequeues meanwhile."""
     source = lua("cancel_input.lua")
     unread = -1 if store.call("TYPE", name) == b"list" else 0

@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from rmb_peer.durable.letters.letter import Letter
 from rmb_peer.inspection.dead_groups import LetterGroup
-from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.inspection.durable_messages import queue_label, with_names
 from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.inspection.recent_messages import RecentMessage

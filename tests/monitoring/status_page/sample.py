@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any
 
 from relay.settings.operations import OperationSettings
+from rmb_peer.durable.letters.letter import Letter
 from rmb_peer.gateway.monitoring.status_tables import Activity, one_way_table
 from rmb_peer.gateway.monitoring.status_view import SERIES, view_of
 from rmb_peer.inspection.dead_groups import letter_groups
-from rmb_peer.inspection.dead_letter import Letter
 from rmb_peer.inspection.dead_offers import failure_facts
 from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.inspection.recent_messages import RecentMessage

@@ -1,11 +1,12 @@
-"""A dead letter as an operator's commands see it. No I/O."""
+"""A dead letter, and what it says about its message. No I/O."""
 
 from dataclasses import dataclass, field
+from typing import Any
 
 from rmb_peer.durable.endings import Ending, ending_named
 from rmb_peer.protocol.errors import BadRequest
 from rmb_peer.queues import keys
-from rmb_peer.queues.codec import json_fields
+from rmb_peer.queues.codec import json_fields, lenient_json
 
 FAILURE_GROUPS = (keys.DEAD_DURABLE, keys.DEAD_RESPONSE)
 """The groups of the letters that the problem `durable_failed` counts."""
@@ -98,6 +99,21 @@ class Letter:
             return json_fields.optional_text(json_fields.object_of(self.raw), "ref")
         except BadRequest:
             return None
+
+
+def fields_of(letter: Letter) -> dict[str, Any]:
+    """Return the fields of a letter's message; none if it is not a JSON object."""
+    try:
+        return json_fields.object_of(letter.raw)
+    except BadRequest:
+        return lenient_json.object_of(letter.raw) or {}
+
+
+def sites_of(letter: Letter, fields: dict[str, Any]) -> list[str]:
+    """Return the other sites of a letter's message, as names or decimal twin ids: its destinations, or its source."""
+    found = fields.get("dst" if letter.goes_back_to and not letter.list_name else "src")
+    sites = found if isinstance(found, list) else [found]
+    return [str(site).partition(":")[0] for site in sites if isinstance(site, int | str)]
 
 
 def _numbers(entry: str) -> list[int]:

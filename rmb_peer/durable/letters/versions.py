@@ -4,8 +4,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from rmb_peer.durable.endings import Ending
-from rmb_peer.inspection.dead_groups import fields_of, sites_of
-from rmb_peer.inspection.dead_letter import Letter
+from rmb_peer.durable.letters.letter import Letter, fields_of, sites_of
 from rmb_peer.queues import keys
 
 

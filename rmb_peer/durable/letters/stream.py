@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 
 from redis.exceptions import ResponseError
 
+from rmb_peer.durable.letters.letter import FAILURE_GROUPS, Letter
 from rmb_peer.durable.scripts import lua
-from rmb_peer.inspection.dead_letter import FAILURE_GROUPS, Letter
 from rmb_peer.queues import keys
 from rmb_peer.queues.dead.dead_totals import INDEXED_FIELD
 from rmb_peer.queues.keys import FILES
