@@ -11,7 +11,7 @@ from redis.exceptions import ResponseError
 from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.program_side import UnreadableRequest, read_request
-from rmb_peer.queues.leasing.leases import parse_pause
+from rmb_peer.queues.received.formats import State, read_member
 
 _PAGE = 16
 """Requests per Redis command. Each may be a large message."""
@@ -79,15 +79,15 @@ def waiting_retries(store: _Store, count_max: int | None = None) -> Iterator[Wai
 
 def parse_retry(store: _Store, member: bytes, due_s: float) -> WaitingRetry | None:
     """Read a member of the retry set and its score; return `None` if it is invalid."""
-    if (pause := parse_pause(member)) is None or not 0 <= due_s < 2**35:
+    if (pause := read_member(member)) is None or not 0 <= due_s < 2**35:
         return None
     try:
         request = read_request(member[pause.entry_at :])
     except UnreadableRequest:
         return None
-    reason = request.last_error if pause.is_given_back else "its worker ended without finishing it"
+    reason = request.last_error if not pause.is_crashed else "its worker ended without finishing it"
     expires_s = request.timestamp_s + request.expiration_s
-    is_parked = member.startswith(keys.SCHEDULED_MARK) and due_s == expires_s + keys.PARKED_SPARE_S
+    is_parked = pause.state(due_s, expires_s) is State.PARKED
     if is_parked and request.is_scheduled and request.timestamp_s > store.now_s():
         is_parked, due_s = False, request.timestamp_s
     elif is_parked:
@@ -101,7 +101,7 @@ def parse_retry(store: _Store, member: bytes, due_s: float) -> WaitingRetry | No
         due_s,
         reason or "no reason",
         expires_s,
-        pause.is_given_back and request.is_scheduled and not is_parked,
+        not pause.is_crashed and request.is_scheduled and not is_parked,
         request.return_to.source,
         request.key,
         is_parked,

@@ -5,7 +5,6 @@ They take requests out of order, so those of the busy twin stay in the command's
 
 import asyncio
 import contextlib
-import re
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -14,6 +13,7 @@ from redis.exceptions import OutOfMemoryError
 
 from rmb_peer.protocol.shares import share_of
 from rmb_peer.queues.lists.cancel_search import STEP_BYTES, STEP_ENTRIES
+from rmb_peer.queues.received.formats import read_head
 from rmb_peer.queues.scripts import lua
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.sdk.leasing import Slot
@@ -31,9 +31,8 @@ PAUSE_FACTOR = 10
 TWIN_SHARE = 4
 """A twin gets a spare worker while it has fewer running requests than the spare workers divided by this, or none."""
 
-_TWIN = re.compile(rb'"src": ?"(\d+)[":]')  # as in `take_spare.lua`
 _NAME_FIELD = b'"src_name":"'
-_HEAD_BYTES = 1024
+_NAME_BYTES_MAX = 1024
 _SEARCH = KeyedScript(lua("take_spare.lua"))
 
 
@@ -60,8 +59,7 @@ class Spares:
         known, self._names = self._names, {}
         running: Counter[int] = Counter()
         for slot in (*self._regular, *self.slots):
-            if slot.entry and (found := _TWIN.search(slot.entry, 0, _HEAD_BYTES)):
-                twin = int(found[1])
+            if slot.entry and (head := read_head(slot.entry)) and (twin := head.twin):
                 known[twin] = self._names[twin] = known[twin] if twin in known else _source_name(slot.entry)
                 running[share_of(twin, known[twin])] += 1
         limit = len(self.slots) // TWIN_SHARE
@@ -73,7 +71,7 @@ class Spares:
 def _source_name(entry: bytes) -> str:
     if (start := entry.find(_NAME_FIELD)) < 0:
         return ""
-    return entry[start + len(_NAME_FIELD) : start + _HEAD_BYTES].partition(b'"')[0].decode(errors="replace")
+    return entry[start + len(_NAME_FIELD) : start + _NAME_BYTES_MAX].partition(b'"')[0].decode(errors="replace")
 
 
 class SpareReader(RequestReader):

@@ -39,7 +39,8 @@ from rmb_peer.queues.keys import (
     LOCAL_REPLIES,
     LOCAL_REQUESTS,
 )
-from rmb_peer.queues.lists.cancel_search import CancelSearch, mark_of
+from rmb_peer.queues.lists.cancel_search import CancelSearch
+from rmb_peer.queues.received.formats import name_of
 from rmb_peer.runtime.concurrency.tasks import end_tasks
 from rmb_peer.store.data_format import COMPACT_FORMAT, FILES_FORMAT, DataUnfit, check_format
 from tests.durable.test_arriving_files import Lab, message
@@ -183,7 +184,7 @@ async def test_a_cancelled_handler_keeps_its_file_until_it_ends(lab: Keeper) -> 
     await lab.receive_file()
     entry = await work(lab.site, "take", 60)
     search = CancelSearch(RetryingStore(lab.site.client), lambda *_: None)
-    await search.mark(mark_of("7", UID), time.time() + 600, (), 600)
+    await search.mark(name_of("7", UID), time.time() + 600, (), 600)
     await search.remove("x", lambda *_: None, lambda: True)
     await lab.site.local.reports.cancelled(f"7 {UID}")
     assert await lab.kept() == 1

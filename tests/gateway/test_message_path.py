@@ -11,7 +11,7 @@ from rmb_peer.gateway.configuration.config import GatewayConfig
 from rmb_peer.gateway.features.feature import Feature, launch_features
 from rmb_peer.gateway.monitoring.status import StatusCollector
 from rmb_peer.protocol.address import Address
-from rmb_peer.queues.lists.cancel_search import mark_of
+from rmb_peer.queues.received.formats import name_of
 from rmb_peer.runtime.configuration.reloads import Reloads
 from tests.support.gateways import new_identity
 from tests.support.ports import CLOSED
@@ -81,7 +81,7 @@ async def test_every_part_is_connected(tmp_path, monkeypatch):
     assert gate.owes_report == durable._fetcher.may_owe
     monkeypatch.setattr(streams.sent, "end", lambda source, uid, *_: uid == "open")
     assert cancel.end_stream(Address(7), "open")
-    cancel._cancelled.marks.add(mark_of("7", "cancelled"), time.time() + 3600, time.time())
+    cancel._cancelled.marks.add(name_of("7", "cancelled"), time.time() + 3600, time.time())
     assert [durable.receiver.is_cancelled(7, uid) for uid in ("cancelled", "other")] == [True, False]
     rules, lists = gateway._rules, site_store.queues.service_lists
     subscribers = [

@@ -12,7 +12,7 @@ from rmb_peer.gateway.cancellation import cancel_marks
 from rmb_peer.gateway.receiving.dead_letter_quota import DeadLetterQuota
 from rmb_peer.gossip.quota import Quota
 from rmb_peer.queues.dead.dead_letters import DeadLetterLimits
-from rmb_peer.queues.lists.cancel_search import mark_of
+from rmb_peer.queues.received.formats import name_of
 from rmb_peer.registry.cached import NOT_CACHED
 from rmb_peer.registry.lookup_queue import LookupQueue
 from tests.support.endpoints import lone_gate
@@ -28,8 +28,8 @@ def test_a_used_share_affects_only_the_same_partner(twin, has_room, monkeypatch)
     assert in_flight.enter(1, sender=twin) == has_room
     (letters := DeadLetterQuota(DeadLetterLimits(), lambda: 0, share=share)).take(2, 2**40)
     assert letters.take(twin, 1) == has_room
-    (marks := cancel_marks.CancelMarks(share)).add(mark_of("2", "a"), 9, 0)
-    assert (marks.add(mark_of(str(twin), "b"), 9, 0) == []) == has_room
+    (marks := cancel_marks.CancelMarks(share)).add(name_of("2", "a"), 9, 0)
+    assert (marks.add(name_of(str(twin), "b"), 9, 0) == []) == has_room
     (topics := Quota(10_000, bool, share)).add("news", 2, 10_000)
     assert topics.has_capacity("news", twin) == has_room
 

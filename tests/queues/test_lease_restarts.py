@@ -54,7 +54,7 @@ async def test_a_stop_does_not_wait_for_an_open_stream(tmp_path, monkeypatch, ca
     monkeypatch.setattr(lease_upkeep, "FINISH_S_MAX", 0)
     async with valkey(tmp_path, port=0) as (_, redis):
         await redis.sadd(keys.LEASES, LEASE)
-        await redis.lpush(LEASE, b'{"ver":1,"ref":"u1","src":"7","stream":true}')
+        await redis.lpush(LEASE, b'{"ver":1,"ref":"u1","src":"7","cmd":"x","exp":60,"stream":true}')
         await redis.set(ALIVE, 1)
         await redis.hset(keys.STREAMS_SENT, mapping={"id": f'["7","{uid}",[]]', "damaged": "x"})
         await lease_upkeep.let_workers_finish(redis)

@@ -45,10 +45,10 @@ from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.database.rollbacks import Rollbacks
 from rmb_peer.queues.dead.dead_letters import DeadLetterLimits, DeadLetterTrimmer
 from rmb_peer.queues.dead.departed import DepartedRequests
-from rmb_peer.queues.leasing.leases import parse_pause
 from rmb_peer.queues.lists.cancel_search import CancelSearch
 from rmb_peer.queues.lists.quotas import WaitingLimits
 from rmb_peer.queues.lists.service_lists import ServiceLists
+from rmb_peer.queues.received.formats import read_member
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
@@ -223,11 +223,11 @@ class Site:
 
     async def release_scheduled(self):
         for member, _ in await self.redis.zpopmin(keys.LATER, 1000):
-            await self.redis.lpush(LIST, member[parse_pause(member).entry_at :])
+            await self.redis.lpush(LIST, member[read_member(member).entry_at :])
 
     async def waiting(self):
         """Return the requests that wait for a worker or for their time, in order."""
-        later = [member[parse_pause(member).entry_at :] for member in await self.redis.zrange(keys.LATER, 0, -1)]
+        later = [member[read_member(member).entry_at :] for member in await self.redis.zrange(keys.LATER, 0, -1)]
         return [json.loads(raw) for raw in (*reversed(await self.redis.lrange(LIST, 0, -1)), *later)]
 
     async def start_job(self):

@@ -9,6 +9,7 @@
 --@include lib/failures.lua
 --@include rmb_peer/queues/lua/lib/copy_bytes.lua
 --@include rmb_peer/queues/lua/lib/dead_index.lua
+--@include rmb_peer/queues/lua/lib/entry.lua
 --@include rmb_peer/queues/lua/lib/free_key.lua
 local OUTBOX, DEAD, PROBE, CANCELLATIONS, TAKING = unpack(KEYS)
 local LARGE, RESPONSES, GONE, OUTCOME_BYTES_MAX = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
@@ -202,9 +203,9 @@ end
 
 -- Adds a dead letter for a failed message's copy, if there is one, and returns whether it did.
 local function bury_entry(entry, list_field, reason, uid, ending, freed_key)
-  local is_request, command = pcall(function() return cjson.decode(entry:match(',"cmd":(".-"),"exp":')) end)
-  if not is_request then return end
-  actions.bury("kind", "unfinished", "reason", reason, "raw", entry, "uid", uid, list_field, keys.COMMAND_PREFIX .. command,
+  local head = type(entry) == "string" and read_head(entry)
+  if not head then return end
+  actions.bury("kind", "unfinished", "reason", reason, "raw", entry, "uid", uid, list_field, keys.COMMAND_PREFIX .. head.command,
     "group", RESPONSES, "ending", ending, "freed_key", freed_key)
   return true
 end

@@ -13,11 +13,10 @@ local length = list ~= "" and redis.call("LLEN", list) -- a key of a wrong type 
 local function withdraw_report(row)
   local fields = {}
   for at = 1, #row[2], 2 do fields[row[2][at]] = row[2][at + 1] end
-  if not fields.late then return end
-  local uid, twin = string.match(fields.raw or "", '^{"ver":1,"ref":"([^"]*)","src":"(%d+)"')
-  if not uid then return end
-  local queue, copy = twin .. "/reports", keys.FAILED_PREFIX .. twin .. " " .. uid
-  local queued = uid .. " " .. queue
+  local head = fields.late and read_head(fields.raw or "")
+  if not head then return end
+  local queue, copy = head.source .. "/reports", keys.FAILED_PREFIX .. head.name
+  local queued = head.uid .. " " .. queue
   for _, id in ipairs(redis.call("ZRANGE", durable.INDEX, "[" .. queued .. " ", "(" .. queued .. "!", "BYLEX")) do
     redis.call("ZADD", durable.DEADLINES, "XX", durable.WITHDRAWN_SCORE, id)
     redis.call("HINCRBY", durable.STATE_PREFIX .. queue, "failed", 0 - redis.call("STRLEN", copy))

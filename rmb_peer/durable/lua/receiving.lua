@@ -3,7 +3,7 @@
 -- Returns: why it stopped (`Ack.Stop`), the number of keys evicted, `refunds`, then for each message that it processed
 --   the result (`Ack.results`) and the length of its list, 1 if it was scheduled, or 0 if it was not stored now
 --@include lib/replacing.lua
---@include rmb_peer/queues/lua/lib/free_key.lua
+--@include rmb_peer/queues/lua/lib/waiting.lua
 --@include rmb_peer/queues/lua/lib/unended.lua
 local read_count = 0
 local function argument()
@@ -89,7 +89,8 @@ local function take_key(message, member)
   redis.call("ZADD", KNOWN, message.key_until_s, key)
   if message.use ~= "" then redis.call("HSET", USES, key, message.use) end
   if message.version ~= "" then redis.call("HSET", USES, key .. VERSION_FIELD, message.version) end
-  originals[key], added_key = { uid = message.uid, list = message.list, entry = message.value, member = member }, true
+  originals[key], added_key = { uid = message.uid, list = message.list, entry = message.value,
+    place = member and keys.LATER or message.list, stored = member or message.value }, true
 end
 
 local handlers -- read for the first message with a key
@@ -104,17 +105,15 @@ end
 -- A command's only slot is busy anyway, and later messages would overtake a parked one.
 local function must_park(message, handler)
   if message.due_s > 0 or keys.COMMAND_PREFIX .. handler.command ~= message.list then return true end
-  for _, lease in ipairs(redis.call("SMEMBERS", keys.LEASES)) do
-    if lease ~= handler.lease and lease:match("^" .. keys.LEASE_PREFIX .. "[^:]+:[^:]+:(.+)$") == handler.command then return true end
-  end
-  return false
+  return any_lease(handler.command, function(lease) return lease ~= handler.lease end)
 end
 
 -- Adds the commands that record a message's wait, and returns its score if it is parked.
 local function note_wait(message)
   local name, entry, commands = twin .. " " .. message.uid, message.value, message.commands
-  local start_s = entry:match('^,"now":(%d+)', (entry:find(',"now":', 1, true)))
-  local ends_s = start_s + entry:match('"exp":(%d+)')
+  local head = read_head(entry)
+  local _, start_s = beginning(later_fields(entry, head))
+  local ends_s = start_s + head.life_s
   commands[#commands + 1] = { "HSET", keys.PARKED, name, string.format("%s %d %d", message.stem, start_s, ends_s) }
   commands[#commands + 1] = { "ZADD", keys.OWED_ONE_WAY_PREFIX .. twin, ends_s + keys.PARKED_SPARE_S, name } -- for `locate`
   return ends_s + keys.PARKED_SPARE_S
@@ -127,9 +126,7 @@ local function push(message)
   local parked_score = handler and note_wait(message)
   if handler and must_park(message, handler) then score = parked_score end
   if score > 0 then -- also if it is due, or it could overtake one with the same time
-    local command = list:sub(#keys.COMMAND_PREFIX + 1)
-    local head = string.format("%017d:%d:", redis.call("INCR", keys.SCHEDULED_COUNT), #command) -- `LATER` in `queues/keys.py`
-    local member = head .. command .. message.value
+    local member = scheduled_member(list:sub(#keys.COMMAND_PREFIX + 1), message.value)
     local added = redis.pcall("ZADD", keys.LATER, score, member)
     if added == 1 and message.due_s == 0 then added = redis.call("LLEN", list) + 1 end -- it is charged to its list
     return added, member
@@ -148,7 +145,7 @@ local function store(message)
   if repeated and repeats_wait then return end
   if repeated then return repeated, 0 end
   if message.verdict == "wait" then return end
-  local inherits_quota = original and original.member and #message.value <= #original.entry
+  local inherits_quota = original and original.place == keys.LATER and #message.value <= #original.entry
   if rejection and not inherits_quota then return rejection, 0 end -- only now, since a repeat needs no quota
   if message.list == "" then
     wrote = true -- without a position, the next batch of the window would find a gap
@@ -159,7 +156,7 @@ local function store(message)
   if is_full or (message.due_s == 0 and waiting - message.exempt >= values.ENTRIES_MAX) then return end
   local length, member = push(message)
   if type(length) == "table" then return WRONG_TYPE, 0 end
-  if original then remove_original(twin, original) end
+  if original then remove_original(original) end
   for _, command in ipairs(message.commands) do redis.pcall(unpack(command)) end
   if message.stem ~= "" then redis.call("HSET", keys.OWED_PREFIX .. twin .. " " .. message.uid, "stem", message.stem) end
   if message.key ~= "" then take_key(message, member) end

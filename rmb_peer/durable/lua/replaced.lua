@@ -8,7 +8,7 @@ for i = 3, #ARGV, 2 do originals[#originals + 1] = { uid = ARGV[i], list = ARGV[
 locate(twin, originals, now_s)
 for _, original in ipairs(originals) do
   if original.entry then
-    remove_original(twin, original)
+    remove_original(original)
     removed[#removed + 1] = original.uid
   end
 end

@@ -21,7 +21,8 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.database.rollbacks import Rollbacks
 from rmb_peer.queues.keys import OWED_DEADLINES, OWED_ONE_WAY_PREFIX
-from rmb_peer.queues.lists.cancel_search import CancelSearch, mark_of, twin_of
+from rmb_peer.queues.lists.cancel_search import CancelSearch
+from rmb_peer.queues.received.formats import name_of, twin_of
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.site_names import SiteNames
 from rmb_peer.runtime.concurrency.tasks import TaskGroup, is_set_within
@@ -149,7 +150,7 @@ class ForgottenCancellations:
             owed = set(await self._still_owed(twin, asked))
             unexplained += owed.intersection(response.unknown).difference(response.cancelled)
             if cancelled := owed.intersection(response.cancelled):
-                await self._remove([mark_of(str(twin), uid) for uid in cancelled])
+                await self._remove([name_of(str(twin), uid) for uid in cancelled])
                 text = "removed restored messages that their sender had cancelled or superseded"
                 event(_LOG, logging.WARNING, text, twin=twin, messages=len(cancelled))
         del self._has_sent[twin]

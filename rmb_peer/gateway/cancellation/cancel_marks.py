@@ -2,7 +2,7 @@
 
 from rmb_peer.protocol.errors import NoRoom
 from rmb_peer.protocol.shares import ShareOf, share_of
-from rmb_peer.queues.lists.cancel_search import mark_of, twin_of
+from rmb_peer.queues.received.formats import name_of, twin_of
 
 MARKS_PER_TWIN_MAX = 10_000
 """Maximum number of cancellations remembered for one twin or partner; a further one replaces its oldest."""
@@ -34,7 +34,7 @@ class CancelMarks:
 
     def has_request(self, twin: int, uid: str, now_s: float) -> bool:
         """Return whether a twin's gateway has cancelled its request `uid`."""
-        return twin in self.by_twin and self.has(mark_of(str(twin), uid), now_s)
+        return twin in self.by_twin and self.has(name_of(str(twin), uid), now_s)
 
     def add(self, mark: str, until_s: float, now_s: float) -> list[str]:
         """Remember a mark, and return those that were forgotten. A twin can displace only those of its share.

@@ -8,7 +8,6 @@ from contextlib import suppress
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.gateway.features.durable_setup import Queues
 from rmb_peer.protocol.directory.fields import COMMON
-from rmb_peer.queues.keys import OWED_DEADLINES
 from rmb_peer.queues.lists.cancel_search import pause_after, search_script
 from rmb_peer.queues.lists.retry_census import REST_FACTOR
 from rmb_peer.registry.network_view import NetworkView
@@ -26,7 +25,7 @@ class DeniedSchedules:
         self._gate = gate
         self._view = view
         self._queues = queues
-        self._script = search_script("denied_search.lua", OWED_DEADLINES)
+        self._script = search_script("denied_search.lua")
         self._is_due = asyncio.Event()
         gate.watch(lambda twin: None, self._is_due.set)
 

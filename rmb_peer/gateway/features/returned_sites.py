@@ -22,7 +22,7 @@ from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.database.rollbacks import Rollbacks
 from rmb_peer.queues.dead.withheld import Letter, WithheldLetters
 from rmb_peer.queues.keys import OWED_PREFIX
-from rmb_peer.queues.lists.cancel_search import mark_of, twin_of
+from rmb_peer.queues.received.formats import name_of, twin_of
 from rmb_peer.registry.base import Registry
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.network_view import NetworkView
@@ -137,7 +137,7 @@ class ReturnedSites:
             decided.append(one)
             # A partner's site fails its plain requests as soon as it hears of the departure.
             is_open = one.uid in awaited if one.is_durable else twin not in self._view.guests.known
-            is_open = is_open and not self._cancelled.has(mark_of(one.source, one.uid), time.time())
+            is_open = is_open and not self._cancelled.has(name_of(one.source, one.uid), time.time())
             if is_open and record.descends_from(bytes.fromhex(one.sender.partition(" ")[0])):
                 count += await self._stream.requeue(one, f"{OWED_PREFIX}{twin} {one.uid}" if one.is_durable else "")
         text = "reviewed the dead letters of a site that is admitted again"

@@ -21,8 +21,8 @@ from rmb_peer.protocol.names import NEED_WORKER
 from rmb_peer.protocol.pb.envelope_pb2 import Envelope
 from rmb_peer.queues.codec.messages import MalformedMessage, parse_response
 from rmb_peer.queues.leasing.leases import LeaseList
-from rmb_peer.queues.lists.cancel_search import mark_of
 from rmb_peer.queues.lists.no_worker import NO_WORKER, NO_WORKER_TEXT
+from rmb_peer.queues.received.formats import name_of
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.registry.persistent_cache import Call
 from rmb_peer.runtime.concurrency.single_waiter_event import SingleWaiterEvent
@@ -69,7 +69,7 @@ def is_opening(arrival: Arrival) -> bool:
 
 
 def _mark(request: Envelope) -> str:
-    return mark_of(str(request.source.twin), request.uid)
+    return name_of(str(request.source.twin), request.uid)
 
 
 class IncomingOpenings:

@@ -44,7 +44,6 @@ OPERATOR_TEXT = "the receiver's operator cancelled the"
 CAN_RETRY = "can retry"
 """Words in the first line of `keys.WORKER_SCRIPT`, if the gateway lets workers give requests back."""
 
-_PAUSE = re.compile(rb"(\d{1,20}):(\d{1,9}):")
 _NAME = re.compile(
     re.escape(LEASE_PREFIX) + r"(?P<worker>[A-Za-z0-9_.-]{1,64}):(?P<slot>[A-Za-z0-9_.-]{1,16}):(?P<command>.+)", re.S
 )
@@ -106,32 +105,6 @@ class GiveUp:
     reason: str
     reply_list: str
     answer: bytes
-
-
-@dataclass(frozen=True, slots=True)
-class Pause:
-    """The start of a member of `keys.LATER`.
-
-    Attributes:
-        began_s: the Unix time at which it was added.
-        command: the request's command.
-        entry_at: the offset of the request in the member.
-        is_given_back: whether its worker asked for the retry, or it is scheduled; otherwise the worker died.
-    """
-
-    began_s: float
-    command: str
-    entry_at: int
-    is_given_back: bool
-
-
-def parse_pause(member: bytes) -> Pause | None:
-    """Parse the start of a member of `keys.LATER`; return `None` if it is invalid."""
-    match = _PAUSE.match(member)
-    if match is None or (entry_at := match.end() + int(match[2])) > len(member):
-        return None
-    command = member[match.end() : entry_at].decode(errors="surrogateescape")
-    return Pause(int(match[1]) / 1e6, command, entry_at, member.startswith(b"0"))
 
 
 def with_last_error(text: str, last_error: str) -> str:

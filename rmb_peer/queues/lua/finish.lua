@@ -27,7 +27,7 @@ redis.call("LLEN", KEYS[2]) -- a key of a wrong type fails here, before anything
 redis.call("XLEN", KEYS[3])
 if not remove(KEYS[1], ARGV[1]) then
   if ARGV[2] == "" or ARGV[2] == ARGV[1] then return 0 end
-  local is_allowed, was_open = pcall(withdraw, select(3, KEYS[1]:match(NAME)), ARGV[1]) -- a login may lack a command
+  local is_allowed, was_open = pcall(withdraw, leased_command(KEYS[1]), ARGV[1]) -- a login may lack a command
   if not (is_allowed and was_open) then return 0 end
   redis.pcall("DEL", tries_key(ARGV[1]))
 end
@@ -39,6 +39,6 @@ if ARGV[3] ~= "" then
   redis.call("XADD", KEYS[3], "*", "kind", "unfinished", "reason", ARGV[3], "raw", ARGV[1], "list", ARGV[5],
     "group", ARGV[4])
 else
-  pcall(keep_failed, ARGV[1], ARGV[2], ARGV[5]) -- the response may be no JSON, and a login may lack a key
+  pcall(keep_failed, read_head(ARGV[1]), ARGV[1], ARGV[2], ARGV[5]) -- the response may be no JSON, and a login may lack a key
 end
 return 1

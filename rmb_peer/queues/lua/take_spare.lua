@@ -2,8 +2,8 @@
 -- KEYS: a service's list, lease list
 -- ARGV: entry limit, byte limit, number of oldest entries to skip, then the twins, and partners as @acme
 -- Returns: the request; or the number of entries to skip in the next call, which is 0 after the newest
+--@include lib/entry.lua
 local entries_left, bytes_left, skipped = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
-local HEAD_BYTES = 1024
 if redis.pcall("EXISTS", keys.STOPPING) == 1 then return 0 end
 local excluded = {}
 for i = 4, #ARGV do excluded[ARGV[i]] = true end
@@ -16,8 +16,8 @@ end
 while entries_left > 0 and bytes_left > 0 do
   local entry = redis.call("LINDEX", KEYS[1], -1 - skipped)
   if not entry then return 0 end
-  local twin = entry:sub(1, HEAD_BYTES):match('"src": ?"(%d+)[":]')
-  if twin and not excluded[twin] and not excluded[partner_of(entry)] then
+  local head = read_head(entry)
+  if head and head.twin and not excluded[head.twin] and not excluded[partner_of(entry)] then
     redis.call("LPUSH", KEYS[2], entry)
     redis.call("LREM", KEYS[1], -1, entry)
     return entry

@@ -9,8 +9,8 @@ for _ = 1, tonumber(ARGV[1]) do
   if not row or bytes_left <= 0 then break end
   for at = 1, #row[2], 2 do letter[row[2][at]] = row[2][at + 1] end
   found[1], bytes_left = row[1], bytes_left - #(letter.raw or "")
-  local is_request, one = pcall(read, letter.raw, 1)
-  if is_request and (letter.sender or "") ~= "" and one.ends < math.huge then
+  local one = read_expiry(letter.raw or "")
+  if one and (letter.sender or "") ~= "" and one.ends < math.huge then
     -- A stream has ended with the departure.
     local is_plain = letter.group ~= "durable"
     if one.is_durable or (is_plain and not letter.raw:find(',"stream":true,"credit":{"list":', 1, true)) then

@@ -1,7 +1,7 @@
 -- Finds and removes the waiting messages that later ones replace.
 -- Nothing is indexed for it, so other messages cost nothing.
--- An original is a table with `uid` and `list`. One that waits also has `entry`, and `member` if it is in the retry set.
---@include rmb_peer/queues/lua/lib/free_key.lua
+-- An original is a table with `uid` and `list`. One that waits also has `place`, `stored` and `entry`.
+--@include rmb_peer/queues/lua/lib/waiting.lua
 
 -- Returns the originals that hold the keys of the table `lists`, which has the list for each key.
 local function holders(twin, lists)
@@ -29,21 +29,19 @@ local function locate(twin, originals, now_s)
     if start_s then sought[original.uid], times[math.max(start_s, now_s)] = original, true end
   end
 
-  local function examine(text, from, list, member)
-    local uid, source = text:match('^{"ver":1,"ref":"([^"]*)","src":"(%d+)"', from)
-    local original = source == twin and sought[uid]
-    if not original or original.list ~= list then return end
-    sought[uid] = nil
-    if not has_had_worker(text:sub(from)) then original.entry, original.member = text:sub(from), member end
+  local function examine(place, stored)
+    local one = request_in(place, stored)
+    local original = one and one.may_be_new and one.source == twin and sought[one.uid]
+    if not original or original.list ~= one.list then return end
+    sought[one.uid] = nil
+    if is_new(one) then original.place, original.stored, original.entry = place, stored, entry_of(one) end
   end
 
   for time_s in pairs(redis.call("TYPE", keys.LATER).ok == "zset" and times or {}) do
     local first = time_s > now_s and redis.call("ZCOUNT", keys.LATER, "-inf", "(" .. time_s) or 0
     for rank = first, redis.call("ZCOUNT", keys.LATER, "-inf", time_s) - 1 do
       if not next(sought) then return end
-      local member = redis.call("ZRANGE", keys.LATER, rank, rank)[1]
-      local _, last, size = member:find("^00%d*:(%d+):") -- `SCHEDULED_MARK` in `queues/keys.py`
-      if last then examine(member, last + size + 1, keys.COMMAND_PREFIX .. member:sub(last + 1, last + size), member) end
+      examine(keys.LATER, redis.call("ZRANGE", keys.LATER, rank, rank)[1])
     end
   end
 
@@ -52,7 +50,7 @@ local function locate(twin, originals, now_s)
   for list, length in pairs(lengths) do
     for index = 0, length - 1 do
       if not next(sought) then return end
-      examine(redis.call("LINDEX", list, index), 1, list)
+      examine(list, redis.call("LINDEX", list, index))
     end
   end
 end
@@ -60,15 +58,7 @@ end
 local refunds = {} -- the list and size of each entry that has left a service's list
 
 -- Removes an original that waits, and frees its key. `receiving/reports.py` then reports that it was replaced.
-local function remove_original(twin, original)
-  if original.member then
-    local rank = redis.call("ZRANK", keys.LATER, original.member)
-    redis.call("ZREMRANGEBYRANK", keys.LATER, rank, rank) -- ZREM would write the payload to the disk again
-  else
-    redis.call("LREM", original.list, 1, original.entry)
-    refunds[#refunds + 1] = { original.list, #original.entry }
-  end
-  local owed = free_key(twin, original.uid, original.entry)
-  if owed then redis.call("HSET", owed, "untaken", "replaced") end
-  redis.call("ZADD", keys.OWED_DEADLINES, "XX", 0, twin .. " " .. original.uid)
+local function remove_original(original)
+  take_out(original.place, original.stored, "replaced")
+  if original.place == original.list then refunds[#refunds + 1] = { original.list, #original.entry } end
 end

@@ -2,7 +2,9 @@
 -- A member of the index is a group's letter, a stream id in a form that sorts as text, a space and the size. The groups
 -- are "d" (durable messages), "r" (responses to them), "j" (durable messages that were rejected, and never accepted),
 -- "e" (from before `keys.EARLIER`) and "o" (others).
+--@include lib/entry.lua
 --@include lib/free_key.lua
+--@include lib/later.lua
 local GROUPS = { "d", "r", "j", "e", "o" }
 local dead, totals, changed = {}, nil, nil
 
@@ -41,22 +43,20 @@ function dead.unindex(member)
   if redis.call("ZREM", keys.DEAD_INDEX, member) == 1 then dead.count(member, -1) end
 end
 
--- Returns the time of a received message that is scheduled and not due yet. Only its `json` could imitate the fields.
-local function future_time(raw)
-  local fields_at = raw:find('^{"ver":1,"ref":"[^"]*","src":"') and raw:find(',"sealed":', 1, true)
-  local due_s = fields_at and raw:sub(fields_at, (raw:find(',"json":', fields_at, true))):match(',"not_before":(%d+)')
+-- Returns the time of a received message that is scheduled and not due yet.
+local function future_time(raw, head)
+  local due_s = later_fields(raw, head):match(',"not_before":(%d+)')
   return due_s and tonumber(due_s) > tonumber(redis.call("TIME")[1]) and due_s
 end
 
 -- Keeps the file of a letter that is retried; see `FILE_RETRIES_PREFIX` in `keys.py`.
-local function count_file_retry(raw)
+local function count_file_retry(raw, head)
   if not raw:find('"file":{', 1, true) then return end
   local function add(name)
     redis.call("INCR", keys.FILE_RETRIES_PREFIX .. name)
     redis.call("EXPIRE", keys.FILE_RETRIES_PREFIX .. name, 90 * 86400)
   end
-  local uid, twin = raw:match('^{"ver":1,"ref":"([^"]*)","src":"(%d+)"')
-  if uid and redis.call("HEXISTS", keys.FILES, twin .. " " .. uid) == 1 then return add(twin .. " " .. uid) end
+  if head and redis.call("HEXISTS", keys.FILES, head.name) == 1 then return add(head.name) end
   for id in raw:gmatch('"file":{"id":"([%w_-]+)"') do add("held/" .. id) end
 end
 
@@ -66,12 +66,13 @@ function dead.requeue(row, list)
   local fields = {}
   for at = 1, #row[2], 2 do fields[row[2][at]] = row[2][at + 1] end
   local raw, freed_key = fields.raw or "", fields.freed_key or ""
-  local due_s, command = future_time(raw), list:find(keys.COMMAND_PREFIX, 1, true) == 1 and list:sub(#keys.COMMAND_PREFIX + 1)
-  if not retake_key(raw, freed_key, due_s) then return end
-  count_file_retry(raw)
+  local head = read_head(raw)
+  local due_s = head and future_time(raw, head)
+  local command = list:find(keys.COMMAND_PREFIX, 1, true) == 1 and list:sub(#keys.COMMAND_PREFIX + 1)
+  if head and not retake_key(head, freed_key, due_s) then return end
+  count_file_retry(raw, head)
   if due_s and command and not command:find("^system%.") then -- as in `receiving.lua`
-    local head = string.format("%017d:%d:", redis.call("INCR", keys.SCHEDULED_COUNT), #command)
-    redis.call("ZADD", keys.LATER, due_s, head .. command .. raw)
+    redis.call("ZADD", keys.LATER, due_s, scheduled_member(command, raw))
     return #raw
   end
   if list == keys.LOCAL_REQUESTS and raw:find('^{"ver":1,') and raw:find(',"one_way":', 1, true) then

@@ -1,28 +1,18 @@
 -- When a request expires.
-local HEAD = '^{"ver":1,"ref":("[^"]*"),"src":("[^"]*"),"cmd":("[^"]*"),"exp":(%d+),"dat":"()'
+--@include lib/entry.lua
 
--- Returns the Unix time from which an entry's lifetime counts, and the position after its field `sealed`.
-local function beginning(entry, from)
-  local sent, rest = entry:match('^,"now":(%d+),"sealed":%l+()', (entry:find(',"now":', from, true)))
-  return tonumber(entry:match('^,"received":(%d+)', rest) or sent), rest
-end
-
--- Reads an entry without parsing its payload. Raises an error unless it is a gateway's request.
-local function read(entry, from)
-  local uid, source, command, life, at = entry:match(HEAD, from)
-  local one = { uid = cjson.decode(uid), source = cjson.decode(source), command = cjson.decode(command) }
-  at = entry:find(',"tag":', at, true) -- a JSON string cannot contain this
-  one.tags = tostring(cjson.decode(entry:sub(at + 7, entry:find(',"ret":', at, true) - 1)))
-  local began, rest = beginning(entry, at)
-  local after_name = entry:match('^,"src_name":"[^"]*"()', rest) or rest
-  local is_one_way = entry:find('^,"one_way"', entry:match('^,"allowed_as":%b[]()', after_name) or after_name)
-  one.list, one.name = keys.COMMAND_PREFIX .. one.command, one.source .. " " .. one.uid
+-- Adds to the result of `read_head` for `text`, and returns it; nothing unless that is a gateway's request.
+local function with_expiry(one, text)
+  local fields = one and later_fields(text, one)
+  if not (fields and beginning(fields)) then return end
+  one.began, one.list = beginning(fields), keys.COMMAND_PREFIX .. one.command
   one.is_durable = redis.call("EXISTS", keys.OWED_PREFIX .. one.name) == 1
-  one.began = began
   -- Nobody would report the removal of a one-way message that is owed no report, such as a retried dead letter.
-  one.ends = is_one_way and not one.is_durable and math.huge or one.began + life
+  one.ends = is_one_way(fields) and not one.is_durable and math.huge or one.began + one.life_s
   return one
 end
+
+local function read_expiry(entry) return with_expiry(read_head(entry), entry) end
 
 -- Returns nil if the gateway does not publish its clock.
 local function gateway_time()

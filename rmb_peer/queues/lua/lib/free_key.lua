@@ -10,28 +10,21 @@ local function forget_key(source, key)
   redis.call("HDEL", keys.KEY_USES_PREFIX .. source, key, key .. VERSION_FIELD)
 end
 
-local function has_had_worker(entry) return redis.call("EXISTS", keys.TRIES_PREFIX .. redis.sha1hex(entry)) == 1 end
-
--- Frees the key of a waiting message, in the script that removes it, so that a crash cannot leave it taken.
--- Returns the name of the message's record and any key, unless a worker has had it: it may have run, so its key stays.
-local function free_key(source, uid, entry)
-  local owed = keys.OWED_PREFIX .. source .. " " .. uid
-  if redis.call("EXISTS", owed) == 0 or has_had_worker(entry) then return end
-  local key = redis.call("HGET", owed, "key")
-  if redis.call("HSETNX", owed, "freed", 1) == 1 and key then forget_key(source, key) end
-  return owed, key
+-- Frees the key of a message that is owed a report, once, and returns that key.
+local function free_key(head)
+  local key = redis.call("HGET", keys.OWED_PREFIX .. head.name, "key")
+  if redis.call("HSETNX", keys.OWED_PREFIX .. head.name, "freed", 1) == 1 and key then forget_key(head.source, key) end
+  return key
 end
 
--- Undoes `free_key` for a dead letter's entry; `key` is "" if none was freed. Returns false if another message has it.
-local function retake_key(entry, key, due_s)
-  local uid, source, life_s = entry:match('^{"ver":1,"ref":"([^"]*)","src":"(%d+)",.-"exp":(%d+)')
-  if not uid then return true end
+-- Undoes `free_key` for a dead letter's request; `key` is "" if none was freed. Returns false if another message has it.
+local function retake_key(head, key, due_s)
   if key ~= "" then
     local now_s, DAY_S = tonumber(redis.call("TIME")[1]), 86400
-    if is_key_taken(source, key, now_s) then return false end
-    local until_s = (due_s or now_s) + DAY_S + math.min(life_s, 30 * DAY_S)
-    redis.call("ZADD", keys.KEYS_PREFIX .. source, until_s, key)
+    if is_key_taken(head.source, key, now_s) then return false end
+    local until_s = (due_s or now_s) + DAY_S + math.min(head.life_s, 30 * DAY_S)
+    redis.call("ZADD", keys.KEYS_PREFIX .. head.source, until_s, key)
   end
-  redis.call("HDEL", keys.OWED_PREFIX .. source .. " " .. uid, "freed")
+  redis.call("HDEL", keys.OWED_PREFIX .. head.name, "freed")
   return true
 end

@@ -1,19 +1,21 @@
 -- Removes requests from the places where they wait or run. One call reads a bounded part of them.
--- `selects(entry, offset of its JSON, key)` says which, and adds to the table `found`.
--- KEYS: one for the script, retry set
+-- KEYS: any key, for `despite_full`
 -- ARGV: entry limit, byte limit, index to start at, the kind of place, then for
---   "list": a service's list, which is read from its newest entry, so that pushes and pops hide no entry;
+--   "list": a list, which is read from its newest entry, so that pushes and pops hide no entry;
 --   "leases": lease lists, whose newest entry is read;
 --   "later": optionally the only command to look at; the retry set is read from its end
--- Returns: `found`, whose first element is the index to continue at, or -1 at the end
+--@include lib/waiting.lua
+local REMOVAL_ENTRIES = 10 -- a removal walks its list, and counts as several reads
+
+-- `selects` gets the result of `request_in` and the place, and returns whether the entry leaves. It adds to `found`.
+-- Returns `found`, whose first element is the index to continue at, or -1 at the end.
 local function search(selects, found)
-  local LATER, REMOVAL_ENTRIES = KEYS[2], 10 -- a removal walks its list, and counts as several reads
   local entries_left, bytes_left, at, kind = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), ARGV[4]
 
   local function remove_from(list, index)
     local entry = redis.pcall("LINDEX", list, index)
     if type(entry) ~= "string" then return nil, false end
-    if not selects(entry, 1, list) then return entry, false end
+    if not selects(request_in(list, entry), list) then return entry, false end
     redis.call("LSET", list, index, "cancelled") -- Redis cannot remove by index
     redis.call("LREM", list, 1, "cancelled")
     return entry, true
@@ -26,11 +28,9 @@ local function search(selects, found)
     elseif kind == "leases" then
       entry = ARGV[5 + at] and (remove_from(ARGV[5 + at], 0) or "")
     else
-      entry = redis.call("ZREVRANGE", LATER, at, at)[1]
-      local _, last, command_bytes = (entry or ""):find("^%d+:(%d+):")
-      local is_wanted = last and (not ARGV[5] or entry:sub(last + 1, last + command_bytes) == ARGV[5])
-      removed = is_wanted and selects(entry, last + command_bytes + 1, LATER)
-      if removed then redis.call("ZREMRANGEBYRANK", LATER, -1 - at, -1 - at) end -- ZREM would write the payload again
+      entry = redis.call("ZREVRANGE", keys.LATER, at, at)[1]
+      local is_wanted = entry and (not ARGV[5] or read_member(entry) == ARGV[5])
+      removed = is_wanted and selects(request_in(keys.LATER, entry), keys.LATER) and remove_rank(-1 - at)
     end
     if not entry then return found end
     if not removed then at = at + 1 end

@@ -1,29 +1,21 @@
 -- Gives a request back for a later attempt.
+--@include lib/attempts.lua
+--@include lib/entry.lua
+--@include lib/error_text.lua
 --@include lib/expiry.lua
---@include lib/requeued.lua
+--@include lib/later.lua
 local BACKOFF_S_MAX, REASON_BYTES_MAX = 600, 500
 local LAST_ATTEMPT_S = 3 -- before the expiry, so that the caller gets the worker's error instead of a timeout
 local TRIES_SPARE_S = 172800 -- `leases.py`
 
--- Workers could not parse a request with a cut or invalid character.
-local function valid_utf8(text)
-  local forms = { "[\194-\223].", "\224[\160-\191].", "[\225-\236\238\239]..", "\237[\128-\159].",
-    "\240[\144-\191]..", "[\241-\243]...", "\244[\128-\143].." }
-  return (text:gsub("[\128-\255][\128-\191]*", function(character)
-    for _, form in ipairs(forms) do
-      if character:find("^" .. form .. "$") then return character end
-    end
-    return "?"
-  end))
-end
-
 -- The search for a cancelled request can miss one that moves back.
 local function is_cancelled(request)
-  local uid, source = request:match('^{"ver":1,"ref":"([^"]*)","src":"([^"]*)"')
-  return uid and type(redis.pcall("ZSCORE", keys.CANCELLED, source .. " " .. uid)) == "string"
+  local head = read_head(request)
+  return head and type(redis.pcall("ZSCORE", keys.CANCELLED, head.name)) == "string"
 end
 
 -- Returns 1 if the request waits, or 0 if the lease lacks it. If no retry is possible, returns the response to send.
+-- A program's own job can be retried too, whatever the order of its fields.
 local function retry(lease, request, response, reason, delay_s)
   if redis.call("LINDEX", lease, -1) ~= request then return 0 end
   local now_at = request:find('"now":', 1, true) -- a JSON string cannot contain this
@@ -41,15 +33,11 @@ local function retry(lease, request, response, reason, delay_s)
 
   -- Before `now`, the new fields disturb no script that relies on the order of the others.
   local fields = string.format('"attempt":%d,"retry_at":%.0f,"last_error":', attempt + 1, now + delay_s)
-  if #reason > REASON_BYTES_MAX then -- a traceback names its error at its end
-    reason = reason:sub(1, 122) .. "…" .. valid_utf8(reason:sub(125 - REASON_BYTES_MAX))
-  end
-  local last_error = cjson.encode(valid_utf8(reason))
+  local last_error = cjson.encode(abridged(reason, REASON_BYTES_MAX))
   local entry = request:sub(1, attempt_at - 1) .. fields .. last_error .. "," .. request:sub(now_at)
-  local command = select(3, lease:match(NAME))
   redis.call("DEL", tries_key(request)) -- first, because a full Redis then runs the rest
   redis.call("SET", tries_key(entry), 0, "EX", math.ceil(left_s) + LAST_ATTEMPT_S + TRIES_SPARE_S)
-  redis.call("ZADD", keys.LATER, now + delay_s, string.format("0%s%06d:%d:", time[1], time[2], #command) .. command .. entry)
+  redis.call("ZADD", keys.LATER, now + delay_s, retry_member(true, leased_command(lease), entry))
   redis.call("RPOP", lease)
   return 1
 end
