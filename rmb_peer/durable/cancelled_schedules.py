@@ -21,9 +21,7 @@ LIFE_S = 2 * KEEP_S_MAX
 def note_cancelled(change: Change, twin: int, request: Message) -> None:
     """Remember a cancelled, superseded or replaced request that `twin` may have had, if it is scheduled."""
     if request.not_before_s:
-        change.do("call", "ZADD", keys.CANCELLED_SCHEDULES, int(time.time()), f"{twin} {request.uid}")
-        change.do("call", "ZREMRANGEBYRANK", keys.CANCELLED_SCHEDULES, 0, -1 - REMEMBERED_MAX)
-        change.do("call", "EXPIRE", keys.CANCELLED_SCHEDULES, LIFE_S)
+        change.note_cancelled_schedule(f"{twin} {request.uid}", int(time.time()), REMEMBERED_MAX, LIFE_S)
 
 
 async def cancelled_among(store: RetryingStore, twin: int, uids: Sequence[str]) -> list[str]:

@@ -13,7 +13,6 @@ from collections.abc import Mapping
 
 import orjson
 
-from rmb_peer.durable import keys
 from rmb_peer.durable.changes import Change, Word
 from rmb_peer.durable.ending.key_search import UNKNOWN_OUTCOME, key_name
 from rmb_peer.durable.endings import Ending, reported_ending, with_warning
@@ -86,7 +85,7 @@ def correct_overdue(twin: int, expected: Record, letter: Mapping[bytes, bytes], 
 def end_overdue(twin: int, expected: Record, report: Message, known: Record | None) -> Change:
     """Return the change that stops expecting a response. It also corrects `known`, the key's stored outcome."""
     name = overdue_name(twin, report.uid)
-    change = Change(report.uid, "call", "EXISTS", keys.SPARE_PREFIX + name)
+    change = Change(report.uid, "has_spare", name)
     change.do("drop_spare", name)
     if known is not None and known.message.uid == report.uid:
         _store_outcome(change, twin, expected, report, known.reference or None)
@@ -110,7 +109,7 @@ def _replace_letter(
 
 def keep_for_retry(twin: int, expected: Record, report: Message) -> Change:
     """Return the change that lets a retry inherit `report`, unless that has corrected a letter."""
-    change = Change(report.uid, "call", "EXISTS", keys.SPARE_PREFIX + original_name(twin, report.uid))
+    change = Change(report.uid, "has_spare", original_name(twin, report.uid))
     _store_outcome(change, twin, expected, report, UNCLAIMED)
     if report.no_response:  # a response may yet change what is inherited
         change.do("hold", Record(message=expected.message, keep_s=expected.keep_s).SerializeToString())

@@ -69,7 +69,7 @@ class Findings:
 def note_started(change: Change, carried: SiteKey) -> None:
     """Drop the proof for a message's key, because a worker may have had that message."""
     if proof := Proof.of(carried):
-        change.do("call", "HDEL", keys.UNSTARTED, *proof.fields)
+        change.drop_proof(proof.fields)
 
 
 class Unstarted:

@@ -68,7 +68,28 @@ function actions.settle(name, twin)
   return true
 end
 
-function actions.call(...) return redis.call(...) ~= 0 end
+function actions.is_queued(id) return redis.call("EXISTS", durable.MESSAGE_PREFIX .. id) == 1 end
+
+function actions.is_awaited(name) return redis.call("EXISTS", AWAITED .. name) == 1 end
+
+function actions.postpone_wait(name, until_s) redis.call("ZADD", AWAITED_DEADLINES, "XX", until_s, name) end
+
+function actions.open_lane(queue, key, shared)
+  redis.call("HSET", durable.STATE_PREFIX .. queue, "key", key, "shared", shared)
+end
+
+-- Adds a member to a sorted set that keeps the latest `count_max`, and expires.
+local function remember(key, member, now_s, count_max, life_s)
+  redis.call("ZADD", key, now_s, member)
+  redis.call("ZREMRANGEBYRANK", key, 0, -1 - count_max)
+  redis.call("EXPIRE", key, life_s)
+end
+
+function actions.note_cancelled_schedule(...) remember(durable.CANCELLED_SCHEDULES, ...) end
+
+function actions.note_unanswered(twin, ...) remember(durable.UNANSWERED_PREFIX .. twin, ...) end
+
+function actions.take_unanswered(twin, uid) return redis.call("ZREM", durable.UNANSWERED_PREFIX .. twin, uid) == 1 end
 
 -- Marks a new message's place among the cancellations, if any wait or `is_needed`; see `NEWER_PREFIX` in `keys.py`.
 function actions.mark_place(uid, entry, is_needed)
@@ -120,12 +141,14 @@ function actions.end_lost(member, made_s)
   redis.call("EXPIRE", ended, redis.call("TTL", lost))
 end
 
+function actions.drop_proof(...) redis.call("HDEL", durable.UNSTARTED, ...) end
+
 function actions.expire_generation(field, now_s)
   local until_s = redis.call("ZSCORE", GENERATION_DEADLINES, field)
   if not until_s or tonumber(until_s) > tonumber(now_s) then return end
   redis.call("ZREM", GENERATION_DEADLINES, field)
   redis.call("HDEL", GENERATIONS, field)
-  redis.call("HDEL", durable.UNSTARTED, field)
+  actions.drop_proof(field)
   count_generation(field, -1)
 end
 
@@ -134,6 +157,13 @@ function actions.hold(value) held = value end
 function actions.add(id, rest, deadline_s) durable_add(id, held .. rest, deadline_s) end
 
 function actions.add_file(id, size) file_add(id, size, durable_destination(id):match("^[^/]+")) end
+
+function actions.hold_file(uid, path, size)
+  redis.call("HSET", keys.FILES, uid, path)
+  redis.call("HSET", durable.ACCEPTED_SIZES, path, size)
+end
+
+function actions.use_file(uid, twin) redis.call("ZADD", durable.FILE_USES, 0, uid .. " " .. twin) end
 
 function actions.is_unsent(id)
   local queue = durable_destination(id)
@@ -191,7 +221,7 @@ end
 -- Deletes a dead letter if the spare value `name` exists. A letter that this change adds gets its order.
 function actions.take_letter(id, order, name, even_given_up)
   recalled = order ~= "" and order
-  return redis.call("EXISTS", SPARE .. name) == 1 and take_letter(id, even_given_up)
+  return actions.has_spare(name) and take_letter(id, even_given_up)
 end
 
 -- Adds the size of a failed message's copy to the state of its report's queue, or subtracts it.
@@ -199,6 +229,17 @@ function actions.count_failed(key, queue, sign)
   local state, size = durable.STATE_PREFIX .. queue, redis.pcall("STRLEN", key) -- applications can write the key
   if type(size) ~= "number" or size == 0 or redis.call("EXISTS", state) == 0 then return end
   redis.call("HINCRBY", state, "failed", sign * size)
+end
+
+function actions.set_copy_deadline(id, until_s) redis.call("ZADD", durable.COPY_DEADLINES, until_s, id) end
+
+function actions.end_copy_deadline(id) return redis.call("ZREM", durable.COPY_DEADLINES, id) == 1 end
+
+function actions.drop_failed(...) redis.call("UNLINK", ...) end
+
+function actions.note_lacking(name, life_s, is_lost)
+  redis.call("SET", durable.LACKING_PREFIX .. name, 1, "EX", life_s)
+  if is_lost == "1" then redis.call("HINCRBY", keys.DEAD_TOTALS, "dropped:copies", 1) end
 end
 
 -- Adds a dead letter for a failed message's copy, if there is one, and returns whether it did.
@@ -255,6 +296,8 @@ local function count_copy(name, size)
   if field and increase(TOTALS, field, size) <= 0 then redis.call("HDEL", TOTALS, field) end
 end
 
+function actions.has_spare(name) return redis.call("EXISTS", SPARE .. name) == 1 end
+
 function actions.drop_spare(name)
   if redis.call("ZREM", SPARES, name) == 0 then return end
   local size = redis.call("STRLEN", SPARE .. name) + SPARE_OVERHEAD_BYTES
@@ -287,7 +330,7 @@ end
 
 -- Replaces a spare value with one of `size` bytes. The other arguments are the command that writes it.
 local function add_spare(name, until_s, size, ...)
-  if redis.call("EXISTS", SPARE .. name) == 1 then actions.drop_spare(name) end
+  if actions.has_spare(name) then actions.drop_spare(name) end
   size = size + SPARE_OVERHEAD_BYTES
   if until_s ~= KEPT_S and size > OUTCOME_BYTES_MAX then return end
   redis.call(...)
@@ -299,7 +342,7 @@ end
 function actions.keep_held(name, until_s) add_spare(name, until_s, #held, "SET", SPARE .. name, held) end
 
 function actions.keep_held_if_new(name, until_s)
-  if redis.call("EXISTS", SPARE .. name) == 0 then actions.keep_held(name, until_s) end
+  if not actions.has_spare(name) then actions.keep_held(name, until_s) end
 end
 
 -- Stores the dequeued message. SET would add its payload to the append-only file again, and RENAME would keep the
@@ -325,6 +368,10 @@ function actions.follow(group, deadlines, name, is_optional)
   local waits = count > 0 and (is_optional == "0" or count <= OPTIONAL_REPEATS_MAX)
   if waits then redis.call("SADD", group, name) else redis.call("ZADD", deadlines, 0, name) end
 end
+
+function actions.follows(group, name) return redis.call("SISMEMBER", group, name) == 1 end
+
+function actions.unfollow(group, name) redis.call("SREM", group, name) end
 
 -- If the message `name` still leads its key, stores the held outcome and makes the repeats due.
 function actions.release(group, deadlines, name, spare, until_s)
