@@ -33,7 +33,7 @@ def test_shared_and_unknown_files_select_everything(path):
         ("tests/clients/drivers/python/driver.py", "tests/clients"),
         ("rmb_peer/commands/dead.py", "tests/inspection/test_dead_offers.py"),
         (
-            "rmb_peer/commands/bulk/untaken.py",
+            "rmb_peer/commands/bulk/declining.py",
             "tests/manual/test_gateway_help.py::test_the_examples_work[rmb-peer dead]",
         ),
         ("rmb_peer/commands/restore.py", "tests/integration/test_backup.py"),

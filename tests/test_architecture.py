@@ -366,9 +366,9 @@ def test_every_module_has_a_layer() -> None:
 DIRECT_PARSERS = {
     "rmb_peer.protocol.bounded_parser": ["kind"],
     # What the program itself has written.
-    "rmb_peer.commands.bulk.withdrawal": ["Record"],
     "rmb_peer.durable.queues": ["Record"],
     "rmb_peer.durable.receiving.reports": ["Message"],
+    "rmb_peer.durable.withdrawal": ["Record"],
     "rmb_peer.endpoint.sealing.format_pins": ["FormatPin"],
     "rmb_peer.inspection.sent_schedules": ["Record"],
     "rmb_peer.queues.records.backlog": ["Backlog"],

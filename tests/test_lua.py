@@ -82,3 +82,37 @@ def test_python_joins_no_lua():
 
 def test_key_names_come_from_python():
     assert [path for path, text in LUA.items() if re.search(r"""["']\^?(rmb:|msgbus%?\.|rmb%?-call)""", text)] == []
+
+
+@pytest.mark.parametrize(
+    ("spelling", "places"),
+    [
+        (r'"ver":1,"ref":(?!.*"dat":)|"src": ?\??"[(\[]', ["lua/lib/entry.lua", "received/formats.py"]),
+        (r"(?m)^.*(%d[+*]|\\d[+{][\d,}]*)\)?:\((%d|\\d).*\):", ["lua/lib/later.lua", "received/formats.py"]),
+    ],
+    ids=["a request's start", "a retry's member"],
+)
+def test_a_stored_format_is_parsed_once_in_each_language(spelling, places):
+    sources = {path: text for path, text in (LUA | PYTHON).items() if path.startswith("rmb_peer/")}
+    found = [path for path, text in sorted(sources.items()) for _ in re.finditer(spelling, text)]
+    assert found == [f"rmb_peer/queues/{place}" for place in places]
+
+
+def test_commands_and_the_gateway_run_no_lua_that_writes():
+    drivers = "rmb_peer/commands/", "rmb_peer/inspection/", "rmb_peer/gateway/"
+    reads = {"LINDEX", "MEMORY", "TYPE"}
+    scripts = [(path, text) for path, text, _ in lua_in_python()]
+    for path, text in PYTHON.items():
+        names = set(re.findall(r'"(\w+\.lua)"', text)) if path.startswith(drivers) else ()
+        scripts += [(path, assembled(one)) for one in SCRIPTS if Path(one).name in names]
+    for path, text in scripts:
+        if path.startswith(drivers):
+            assert set(re.findall(r"redis\.p?call\(\W?(\w+)", text)) <= reads, path
+
+
+def test_every_move_of_a_guarded_change_has_a_name():
+    actions = set(re.findall(r"actions\.(\w+)(?=\(| =)", LUA["rmb_peer/durable/lua/changes.lua"]))
+    durable = "".join(text for path, text in PYTHON.items() if path.startswith("rmb_peer/durable/"))
+    used = set(re.findall(r'(?:\.do\(|\bChange\([^,()]+, )"(\w+)"', durable))
+    assert len(used) > 40
+    assert used <= actions - {"call"}

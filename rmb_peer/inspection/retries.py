@@ -2,19 +2,14 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, Protocol
-
-from redis.exceptions import ResponseError
+from typing import Protocol
 
 from rmb_peer.inspection.queue_summary import Queue
 from rmb_peer.queues import keys
-from rmb_peer.queues.codec.program_side import UnreadableRequest, read_request
-from rmb_peer.queues.received.formats import State, read_member
-
-_PAGE = 16
-"""Requests per Redis command. Each may be a large message."""
+from rmb_peer.queues.received.formats import State
+from rmb_peer.queues.received.places import LATER
+from rmb_peer.queues.received.reading import Store, Stored, due_first, walk
 
 SAMPLE_MAX = 1000
 """Number of retries and scheduled messages that a health check reads: those that are due first."""
@@ -23,9 +18,7 @@ FAILURES_MIN = 3
 """Failed attempts from which a request counts as failing. Fewer are normal, also while a backlog drains."""
 
 
-class _Store(Protocol):
-    def call(self, *command: Any) -> Any: ...
-
+class _Store(Store, Protocol):
     def now_s(self) -> float: ...
 
 
@@ -72,22 +65,20 @@ class ScheduledQueue(Queue):
 
 def waiting_retries(store: _Store, count_max: int | None = None) -> Iterator[WaitingRetry]:
     """Yield the requests that wait for their time: all, or at most `count_max` that are due first."""
-    for member, due_s in members(store) if count_max is None else _first_members(store, count_max):
-        if retry := parse_retry(store, member, due_s):
+    for one in walk(store, *LATER) if count_max is None else due_first(store, count_max):
+        if retry := retry_of(store, one):
             yield retry
 
 
-def parse_retry(store: _Store, member: bytes, due_s: float) -> WaitingRetry | None:
-    """Read a member of the retry set and its score; return `None` if it is invalid."""
-    if (pause := read_member(member)) is None or not 0 <= due_s < 2**35:
+def retry_of(store: _Store, one: Stored) -> WaitingRetry | None:
+    """Describe a member of the retry set; return `None` if it is invalid."""
+    due_s = one.score
+    if one.member is None or not 0 <= due_s < 2**35 or (found := one.read()) is None:
         return None
-    try:
-        request = read_request(member[pause.entry_at :])
-    except UnreadableRequest:
-        return None
-    reason = request.last_error if not pause.is_crashed else "its worker ended without finishing it"
+    request, state = found
+    reason = request.last_error if not one.member.is_crashed else "its worker ended without finishing it"
     expires_s = request.timestamp_s + request.expiration_s
-    is_parked = pause.state(due_s, expires_s) is State.PARKED
+    is_parked = state is State.PARKED
     if is_parked and request.is_scheduled and request.timestamp_s > store.now_s():
         is_parked, due_s = False, request.timestamp_s
     elif is_parked:
@@ -101,7 +92,7 @@ def parse_retry(store: _Store, member: bytes, due_s: float) -> WaitingRetry | No
         due_s,
         reason or "no reason",
         expires_s,
-        not pause.is_crashed and request.is_scheduled and not is_parked,
+        not one.member.is_crashed and request.is_scheduled and not is_parked,
         request.return_to.source,
         request.key,
         is_parked,
@@ -141,22 +132,3 @@ def later_queues(store: _Store, count_max: int | None = None) -> list[Queue]:
         queue = RetryQueue(name, "retries", len(retries), age_s, first.due_s, first.reason, failing_s=failing_s)
         found.append(queue.with_lifetimes([(retry.sent_s, retry.expires_s) for retry in retries], now_s))
     return found
-
-
-def _first_members(store: _Store, count_max: int) -> Iterator[tuple[bytes, float]]:
-    """Unlike a random sample, these include the retries even among many messages for tomorrow."""
-    with suppress(ResponseError):  # the key is not a sorted set; the gateway logs that
-        for at in range(0, count_max, _PAGE):
-            if not (rows := store.call("ZRANGE", keys.LATER, at, min(at + _PAGE, count_max) - 1, "WITHSCORES")):
-                return
-            is_flat = isinstance(rows[0], bytes)  # RESP 2
-            yield from zip(rows[::2], map(float, rows[1::2]), strict=True) if is_flat else rows
-
-
-def members(store: _Store) -> Iterator[tuple[bytes, float]]:
-    """Yield the members of the retry set with their due times, some possibly twice."""
-    cursor = None
-    with suppress(ResponseError):  # the key is not a sorted set; the gateway logs that
-        while cursor != 0:
-            cursor, rows = store.call("ZSCAN", keys.LATER, cursor or 0, "COUNT", _PAGE)
-            yield from rows

@@ -12,8 +12,8 @@ from collections.abc import Callable, Sequence
 from redis.exceptions import OutOfMemoryError
 
 from rmb_peer.protocol.shares import share_of
-from rmb_peer.queues.lists.cancel_search import STEP_BYTES, STEP_ENTRIES
 from rmb_peer.queues.received.formats import read_head
+from rmb_peer.queues.received.search import STEP_BYTES, STEP_ENTRIES
 from rmb_peer.queues.scripts import lua
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.sdk.leasing import Slot

@@ -8,7 +8,7 @@ from redis import Redis
 from rmb_peer.cli import main
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.durable_fields import KEY_BYTES_MAX
-from rmb_peer.queues.lists.cancel_search import STEP_ENTRIES
+from rmb_peer.queues.received.search import STEP_ENTRIES
 
 UID = "00000000-0000-8000-8000-000000000001"
 OTHER_UID = "00000000-0000-8000-8000-000000000002"

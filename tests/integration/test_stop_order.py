@@ -6,6 +6,7 @@ import os
 import signal
 from contextlib import AsyncExitStack
 
+import orjson
 import pytest
 from redis.exceptions import ResponseError
 
@@ -86,7 +87,7 @@ async def test_a_service_begins_nothing_until_the_next_start(tmp_path):
         service = Service(server.url)
         service.add("x", lambda _: 1)
         await let_workers_finish(redis)
-        await redis.lpush(QUEUE, *(entry(ref=ref) for ref in "abc"))
+        await redis.lpush(QUEUE, *(orjson.dumps(orjson.loads(entry(ref=ref))) for ref in "abc"))  # as compact as ours
         serving = asyncio.create_task(service.serve())
         try:
             await until(has_reacted)

@@ -24,9 +24,10 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.codec.messages import incoming_request
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.leasing.janitor import Janitor
-from rmb_peer.queues.lists import cancel_input, cancel_search
+from rmb_peer.queues.lists import cancel_input
 from rmb_peer.queues.lists.cancel_search import CancelSearch
 from rmb_peer.queues.lists.quotas import ENTRY_BYTES, WaitingLimits
+from rmb_peer.queues.received import search as received_search
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.store.address import StoreAddress
 from rmb_peer.store.client import StoreClient
@@ -123,7 +124,7 @@ async def test_pushes_and_pops_between_the_steps_hide_no_request(
         await site.redis.lpush(LIST, *[b"new"] * chance.randint(1, 20))
         popped.extend(await site.redis.rpop(LIST, chance.randint(1, 10)))
 
-    monkeypatch.setattr(cancel_search, "pause_after", move)
+    monkeypatch.setattr(received_search, "pause_after", move)
     await site.redis.lpush(LIST, *entries)
     results = await outcomes(site, *(cancellation(7, str(number)) for number in cancelled))
     left = [one for one in reversed(await site.redis.lrange(LIST, 0, -1)) if one != b"new"]
@@ -131,7 +132,7 @@ async def test_pushes_and_pops_between_the_steps_hide_no_request(
     assert results == ["not-found" if entries[number] in popped else "removed" for number in cancelled]
 
 
-@pytest.mark.parametrize("oldest_bytes", [1, cancel_search.STEP_BYTES])
+@pytest.mark.parametrize("oldest_bytes", [1, received_search.STEP_BYTES])
 async def test_the_search_of_the_input_list_ends_although_programs_keep_pushing(
     site: Any, oldest_bytes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -143,7 +144,7 @@ async def test_the_search_of_the_input_list_ends_although_programs_keep_pushing(
         await site.redis.lpush(keys.LOCAL_REQUESTS, b"new")
 
     monkeypatch.setattr(cancel_input, "pause_after", push)
-    count = cancel_search.STEP_ENTRIES + 10
+    count = received_search.STEP_ENTRIES + 10
     await site.redis.lpush(keys.LOCAL_REQUESTS, b"x" * oldest_bytes, *unsent(count))
     waiting = {("ret", str(at)) for at in (0, 9, 10, count - 1)}
     assert set(await cancel_input.remove_unsent(site.store, {*waiting, ("ret", "already sent")})) == waiting
@@ -164,12 +165,12 @@ async def test_large_pushes_and_dequeuing_neither_prolong_the_search_nor_hide_a_
         pauses.append(began_s)
         assert len(pauses) <= 2
         if pushed:
-            await site.redis.lpush(keys.LOCAL_REQUESTS, *[b"x" * 4000] * cancel_search.STEP_ENTRIES)
+            await site.redis.lpush(keys.LOCAL_REQUESTS, *[b"x" * 4000] * received_search.STEP_ENTRIES)
         if len(pauses) == 1:
             await site.redis.ltrim(keys.LOCAL_REQUESTS, 0, -1 - popped)
 
     monkeypatch.setattr(cancel_input, "pause_after", move)
-    count = 3 * cancel_search.STEP_ENTRIES
+    count = 3 * received_search.STEP_ENTRIES
     await site.redis.lpush(keys.LOCAL_REQUESTS, *unsent(count))
     waiting = {("ret", str(at)) for at in range(popped, count)}
     assert set(await cancel_input.remove_unsent(site.store, {*waiting, ("ret", "already sent")})) == waiting
@@ -184,7 +185,7 @@ async def test_the_search_passes_an_entry_that_fills_a_step(site: Any, monkeypat
         await site.redis.lpush(keys.LOCAL_REQUESTS, b"new")
 
     monkeypatch.setattr(cancel_input, "pause_after", push)
-    await site.redis.lpush(keys.LOCAL_REQUESTS, *unsent(1), b"x" * cancel_search.STEP_BYTES)
+    await site.redis.lpush(keys.LOCAL_REQUESTS, *unsent(1), b"x" * received_search.STEP_BYTES)
     removed = await cancel_input.remove_unsent(site.store, {("ret", "0")})
     assert (len(pauses), len(removed)) == (1, 1)
 

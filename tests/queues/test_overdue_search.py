@@ -18,10 +18,10 @@ from rmb_peer.queues.codec.messages import OutgoingResponse, incoming_request, i
 from rmb_peer.queues.database.retrying_store import RetryingStore
 from rmb_peer.queues.keys import OWED_PREFIX
 from rmb_peer.queues.leasing.lease_upkeep import publish_script
-from rmb_peer.queues.lists.cancel_search import STEP_ENTRIES
 from rmb_peer.queues.lists.quotas import WaitingLimits
 from rmb_peer.queues.lists.service_lists import ServiceLists
 from rmb_peer.queues.lists.unread import UnreadResponses
+from rmb_peer.queues.received.search import STEP_ENTRIES
 from rmb_peer.queues.records.journal import Journal
 from rmb_peer.runtime.configuration.reloads import Reloads
 from rmb_peer.runtime.tunnel_reports import Outline, Report

@@ -17,7 +17,7 @@ from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 from rmb_peer.commands import dead
-from rmb_peer.commands.bulk.given_back import cancel_retries
+from rmb_peer.commands.bulk.declining import cancel_retries
 from rmb_peer.commands.shared.store import with_store
 from rmb_peer.durable import wire
 from rmb_peer.durable.accepting.intake import Offer

@@ -1,20 +1,20 @@
 """What `backup` and `restore` do about the files of durable messages, which no backup has."""
 
 import os
-import re
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import orjson
 
+from rmb_peer.durable.letters.reader import LetterReader
 from rmb_peer.queues import keys
 from rmb_peer.queues.keys import FILES
 from rmb_peer.queues.leasing.leases import GIVEN_UP
+from rmb_peer.queues.received.formats import State
+from rmb_peer.queues.received.places import LATER
+from rmb_peer.queues.received.reading import take_out, walk
 
 _GONE_TEXT = "the receiver was restored from a backup, without this message's file: a worker may have processed it"
-_HEAD = re.compile(rb'\{"ver":1,"ref":"([^"]*)","src":"(\d+)"')
-_PAGE = 100
 
 
 def left_out(redis: Any) -> list[str]:
@@ -68,28 +68,12 @@ def _is_gone(path: Path) -> bool:
 
 def _fail(redis: Any, names: set[bytes]) -> int:
     """Replace the requests `<twin> <uid>` by error responses, and return their number."""
-    found = [
-        (key, entry, head)
-        for key, entry in _waiting(redis)
-        if (head := _HEAD.search(entry)) and b"%b %b" % (head[2], head[1]) in names
-    ]
-    for key, entry, head in found:
-        if key == keys.LATER:
-            redis.zrem(key, entry)
-        else:
-            redis.lrem(key, 1, entry)
-        error = {"code": GIVEN_UP, "message": _GONE_TEXT}  # with this code, the work counts as "may be done"
-        response = {"ver": 1, "ref": head[1].decode(), "dst": head[2].decode(), "dat": "", "err": error}
-        redis.lpush(keys.LOCAL_REPLIES, orjson.dumps(response))
-    return len(found)
-
-
-def _waiting(redis: Any) -> Iterator[tuple[bytes | str, bytes]]:
-    """Yield each entry that a worker could get, with its key."""
-    for prefix in (keys.COMMAND_PREFIX, keys.LEASE_PREFIX):
-        for key in set(redis.scan_iter(prefix + "*", count=1000, _type="list")):
-            if not key.startswith(keys.SYSTEM_PREFIX.encode()):
-                for at in range(0, redis.llen(key), _PAGE):
-                    yield from ((key, entry) for entry in redis.lrange(key, at, at + _PAGE - 1))
-    for at in range(0, redis.zcard(keys.LATER), _PAGE):
-        yield from ((keys.LATER, member) for member in redis.zrange(keys.LATER, at, at + _PAGE - 1))
+    store = LetterReader(redis)
+    waiting = walk(store, State.LISTED, State.LEASED, *LATER)
+    found = [(one, head) for one in waiting if (head := one.head) and head.name.encode() in names]
+    error = {"code": GIVEN_UP, "message": _GONE_TEXT}  # with this code, the work counts as "may be done"
+    count = 0
+    for one, head in found:
+        response = orjson.dumps({"ver": 1, "ref": head.uid, "dst": head.source, "dat": "", "err": error})
+        count += take_out(store, one, keys.LOCAL_REPLIES, response, is_declined=False)
+    return count

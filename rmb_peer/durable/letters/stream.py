@@ -12,6 +12,7 @@ from rmb_peer.durable.scripts import lua
 from rmb_peer.queues import keys
 from rmb_peer.queues.dead.dead_totals import INDEXED_FIELD
 from rmb_peer.queues.keys import FILES
+from rmb_peer.queues.received.formats import read_head
 from rmb_peer.store.errors import cannot_save
 
 NO_TARGET = (
@@ -33,7 +34,6 @@ _PAGE_LETTERS = 500
 _PAGE = lua("dead_page.lua")
 _REMOVE = lua("dead_remove.lua")
 
-_SENDER = re.compile(rb'\{"ver":1,"ref":"((?:[^"\\]|\\.)*+)","src":"(\d+)')
 
 _SET = 'redis.call("DEL", KEYS[2]) redis.call("HSET", KEYS[1], unpack(ARGV))'
 
@@ -80,15 +80,15 @@ class DeadStream:
 
     def departure(self, target: str, raw: bytes) -> str | None:
         """Return why a letter should not go to the list `target`, if it is the request of a departed site."""
-        sender = None if target.startswith(keys.SYSTEM_PREFIX) else _SENDER.match(raw)
-        if sender is None or (reason := self._redis.hget(keys.DEPARTED, sender[2])) is None:
+        sender = None if target.startswith(keys.SYSTEM_PREFIX) else read_head(raw)
+        if sender is None or (reason := self._redis.hget(keys.DEPARTED, sender.twin)) is None:
             return None
         return f"{reason.decode(errors='replace')}; if you trust the request, use `dead retry --any-sender`"
 
     def lacks_file(self, letter: Letter) -> bool:
         """Return whether a letter is a received request whose file `restore` has not found."""
-        head = _SENDER.match(letter.raw) if letter.file else None
-        return bool(head and not self._redis.hexists(FILES, b"%b %b" % (head[2], head[1])))
+        head = read_head(letter.raw) if letter.file else None
+        return bool(head and not self._redis.hexists(FILES, head.name))
 
     def retry(self, target: str, ids: Sequence[str]) -> Moved:
         """Atomically move the first of these letters to the list `target`."""

@@ -13,7 +13,7 @@ from rmb_peer.protocol.groups import is_marked_group
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.cancel_messages import Cancellation, parse_cancellation
 from rmb_peer.queues.codec.messages import MalformedMessage, parse_request
-from rmb_peer.queues.lists.cancel_search import STEP_BYTES, STEP_ENTRIES
+from rmb_peer.queues.received.search import STEP_BYTES, STEP_ENTRIES
 from rmb_peer.queues.scripts import lua
 
 

@@ -1,15 +1,14 @@
 """Fails the scheduled messages that the access rules have come to deny while they wait."""
 
 import asyncio
-import json
 import time
 from contextlib import suppress
 
 from rmb_peer.endpoint.gate import Gate
 from rmb_peer.gateway.features.durable_setup import Queues
 from rmb_peer.protocol.directory.fields import COMMON
-from rmb_peer.queues.lists.cancel_search import pause_after, search_script
 from rmb_peer.queues.lists.retry_census import REST_FACTOR
+from rmb_peer.queues.received.search import DeniedSearch
 from rmb_peer.registry.network_view import NetworkView
 from rmb_peer.runtime.concurrency.tasks import is_set_within
 from rmb_peer.store.exceptions import ResponseError
@@ -25,7 +24,7 @@ class DeniedSchedules:
         self._gate = gate
         self._view = view
         self._queues = queues
-        self._script = search_script("denied_search.lua")
+        self._search = DeniedSearch(queues.store, self._is_denied)
         self._is_due = asyncio.Event()
         gate.watch(lambda twin: None, self._is_due.set)
 
@@ -38,22 +37,11 @@ class DeniedSchedules:
             at = 0
             with suppress(ResponseError):  # the key has another type, which the janitor reports
                 while at >= 0 and self._queues.service_lists.scheduled.count:
-                    at = await self._step(at)
+                    at = await self._search.step(at)
             await is_set_within(self._is_due, max(REST_S_MIN, REST_FACTOR * (time.monotonic() - began_s)))
 
-    async def _step(self, at: int) -> int:
-        """Read one part of the set, remove what is denied there, and return the index to continue at."""
-        began_s = time.monotonic()
-        following, *calls = await self._queues.store.run(self._script, (at, "later", "{}"))
-        if denied := {call: True for raw in calls if self._is_denied(call := raw.decode(errors="replace"))}:
-            following, *_ = await self._queues.store.run(self._script, (at, "later", json.dumps(denied)))
-        await pause_after(began_s)
-        return int(following)
-
-    def _is_denied(self, call: str) -> bool:
+    def _is_denied(self, twin: int, command: str) -> bool:
         """Return whether a denial is certain. A suspension is none, and a removal is left to `DepartedSites`."""
-        sender, _, command = call.partition(" ")
-        twin = int(sender)
         view = self._view
         if view is not None and (view.pending is not None or COMMON not in view.loaded):
             return False  # the twin may be a guest

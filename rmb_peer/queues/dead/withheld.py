@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.database.retrying_store import RetryingStore
-from rmb_peer.queues.lists.cancel_search import STEP_BYTES, STEP_ENTRIES, pause_after
+from rmb_peer.queues.received.search import STEP_BYTES, STEP_ENTRIES, pause_after
 from rmb_peer.queues.scripts import lua
 from rmb_peer.store.script import Script
 

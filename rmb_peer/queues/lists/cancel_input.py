@@ -9,7 +9,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.codec.destinations import with_destination
 from rmb_peer.queues.codec.messages import MalformedMessage, OutgoingRequest, local_error, parse_request
 from rmb_peer.queues.database.retrying_store import RetryingStore
-from rmb_peer.queues.lists.cancel_search import STEP_BYTES, STEP_ENTRIES, pause_after
+from rmb_peer.queues.received.search import STEP_BYTES, STEP_ENTRIES, pause_after
 from rmb_peer.queues.scripts import lua
 from rmb_peer.runtime.concurrency.tasks import TaskGroup
 from rmb_peer.store.connection import LARGE_BYTES

@@ -45,9 +45,9 @@ local function note_ending(one, ending)
   return rule.frees_key and is_untaken and free_key(one)
 end
 
--- Removes a value from its place, and notes the ending if it is a request.
+-- Removes a value from its place, and notes any ending if it is a request.
 local function take_out(place, stored, ending)
   if place == keys.LATER then remove_member(stored) else redis.call("LREM", place, 1, stored) end
-  local one = request_in(place, stored)
+  local one = ending and request_in(place, stored)
   if one then note_ending(one, ending) end
 end

@@ -5,16 +5,14 @@ Each is marked in Redis, which keeps it from being sent. The gateway's sweep the
 
 import time
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from google.protobuf.message import DecodeError
 
-from rmb_peer.commands.bulk.selection import Selection
 from rmb_peer.durable import keys
 from rmb_peer.durable.lanes import site_of
 from rmb_peer.durable.scripts import lua
 from rmb_peer.durable.wire import command_of
-from rmb_peer.inspection.store_reader import StoreReader
 from rmb_peer.protocol.pb.durable_pb2 import Message, Record
 from rmb_peer.queues.keys import PROBE
 
@@ -24,8 +22,17 @@ _ORDERS = 2**48
 """A mark is below `keys.WITHDRAWN_SCORE` by less than 1, and rises with the queue score: errors come in that order."""
 
 _PAGE = lua("queue_page.lua")
-
 _MARK = lua("mark_withdrawn.lua")
+
+
+class Selection(Protocol):
+    """The operator's choice."""
+
+    def has_site(self, site: str) -> bool:
+        """Return whether a twin id in decimal, or a site name, is selected."""
+
+    def has_command(self, command: object) -> bool:
+        """Return whether a command is selected."""
 
 
 class Marked(NamedTuple):
@@ -40,9 +47,11 @@ class Marked(NamedTuple):
 class Withdrawal:
     """The selected durable messages that wait now: requests or, with `responses`, the reports to other sites."""
 
-    def __init__(self, store: StoreReader, selection: Selection, ordering_key: str | None, responses: bool) -> None:
+    def __init__(
+        self, call: Callable[..., Any], selection: Selection, ordering_key: str | None, responses: bool
+    ) -> None:
         self._responses = responses
-        self._call = store.call
+        self._call = call
         self._selection = selection
         self._ordering_key = ordering_key
         self._newest = self._call("HGET", keys.TOTALS, "order") or 0
