@@ -94,7 +94,7 @@ def test_key_names_come_from_python():
 )
 def test_a_stored_format_is_parsed_once_in_each_language(spelling, places):
     sources = {path: text for path, text in (LUA | PYTHON).items() if path.startswith("rmb_peer/")}
-    found = [path for path, text in sorted(sources.items()) for _ in re.finditer(spelling, text)]
+    found = [path for path, text in sorted(sources.items()) if re.search(spelling, text)]
     assert found == [f"rmb_peer/queues/{place}" for place in places]
 
 

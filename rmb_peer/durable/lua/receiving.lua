@@ -112,7 +112,7 @@ end
 local function note_wait(message)
   local name, entry, commands = twin .. " " .. message.uid, message.value, message.commands
   local head = read_head(entry)
-  local _, start_s = beginning(later_fields(entry, head))
+  local _, start_s = beginning(later_fields(head))
   local ends_s = start_s + head.life_s
   commands[#commands + 1] = { "HSET", keys.PARKED, name, string.format("%s %d %d", message.stem, start_s, ends_s) }
   commands[#commands + 1] = { "ZADD", keys.OWED_ONE_WAY_PREFIX .. twin, ends_s + keys.PARKED_SPARE_S, name } -- for `locate`

@@ -39,6 +39,6 @@ if ARGV[3] ~= "" then
   redis.call("XADD", KEYS[3], "*", "kind", "unfinished", "reason", ARGV[3], "raw", ARGV[1], "list", ARGV[5],
     "group", ARGV[4])
 else
-  pcall(keep_failed, read_head(ARGV[1]), ARGV[1], ARGV[2], ARGV[5]) -- the response may be no JSON, and a login may lack a key
+  pcall(keep_failed, read_head(ARGV[1]), ARGV[2], ARGV[5]) -- the response may be no JSON, and a login may lack a key
 end
 return 1

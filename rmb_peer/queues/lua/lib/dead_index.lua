@@ -44,8 +44,8 @@ function dead.unindex(member)
 end
 
 -- Returns the time of a received message that is scheduled and not due yet.
-local function future_time(raw, head)
-  local due_s = later_fields(raw, head):match(',"not_before":(%d+)')
+local function future_time(head)
+  local due_s = later_fields(head):match(',"not_before":(%d+)')
   return due_s and tonumber(due_s) > tonumber(redis.call("TIME")[1]) and due_s
 end
 
@@ -67,7 +67,7 @@ function dead.requeue(row, list)
   for at = 1, #row[2], 2 do fields[row[2][at]] = row[2][at + 1] end
   local raw, freed_key = fields.raw or "", fields.freed_key or ""
   local head = read_head(raw)
-  local due_s = head and future_time(raw, head)
+  local due_s = head and future_time(head)
   local command = list:find(keys.COMMAND_PREFIX, 1, true) == 1 and list:sub(#keys.COMMAND_PREFIX + 1)
   if head and not retake_key(head, freed_key, due_s) then return end
   count_file_retry(raw, head)

@@ -1,18 +1,19 @@
 -- When a request expires.
 --@include lib/entry.lua
 
--- Adds to the result of `read_head` for `text`, and returns it; nothing unless that is a gateway's request.
-local function with_expiry(one, text)
-  local fields = one and later_fields(text, one)
-  if not (fields and beginning(fields)) then return end
-  one.began, one.list = beginning(fields), keys.COMMAND_PREFIX .. one.command
+-- Adds to the result of `read_head`, and returns it; nothing unless that is a gateway's request.
+local function with_expiry(one)
+  local fields = one and later_fields(one)
+  local began = fields and beginning(fields)
+  if not began then return end
+  one.began, one.list = began, keys.COMMAND_PREFIX .. one.command
   one.is_durable = redis.call("EXISTS", keys.OWED_PREFIX .. one.name) == 1
   -- Nobody would report the removal of a one-way message that is owed no report, such as a retried dead letter.
   one.ends = is_one_way(fields) and not one.is_durable and math.huge or one.began + one.life_s
   return one
 end
 
-local function read_expiry(entry) return with_expiry(read_head(entry), entry) end
+local function read_expiry(entry) return with_expiry(read_head(entry)) end
 
 -- Returns nil if the gateway does not publish its clock.
 local function gateway_time()

@@ -15,14 +15,14 @@ local ENDINGS = {
   expired   = { frees_key = false, untaken = "1",        keeps_copy = true,  reports_now = false },
 }
 
--- Describes the value `stored` of a list or of the retry set, like `read_head`. It adds `list`, which is its service's;
+-- Describes the value `stored` of a list or of the retry set, like `read_head`. It adds `place`; `list`, which is its service's;
 -- and `may_be_new`, unless its place shows that a worker has had it.
 local function request_in(place, stored)
   local command, from, kind = leased_command(place), 1, nil
   if place == keys.LATER then command, from, kind = read_member(stored) end
   local one = from and read_head(stored, from)
   if not one then return end
-  one.place, one.stored, one.from = place, stored, from
+  one.place = place
   one.list, one.may_be_new = command and keys.COMMAND_PREFIX .. command or place, not command or kind == "scheduled"
   return one
 end
