@@ -10,7 +10,6 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 from redis import Redis
@@ -29,6 +28,7 @@ from rmb_peer.protocol.ids import request_uid
 from rmb_peer.protocol.pb.durable_pb2 import Ack, Message
 from rmb_peer.queues.codec.messages import parse_request, parse_response
 from rmb_peer.queues.database.retrying_store import RetryingStore
+from rmb_peer.queues.database.rollbacks import Rollbacks
 from rmb_peer.queues.keys import (
     DEAD,
     FILE_RETRIES_PREFIX,
@@ -60,7 +60,8 @@ class Keeper(Lab):
     def __init__(self, site: Site, root: Path, blocking: Redis) -> None:
         super().__init__(site, root)
         self.redis, self.blocking, self.dead = site.redis, blocking, DeadStream(blocking)
-        self.sweeper = sweeping.FileSweeper(self.folder, RetryingStore(site.client), Mock(), self)
+        self.rollbacks = Rollbacks(store := RetryingStore(site.client))
+        self.sweeper = sweeping.FileSweeper(self.folder, store, self.rollbacks, self)
         self.during_sync = lambda: asyncio.sleep(0)
 
     async def sync(self) -> None:
@@ -217,6 +218,22 @@ async def test_the_sweeper_sleeps_until_there_is_a_file(lab: Keeper, monkeypatch
     finally:
         await end_tasks([task])
     assert results.count(False) <= 3
+
+
+async def test_a_file_that_a_rollback_brings_back_without_its_message_is_deleted(lab: Keeper) -> None:
+    uid = await lab.send_file()
+    await lab.conclude()
+    await lab.finish(uid)
+    fields = await lab.redis.hgetall(FILES)
+    await lab.redis.delete(FILES)
+    task = asyncio.create_task(lab.sweeper.run())
+    try:
+        await until(lambda: lab.sweeper._has_news._waiters)
+        await lab.redis.hset(FILES, mapping=fields)
+        await lab.rollbacks.compare_progress(1)
+        await until(lambda: not any(lab.folder.held.iterdir()))
+    finally:
+        await end_tasks([task])
 
 
 async def test_a_file_without_a_message_stays_and_is_reported(lab: Keeper) -> None:

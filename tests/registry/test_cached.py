@@ -10,6 +10,7 @@ from rmb_peer.protocol.signatures import Signer
 from rmb_peer.protocol.twin import Twin
 from rmb_peer.registry.cached import NOT_CACHED, WARNING_PAUSE_S, CachedRegistry
 from rmb_peer.registry.errors import RegistryRefused, RegistryUnavailable
+from rmb_peer.registry.exclusions import Exclusion
 from rmb_peer.registry.memory import MemoryRegistry
 from tests.support.hosted_registry import signer
 from tests.support.waiting import PATIENCE_S, until
@@ -432,3 +433,12 @@ async def test_an_error_that_is_no_answer_reaches_the_caller(cached: CachedRegis
         await cached.get(1)
     inner.failure = None
     assert await cached.get(1) is not None
+
+
+async def test_a_resumed_twin_is_looked_up_again(cached: CachedRegistry, inner: Slow) -> None:
+    """It may have replaced a leaked key during its suspension."""
+    await cached.exclusions.apply([Exclusion(1, b"", "suspended")])
+    await cached.get(1)
+    changed = await inner.put(signer("a"), frozenset({"other.test"}), None)
+    await cached.exclusions.apply([Exclusion(1, b"", "active")])
+    assert await cached.get(1) == changed

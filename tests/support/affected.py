@@ -15,7 +15,7 @@ from tests.manual.examples import PARTS, TUTORIAL, examples_of
 ROOT = Path(__file__).parents[2]
 
 EVERYTHING = "tests"
-ALWAYS = r"tests/(test_(?!helm|parsing_memory|forks)|manual/test_(marks|site)|schemas/|subscriptions/)"
+ALWAYS = r"tests/(test_(?!helm|parsing_memory|forks)|manual/test_(marks|site)|schemas/)"
 """The checks of the whole tree: imports, wording, links, the site and released names."""
 
 MONITORING = "inspection|monitoring|problems|status|metrics|stories|offers|browser|faults/shops"

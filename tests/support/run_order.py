@@ -20,7 +20,7 @@ ORDINARY = "smoke or not (slow or release or long_simulation)"
 QUICK = (
     *("protocol", "schemas", "transport", "endpoint", "queues", "gateway", "durable"),
     *("relay/connections", "relay/delivery", "relay/mailboxes", "relay/routing"),
-    *("subscriptions", "test_readme.py", "test_version.py"),
+    *("test_readme.py", "test_version.py"),
 )
 """What `pytest` runs if no path, name or mark is given. It takes only the `smoke` tests from other places."""
 
