@@ -105,7 +105,7 @@ OF_REDIS = {"CLUSTER FORGET", "SENTINEL RESET", "valkey-cli --cluster"}
 _HAS_PROBLEMS = re.compile(r"\b(Problem|notice)\(|def \w*problems\(|\b_?ADVICE =")
 _OTHER_TEXTS = (
     "rmb_peer/commands/",
-    "rmb_peer/durable/receiving/forgotten_cancellations.py",
+    "rmb_peer/durable/forgotten_cancellations.py",
     "rmb_peer/http/",
     "rmb_peer/registry/tfchain/registry.py",
     "relay/commands/",

@@ -19,6 +19,7 @@ responses from the outbox. `parts.py` creates the parts, and runs their tasks.
 
 Until step 7, the sender can cancel the message by its uid or key (`cancelling.py`). After a failure, either site
 can have its dead letter (`letters/`) sent again (`resending/`). `tracking/` finds the step at which it is.
+`forgotten_cancellations.py` removes the scheduled messages that a restore has brought back after their cancellation.
 
 This folder has what the steps share: the queues (`queues.py`), their quotas (`quota.py`), the wire format (`wire.py`),
 the table of all endings (`endings.py`), the Redis keys (`keys.py`) and the Lua scripts. Steps 1 and 5 to 7 are guarded
