@@ -1,12 +1,16 @@
 """Sessions end with their keys."""
 
 import asyncio
+import time
 from dataclasses import replace
 
 import pytest
+from websockets.asyncio.client import connect
 
 from relay.connections.ends import KEY_ENDED
 from relay.signin.revocations import Revocations
+from rmb_peer.protocol.address import Address
+from rmb_peer.protocol.token import make_token
 from rmb_peer.protocol.working_keys import with_new_key, with_new_root, without_keys
 from rmb_peer.registry.cached import CachedRegistry
 from rmb_peer.registry.memory import MemoryRegistry
@@ -54,5 +58,17 @@ async def test_a_relay_notices_a_transfer_that_no_change_has_announced(tmp_path)
     async with relay(tmp_path, cache) as bed, bed.client(7) as client:
         registry.get = MemoryRegistry([replace(twin, account=signer("buyer").account)]).get
         await cache.refresh(7)
+        await asyncio.wait_for(client.wait_closed(), PATIENCE_S)
+        assert client.close_reason == KEY_ENDED.reason
+
+
+@pytest.mark.slow
+async def test_a_relay_ends_the_session_of_a_revoked_working_key(tmp_path):
+    now_s = int(time.time())
+    twin = with_new_key(Directory(7).twins[7], WORKER, now_s, now_s + 3600)
+    cache = CachedRegistry(MemoryRegistry([twin]))
+    token = make_token(WORKER, Address(7), now_s)
+    async with relay(tmp_path, cache) as bed, connect(f"{bed.app.url}/?{token}") as client:
+        cache.invalidate(without_keys(twin, {WORKER.account}, now_s))
         await asyncio.wait_for(client.wait_closed(), PATIENCE_S)
         assert client.close_reason == KEY_ENDED.reason
