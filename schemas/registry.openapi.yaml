@@ -57,7 +57,7 @@ paths:
           in: query
           description: >
             1 adds two fields to a page, for a relay that keeps a copy: `names`, the signed names of the page's twins,
-            and `public`, whether anyone may read. Older hosts ignore it. A relay with a copy has `registry_copy` in its
+            and `public`, whether anyone may read. A relay with a copy has `registry_copy` in its
             `/.well-known/rmb`, serves this API with a feed of its own, and passes writes on.
           schema: {type: integer, minimum: 0, maximum: 1, default: 0}
         - name: ids
@@ -286,13 +286,13 @@ paths:
           in: query
           description: >
             0 lets the host leave out a change that cannot outdate a cached record: a twin's first version, or a prekey
-            that only replaces another. Send it only if the previous page was not full. Older hosts ignore it.
+            that only replaces another. Send it only if the previous page was not full.
           schema: {type: integer, minimum: 0, maximum: 1, default: 1}
         - name: excluded
           in: query
           description: >
             1 adds up to 1000 twins that were deleted, suspended or let in again (`active`). A client that starts at the
-            end of the feed, or sees a new `feed`, reads `/excluded` first. Older hosts ignore it.
+            end of the feed, or sees a new `feed`, reads `/excluded` first.
           schema: {type: integer, minimum: 0, maximum: 1, default: 0}
         - name: directory
           in: query
@@ -340,7 +340,7 @@ paths:
       summary: The twins that the operator has deleted or suspended
       description: >
         A claim, record or name with the id or a key of a deleted twin gets 403 with `"deleted": true`. A shared
-        registry lists no twins here, and an older host responds with 404.
+        registry lists no twins here.
       parameters:
         - name: after
           in: query

@@ -95,9 +95,6 @@ func (c *Client) Send(ctx context.Context, site, command string, payload any, op
 		return Receipt{}, err
 	}
 	for _, one := range responses {
-		if one.Err != nil && lacksFeature(one.Err.Message) {
-			return Receipt{}, unavailable(errOldGateway)
-		}
 		if one.Err != nil && len(responses) > 1 {
 			one.NotRun = false // other members may have the message
 			return Receipt{}, fmt.Errorf("%s: %w", one.Member, one.failure())

@@ -235,8 +235,6 @@ func isComplete(results []CancelResult) bool {
 func finalResults(results []CancelResult) ([]CancelResult, error) {
 	for index, result := range results {
 		switch {
-		case lacksFeature(result.Detail):
-			return nil, unavailable(errOldGateway)
 		case result.Outcome == "invalid":
 			return nil, invalid(result.Detail)
 		case result.Outcome == "sent":

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -68,9 +67,6 @@ var (
 	errOldGateway = errors.New("the gateway is too old for this library: upgrade it to 0.12.0")
 	errNoGateway  = errors.New("no gateway has used this database: start the gateway, or check the URL")
 )
-
-// lacksFeature matches how a gateway rejects an option of Send, or a kind of cancellation, that it does not know.
-var lacksFeature = regexp.MustCompile("^malformed (request: (as an object, `one_way` must have|`json` is missing)|cancellation: give the request's `uid`, or its `ref` and `ret`$)").MatchString
 
 func invalid(message string) *Error {
 	return &Error{Code: codeInvalid, Message: message}

@@ -39,8 +39,7 @@ _CHECKSUM_BYTES = 4
 _RELAY, _RELAY_KEY, _REGISTRY, _TICKET, _NAME, _TLS_PIN, _REGISTRY_PIN, _NETWORK_KEY, _RELAY_TICKET = range(1, 10)
 _PARTNER_TICKET = 10
 _OTHER_RELAY = 11
-_NAMES = 13
-_SAFE_DEFAULTS = 15
+_NAMES = 13  # 14 and 15 are taken: issued invitations may have them, empty
 _HEAD_BYTES = 3
 
 _KEYS = 12
@@ -74,7 +73,6 @@ class Invitation:
         partner_ticket: the secret with which another network becomes its partner; not for a site either.
         others: the relays of the network to try if `relay` fails.
         names: the pattern within which the site chooses its name.
-        safe_defaults: makes a new site of 0.10.0 or earlier write safe values into its file; later ones ignore it.
     """
 
     relay: str
@@ -90,7 +88,6 @@ class Invitation:
     partner_ticket: str | None = field(default=None, repr=False, kw_only=True)
     others: tuple[OtherRelay, ...] = field(default=(), kw_only=True)
     names: str | None = field(default=None, kw_only=True)
-    safe_defaults: bool = field(default=False, kw_only=True)
 
     @property
     def keys(self) -> NetworkKeys | None:
@@ -114,7 +111,6 @@ class Invitation:
             (_RELAY_TICKET, self.relay_ticket),
             (_PARTNER_TICKET, self.partner_ticket),
             (_NAMES, self.names),
-            (_SAFE_DEFAULTS, "" if self.safe_defaults else None),
         )
         fields += [(_NETWORK_KEY, self.network_key)] if self.network_key else []
         if self.known and self.known.recovery:
@@ -163,7 +159,6 @@ def read_invitation(text: str) -> Invitation:
             partner_ticket=_optional(found, _PARTNER_TICKET),
             others=tuple(map(_other_relay, found.get(_OTHER_RELAY, [])[:OTHERS_MAX])),
             names=_optional(found, _NAMES),
-            safe_defaults=_SAFE_DEFAULTS in found,
         )
         relay_of_url(invitation.relay)
     except (KeyError, ValueError, BadRequest):

@@ -105,7 +105,6 @@ class AdminHandler:
             "removed": sorted({*state.removed(), *([name_of(replica.me)] if self._is_removed() else [])}),
             "still_needed": bool(self._lost_vote_at) and self._is_still_needed(),
             "readers": sorted(replica.left_out.intersection(links.carriers()).union(replica.readers)),
-            "without_removals": [],  # `px members` of 0.10.0 requires this field
             "lost_disks": [name_of(m) for m in (replica.me, *replica.links) if name_of(m) in names and m not in voters],
             "slots": replica.acceptor.mark,
             "slots_synced": replica.synced_by_majority({}),

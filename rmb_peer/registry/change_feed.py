@@ -180,7 +180,7 @@ class FeedClient:
                 await self.exclusions.apply([*new, *(Exclusion(twin_id, b"", ACTIVE) for twin_id in ended)])
 
     async def excluded(self) -> list[Exclusion]:
-        """Return all deleted and suspended twins; none if the host is too old to list them."""
+        """Return all deleted and suspended twins."""
         return await self._excluded(partial(self.hosts.request, "GET"))
 
     async def _excluded(self, get: Callable[..., Awaitable[Reply]]) -> list[Exclusion]:
@@ -189,8 +189,6 @@ class FeedClient:
         while len(found) <= EXCLUDED_MAX:
             query = {"after": str(after), "limit": str(_BATCH)}
             reply = await get("/excluded", query=query, answer_bytes_max=_BATCH * 256)
-            if reply.status == 404 and reply.error is not None and not after:  # a proxy's 404 says nothing
-                return []
             if reply.status != 200:
                 raise self.unusable(reply)
             match reply.body:

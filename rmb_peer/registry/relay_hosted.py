@@ -203,7 +203,7 @@ class RelayHostedRegistry(Registry):
         return signed.name if signed.belongs_to(twin, int(time.time())) else None
 
     async def _read_name(self, path: str) -> tuple[SignedName, Twin] | None:
-        """Fetch a signed name and its twin; `None` if there is none, or the host is too old to store names.
+        """Fetch a signed name and its twin; `None` if there is none.
 
         The signatures are verified. The caller checks that the name's key belongs to the twin: it may be revoked.
         """

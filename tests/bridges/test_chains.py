@@ -213,7 +213,7 @@ async def test_a_bridge_without_bookmarks_is_told_to_upgrade(chain, outdated):
 
         mirror.server.answer = without_bookmarks
         async with end.following(source, "s.>", also=(2,)) as reader:
-            await until(lambda: "0.10.0 or later" in reader.last_error)
+            await until(lambda: ("also-ask" if outdated == "subscriber" else "0.11.0 or later") in reader.last_error)
             assert not reader.counts["stored"]
 
 

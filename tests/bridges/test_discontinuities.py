@@ -1,7 +1,6 @@
 """After a gap or a restore, a stream's copy is repaired, or the status says what it lacks."""
 
 import asyncio
-from dataclasses import replace
 
 import pytest
 
@@ -403,9 +402,7 @@ async def test_keys_that_are_no_longer_shared_stay(buckets):
     assert await values(target) == {"a": 1, "c": 1}
 
 
-@pytest.mark.ci_rows("True")
-@pytest.mark.parametrize("is_older", [False, True])
-async def test_without_a_complete_list_no_key_is_deleted_and_copying_goes_on(buckets, monkeypatch, is_older):
+async def test_without_a_complete_list_no_key_is_deleted_and_copying_goes_on(buckets, monkeypatch):
     source, target = buckets
     answer = source.server.answer
 
@@ -413,13 +410,12 @@ async def test_without_a_complete_list_no_key_is_deleted_and_copying_goes_on(buc
         question = MessagesRequest.from_bytes(data)
         if question.keys and question.after == 1:
             raise OriginAway("no second page")
-        return await answer(twin, replace(question, keys=False).to_bytes() if is_older else data)
+        return await answer(twin, data)
 
     monkeypatch.setattr(source.server, "answer", without_list)
     await compact(source, "b")
     async with target.following(source, KEYS) as follower:
-        await until(lambda: not follower.last_error if is_older else "cannot compare" in follower.last_error)
-        assert ("needs an upgrade" in follower.key_checks["KV_b"].warning) == is_older
+        await until(lambda: "cannot compare" in follower.last_error)
         await put(source, d=1)
         await until(lambda: values(target), equals={"a": 1, "b": 1, "c": 1, "d": 1})
     monkeypatch.setattr(source.server, "answer", answer)

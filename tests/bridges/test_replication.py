@@ -188,7 +188,7 @@ async def test_a_changed_creation_time_repeats_nothing(pair, monkeypatch):
 @pytest.mark.slow
 async def test_a_subscriber_of_an_earlier_release_is_told_that_the_stream_went_back(pair):
     a, _ = pair
-    with pytest.raises(OriginAway, match="upgrade the subscriber"):
+    with pytest.raises(OriginAway, match="too old: upgrade"):
         await a.server.answer(2, MessagesRequest(NETWORK, a.author, ("s.>",), "S", after=7).to_bytes())
 
 

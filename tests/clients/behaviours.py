@@ -34,7 +34,7 @@ BEHAVIOURS = (
     # replace and cancel
     moving.waiting_message_is_replaced_or_cancelled,
     moving.fake_treats_messages_as_the_gateways_do,
-    moving.cancellation_reports_each_site_and_an_older_gateway,
+    moving.cancellation_reports_each_site,
     # supersede, and cancel in order
     superseding.last_word_for_a_key_wins,
     superseding.fake_lets_the_last_word_win,
@@ -42,7 +42,7 @@ BEHAVIOURS = (
     superseding.plain_cancellation_reaches_an_unawaited_send,
     superseding.plain_cancellation_reaches_a_send_that_timed_out,
     superseding.plain_cancellation_works_on_a_full_redis,
-    superseding.older_gateway_gives_the_advice_to_upgrade,
+    superseding.rejection_by_the_gateway_is_an_error,
     superseding.cancellation_in_order_stays_queued_once,
     # where
     tracking.where_follows_a_message,

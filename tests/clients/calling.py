@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 
+from rmb_peer.queues.codec.messages import local_error
 from rmb_peer.queues.lists.no_worker import NO_WORKER_TEXT
 from tests.support.waiting import until
 
@@ -24,6 +25,11 @@ NOT_RUN = (
     (503, "the service or its gateway has stopped: try again; the request was not run"),
 )
 """Errors with which a gateway or worker says that no handler has run."""
+
+
+def rejection(request, text):
+    """Return a gateway's response to a library's malformed request."""
+    return json.dumps(json.loads(local_error(request.get("ref"), 400, text)) | {"not_run": True})
 
 
 def failure(outcome):

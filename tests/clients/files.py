@@ -7,15 +7,10 @@ from pathlib import Path
 import pytest
 
 from rmb_peer.queues import keys
-from rmb_peer.queues.codec.messages import local_error
-from tests.clients.calling import failure, time_in
+from tests.clients.calling import failure, rejection, time_in
 from tests.clients.moving import send_keyed
 from tests.clients.own_redis import own_redis
 from tests.support.waiting import until
-
-NO_FILES = (
-    'malformed request: as an object, `one_way` must have "not_before", "replace" or "supersede", and no other key'
-)
 
 
 def _file(bench, text):
@@ -77,7 +72,7 @@ async def error_for_a_large_payload_names_the_option_file(bench):
 
 
 async def copy_of_a_file_stays_only_while_a_gateway_may_take_it(bench):
-    """The test is the gateway. At first it is one of 0.10.0, after a rollback."""
+    """The test is the gateway."""
 
     async def expect_error(outcome, code, text):
         assert failure(outcome) == (code, False)
@@ -101,8 +96,8 @@ async def copy_of_a_file_stays_only_while_a_gateway_may_take_it(bench):
         request = await take()
         assert request["one_way"] == {"file": True}
         assert (out / request["file"]).stat().st_mode & 0o777 == 0o644
-        await redis.lpush(request["ret"], local_error(request["ref"], 400, NO_FILES))
-        await expect_error(await bench.outcome(), 501, "upgrade it to 0.12.0")
+        await redis.lpush(request["ret"], rejection(request, "malformed request: a reason"))
+        await expect_error(await bench.outcome(), 400, "a reason")
 
         with (huge := bench.new_path()).open("wb") as sparse:
             sparse.truncate(2**43)

@@ -6,13 +6,9 @@ import pytest
 
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.cancel_messages import CancelResult, confirmation_json
-from rmb_peer.queues.codec.messages import local_error
 from tests.clients.calling import failure, time_in
 from tests.clients.own_redis import own_redis
 from tests.support.waiting import until
-
-NO_KEYS = "malformed cancellation: give the request's `uid`, or its `ref` and `ret`"
-NO_REPLACING = 'malformed request: as an object, `one_way` must have "not_before" and no other key'
 
 
 async def send_keyed(bench, payload, key, in_s=None, **fields):
@@ -86,32 +82,22 @@ async def fake_treats_messages_as_the_gateways_do(bench):
     await expect_run("porto", in_s=7200)
 
 
-async def cancellation_reports_each_site_and_an_older_gateway(bench):
-    """The test is the gateway. Its two rejections are those of 0.8.0."""
+async def cancellation_reports_each_site(bench):
+    """The test is the gateway."""
 
     async def confirm(*entries):
         cancellation = json.loads(await until(lambda: redis.rpop(keys.CANCELLATIONS)))
         await redis.lpush(cancellation["confirm"], *map(confirmation_json, entries))
         return cancellation
 
-    async def expect_upgrade_hint():
-        outcome = await bench.outcome()
-        assert failure(outcome) == (501, False)
-        assert "too old for this library" in outcome["error"]["message"]
-
     if bench.language.name == "python":
         pytest.skip("the SDK waits for a real gateway")
     async with own_redis(bench) as servers:
         redis = servers.primary.client
         assert not await bench.open(servers.url)
-        bench.begin("send", json=1, key="k", replace=True)
-        request = json.loads(await until(lambda: redis.rpop(keys.LOCAL_REQUESTS)))
-        await redis.lpush(request["ret"], local_error(request["ref"], 400, NO_REPLACING))
-        await expect_upgrade_hint()
-
         bench.begin("cancel", site="7", key="k")
-        cancellation = await confirm([CancelResult(None, None, "invalid", NO_KEYS)])
-        await expect_upgrade_hint()
+        cancellation = await confirm([CancelResult(None, None, "invalid", "a reason")])
+        assert failure(await bench.outcome()) == (400, False)
         assert cancellation["dst"] == [7]
         assert not await redis.exists(cancellation["confirm"])
 

@@ -7,16 +7,11 @@ import pytest
 
 from rmb_peer.durable.ending.key_search import outcome_of
 from rmb_peer.queues import keys
-from rmb_peer.queues.codec.messages import local_error
-from tests.clients.calling import failure, time_in
+from tests.clients.calling import failure, rejection, time_in
 from tests.clients.moving import cancel_one, send_keyed, wait_for_deliveries
 from tests.clients.own_redis import own_redis
 from tests.support.waiting import FACTOR, until
 
-NO_SUPERSEDING = (
-    'malformed request: as an object, `one_way` must have "not_before", "replace" or both, and no other key'
-)
-NO_ORDER = "malformed request: `json` is missing: expected the payload, which is any JSON value (null for none)"
 IN_TIME = ("removed", "not-found")  # the second, if the cancellation reaches the site before the message
 
 
@@ -160,12 +155,12 @@ async def _expect_none_waiting(bench, key):
     await until(waiting, equals=[])
 
 
-async def older_gateway_gives_the_advice_to_upgrade(bench):
-    """The test is the gateway. Its first two rejections are those of 0.9.0."""
+async def rejection_by_the_gateway_is_an_error(bench):
+    """The test is the gateway."""
 
     async def reject(text):
         request = json.loads(await until(lambda: redis.rpop(keys.LOCAL_REQUESTS)))
-        await redis.lpush(request["ret"], local_error(request.get("ref"), 400, text))
+        await redis.lpush(request["ret"], rejection(request, text))
         return request
 
     async def expect_error(code, text):
@@ -179,12 +174,12 @@ async def older_gateway_gives_the_advice_to_upgrade(bench):
         redis = servers.primary.client
         assert not await bench.open(servers.url)
         bench.begin("send", json=1, key="k", supersede=True)
-        assert (await reject(NO_SUPERSEDING))["one_way"] == {"supersede": True}
-        await expect_error(501, "too old for this library")
+        assert (await reject("malformed request: a reason"))["one_way"] == {"supersede": True}
+        await expect_error(400, "a reason")
 
         bench.begin("cancel", site="7", key="k", in_order=True)
-        request = await reject(NO_ORDER)
-        await expect_error(501, "too old for this library")
+        request = await reject("malformed request: a reason")
+        await expect_error(400, "a reason")
         assert (request["dst"], request["cancel"], "cmd" in request) == ([7], "k", False)
         assert not await redis.exists(request["confirm"])
 

@@ -434,7 +434,6 @@ def test_a_bad_slice_changes_nothing_wrongly(content: Path, root: str, tmp_path:
         (("decode", "{content}", "-o", "{content}", "--root", "{root}"), "would replace the input"),
         (("encode", "{content}", "--chunk-log", "11"), "from 0 to 10"),
         (("encode", "{content}", "--threads", "0"), "from 1 to 64"),
-        (("encode", "{content}", "--engine", "auto"), "--engine no longer exists"),
         (("verify", "{content}", "{content}.bao4"), "--root"),
         (("verify", "{content}", "{content}.bao4", "--root", "12"), "64 hex digits"),
         (("verify", "{content}", "{content}.bao4", "--root", "{root}", "--chunk-log", "5"), "--chunk-log 4"),

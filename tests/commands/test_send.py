@@ -15,7 +15,7 @@ from rmb_peer.cli import main
 from rmb_peer.commands import send
 from rmb_peer.queues import keys
 from rmb_peer.queues.codec.durable_fields import STAGES
-from rmb_peer.sdk import Call, Client, DirectClient, GatewayError, NoAnswer, Receipt, SyncClient
+from rmb_peer.sdk import Call, Client, DirectClient, NoAnswer, Receipt, SyncClient
 from rmb_peer.sdk.client import _LoopClient
 from rmb_peer.sdk.durable import DurableMessage
 from rmb_peer.sdk.pushing import push
@@ -36,7 +36,7 @@ async def _send(url: str, *arguments: str) -> Ended:
     return await run_here(main, "send", "lisbon", "order.new", "{}", *arguments, "-r", url)
 
 
-async def test_the_request_is_one_that_an_older_gateway_rejects(redis_url: str, redis: Redis) -> None:
+async def test_the_request_is_one_that_rmb_rs_rejects(redis_url: str, redis: Redis) -> None:
     async with scripted_gateway(redis, _receipts("accepted")) as seen:
         ended = await _send(redis_url, "--keep", "2d", "--key", "order-17")
     assert (ended.code, ended.out, ended.err) == (0, b"u-1\n", "")
@@ -47,7 +47,7 @@ async def test_the_request_is_one_that_an_older_gateway_rejects(redis_url: str, 
     assert await redis.keys("*") == []
 
 
-async def test_an_older_gateway_is_named_and_the_message_is_reported_as_not_sent(redis_url: str, redis: Redis) -> None:
+async def test_with_rmb_rs_the_message_is_reported_as_not_sent(redis_url: str, redis: Redis) -> None:
     error = {"code": 102, "message": "request has expired: `exp` is 0; give the lifetime in seconds"}
     async with scripted_gateway(redis, lambda request: [response(request, source="", err=error)]):
         ended = await _send(redis_url)
@@ -92,17 +92,6 @@ async def test_a_time_is_claimed_only_if_it_is_set(redis_url, redis, flags, is_d
     assert seen[0]["one_way"].get("replace", False) == ("--replace" in flags)
     assert seen[0]["one_way"].get("supersede", False) == ("--supersede" in flags)
     assert faults("local_request", seen[0]) == []
-
-
-@pytest.mark.parametrize(
-    ("option", "known"), [("replace", '"not_before"'), ("supersede", '"not_before", "replace" or both,')]
-)
-async def test_a_gateway_that_lacks_an_option_is_named(redis_url, redis, option, known) -> None:
-    error = {"code": 400, "message": f"malformed request: as an object, `one_way` must have {known} and no other key"}
-    async with scripted_gateway(redis, lambda request: [response(request, source="", err=error)]):
-        ended = await _send(redis_url, "--key", "k", f"--{option}")
-    assert ended.code == 1
-    assert "too old for this library" in ended.err
 
 
 async def test_a_delay_counts_from_now(redis_url: str, redis: Redis) -> None:
@@ -156,18 +145,6 @@ async def test_an_unusable_time_is_explained(flags: str, advice: str) -> None:
 def test_the_sdk_rejects_what_is_no_time_with_a_zone(time: Any) -> None:
     with SyncClient(f"redis://127.0.0.1:{CLOSED}") as client, pytest.raises(ValueError, match="not_before"):
         client.send("lisbon", "order.new", not_before=time)
-
-
-async def test_a_gateway_that_cannot_schedule_is_named(redis_url: str, redis: Redis) -> None:
-    error = {"code": 400, "message": "malformed request: `one_way` must be true or false"}
-    async with scripted_gateway(redis, lambda request: [response(request, source="", err=error)]):
-        ended = await _send(redis_url, "--delay", "1h")
-        async with Client(redis_url) as client:
-            with pytest.raises(GatewayError) as raised:
-                await client.send("lisbon", "order.new", not_before=datetime.now(UTC))
-    assert (raised.value.code, raised.value.may_have_run) == (501, False)
-    assert (ended.code, ended.out) == (1, b"")
-    assert "too old for this library" in ended.err
 
 
 async def test_a_plain_response_is_not_taken_for_a_receipt(redis_url: str, redis: Redis) -> None:

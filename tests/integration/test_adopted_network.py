@@ -90,7 +90,8 @@ async def test_sites_keep_working_with_their_settings_until_they_are_removed(tmp
 
         async def is_rejected():
             await sites["lisbon"].push(sites["porto"].twin, exp=3)
-            return "not admitted" in str((await sites["lisbon"].pop())["err"])
+            error = str((await sites["lisbon"].pop())["err"])
+            return "not admitted" in error or "was deleted" in error  # the second, once the caller's gateway knows
 
         await until(is_rejected)
         await sites["porto"].push(sites["faro"].twin, exp=2)

@@ -1,7 +1,4 @@
-"""A failed message survives an outage between today's receiver and a sender of any version.
-
-The relay runs 0.10.0, because a sender of 0.8.0 can still arrive through such a relay.
-"""
+"""A failed message survives an outage between today's receiver and a sender of this release or the last."""
 
 import asyncio
 import json
@@ -23,8 +20,7 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.release
 
-RELEASES = {"0.8.0": "fec78a2e", "0.10.0": OLDEST_PEER}
-SENDERS = [("0.8.0", "0.8.0"), ("0.10.0", "0.10.0"), ("today", "today"), ("today", "0.8.0"), ("0.8.0", "today")]
+SENDERS = [("last", "last"), ("today", "today"), ("today", "last"), ("last", "today")]
 """The version that sends, and the version that returns after the outage."""
 
 KEEP_S = {"short outage": 3600, "long outage": 6}
@@ -76,7 +72,7 @@ async def until_idle(net):
 
 
 async def test_a_failed_order_has_a_letter_whose_retry_books_it_once(tmp_path):
-    versions = {"today": {}} | {name: first_release(tmp_path / name, commit) for name, commit in RELEASES.items()}
+    versions = {"today": {}, "last": first_release(tmp_path / "last", OLDEST_PEER)}
     may_fail, is_broken, started, booked = asyncio.Event(), True, [], []
 
     async def order(request: Request) -> None:
@@ -89,7 +85,7 @@ async def test_a_failed_order_has_a_letter_whose_retry_books_it_once(tmp_path):
     def choose_version(site, version):
         site.gateway._env = os.environ | {"RMB_MNEMONIC": site.gateway._env["RMB_MNEMONIC"]} | versions[version]
 
-    async with network(tmp_path, 1 + len(SENDERS), versions["0.10.0"]) as net:
+    async with network(tmp_path, 1 + len(SENDERS), versions["last"]) as net:
         shop, *offices = net.sites
         service = Service(shop.store.url)
         service.add("order", order, concurrency=2 * len(SENDERS))
@@ -128,10 +124,7 @@ async def test_a_failed_order_has_a_letter_whose_retry_books_it_once(tmp_path):
                 await retry(office, "--all", "--may-be-done")
             await until(lambda: len(booked) >= len(offices))
             await until_idle(net)
-            unbooked = {name: job for name, job in (await jobs(shop)).items() if job not in booked}
-            with_former = [office.twin for office, used in zip(offices, SENDERS, strict=True) if "0.8.0" in used]
-            assert sorted(unbooked.values()) == [[twin, "long outage"] for twin in sorted(with_former)]
-            await retry(shop, *unbooked, "--take-over")
+            assert [job for job in (await jobs(shop)).values() if job not in booked] == []
             await until(lambda: sorted(booked), equals=sorted([one.twin, name] for one in offices for name in KEEP_S))
         finally:
             may_fail.set()

@@ -164,5 +164,5 @@ async def test_a_member_that_would_serve_removed_members_is_told_to_upgrade(memb
     await members["a"].submit(b"both listen")
     hellos = Handshaker(members.settings("b"), pb.Card(member="b#1", application=Words.name))
     async with dialled(members, "b", "a") as stream:
-        with pytest.raises(NotProven, match=r"upgrade b to 0\.10\.0 or later"):
+        with pytest.raises(NotProven, match=r"b runs an outdated release: upgrade to 0\.11\.0"):
             await hellos.introduce("a", stream)

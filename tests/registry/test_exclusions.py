@@ -137,14 +137,6 @@ async def test_a_registry_that_is_down_is_polled_every_few_seconds(monkeypatch, 
     assert longest_s / 2 <= max(pauses) <= longest_s
 
 
-async def test_an_older_relay_has_no_exclusions():
-    async with scripted_host() as (host, url):
-        host.answers["GET /excluded"] = 404, {"error": "no such route"}
-        registry = RelayHostedRegistry(url)
-        assert await registry.excluded() == []
-        await registry.close()
-
-
 @pytest.mark.parametrize(
     "body",
     [

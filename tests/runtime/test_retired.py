@@ -7,7 +7,7 @@ from rmb_peer.commands.shared.bridge_file import BridgeFile
 from rmb_peer.commands.tunnelling.entries import read_entries
 from rmb_peer.gateway.configuration.config import load_site
 from rmb_peer.gateway.configuration.settings import SETTINGS
-from rmb_peer.runtime.configuration.retired import RETIRED, migrated, retired_flag, retired_warnings
+from rmb_peer.runtime.configuration.retired import RETIRED, migrated, retired_warnings
 from rmb_peer.runtime.configuration.site_files import log_retired
 
 TABLE = '[[serve]]\ncommand = "greet"\nallow = ["*"]\nprogram = "true"\n'
@@ -19,7 +19,7 @@ def file(tmp_path):
 
 
 def test_no_retired_setting_still_exists():
-    assert {name.replace("-", "_") for name, one in RETIRED.items() if one.in_files}.isdisjoint(SETTINGS)
+    assert {name.replace("-", "_") for name in RETIRED}.isdisjoint(SETTINGS)
 
 
 @pytest.mark.parametrize("value", ["true", "false", '"perhaps"', '""', "413"])
@@ -53,22 +53,11 @@ def test_the_warning_names_the_empty_allow_of_saved_settings(allow, is_named):
     assert retired_warnings({"allow": allow}) == []
 
 
-@pytest.mark.parametrize(
-    ("name", "words"),
-    [
-        ("keep-copies", ["--keep-copies"]),
-        ("keep-copies", ["check-config", "--no-keep-copies"]),
-        ("keep-children", ["serve", "x", "--keep-children", "--", "true"]),
-        ("pass-redirects", ["serve", "x", "--http", "http://localhost", "--pass-redirects"]),
-        ("trailing-slash", ["serve", "x", "--http", "http://localhost", "--trailing-slash"]),
-        ("no-stream-status", ["serve", "x", "--http", "http://localhost", "--no-stream-status", "413"]),
-        ("skip-outdated", ["dead", "retry", "--all", "--skip-outdated"]),
-    ],
-)
-def test_a_retired_flag_is_an_error_with_the_step(capsys, name, words):
+@pytest.mark.parametrize("words", [["--keep-copies"], ["serve", "x", "--keep-children", "--", "true"]])
+def test_the_flag_of_a_retired_setting_is_unknown(capsys, words):
     with pytest.raises(SystemExit, match="2"):
         main(words)
-    assert RETIRED[name].step in capsys.readouterr().err
+    assert "unrecognized arguments: --keep-c" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("line", ["pass-redirects = true", "trailing-slash = true", "no-stream-status = 413"])
@@ -78,14 +67,10 @@ def test_a_table_with_a_retired_http_key(file, line):
     assert read_entries(file)[0].arguments.no_trailing_slash
 
 
-@pytest.mark.parametrize("name", [name for name, one in RETIRED.items() if one.in_files])
+@pytest.mark.parametrize("name", RETIRED)
 def test_every_retired_key_is_dropped(name):
     assert migrated({name: "5min", "debug": 1}) == {"debug": 1}
     assert retired_warnings({name: 0})[0].endswith(RETIRED[name].step)
-
-
-def test_a_misplaced_flag_that_still_exists_is_not_called_retired():
-    assert retired_flag(["--no-trailing-slash"]) is None
 
 
 def test_a_site_or_group_may_have_the_name_of_a_retired_setting():

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 COMMIT = "74f9a51"
-OLDEST_PEER = "bbbf71d45"
-"""Version 0.10.0: the oldest that today's relay admits, and the last whose relay admits all older ones."""
+OLDEST_PEER = "4f3fc0d66"
+"""Version 0.11.0: the oldest that today's relay admits."""
 
 ROOT = Path(__file__).parents[2]
 

@@ -1,6 +1,6 @@
 // Cancels a sent message. Confirmations have no `ref`, so each cancellation polls a list of its own.
 import { briefly, type Connection } from "./connection.js";
-import { gatewayTooOld, LACKS_FEATURE, isPermanent, RmbError, unavailable } from "./errors.js";
+import { isPermanent, RmbError, unavailable } from "./errors.js";
 import { Polling } from "./polling.js";
 import type { Response } from "./receiver.js";
 
@@ -124,5 +124,5 @@ function isComplete(results: Confirmed[]): boolean {
 function finalResult(result: Confirmed): CancelResult {
   if (result.outcome === "sent") return { ...result, outcome: "unconfirmed", detail: SILENT, mayHaveRun: true };
   if (result.outcome !== "invalid") return result;
-  throw LACKS_FEATURE.test(result.detail!) ? gatewayTooOld() : new RmbError(400, result.detail!);
+  throw new RmbError(400, result.detail!);
 }

@@ -1,7 +1,7 @@
 import { setMaxListeners } from "node:events";
 import { types } from "node:util";
 import type { CancelKeyOptions, CancelOptions, CancelResult, KeyTarget, Target } from "./cancelling.js";
-import { gatewayTooOld, inRange, LACKS_FEATURE, RmbError } from "./errors.js";
+import { inRange, RmbError } from "./errors.js";
 import { Exchanges, isGroup, type WaitOptions } from "./exchanges.js";
 import { recogniseAcrossBundles } from "./marks.js";
 import { decode, type Format } from "./payload.js";
@@ -99,7 +99,6 @@ export class Client {
     const failed = receipts.filter((receipt) => receipt.err);
     if (!failed.length) return { uid: receipts[0].uid!, stage: "accepted" };
     const error = errorOf(failed[0]);
-    if (LACKS_FEATURE.test(error.message)) throw gatewayTooOld();
     if (receipts.length === 1) throw error;
     throw new RmbError(error.code, `failed for ${failed.map(({ member }) => member).join(", ")}: ${error.message}`, true);
   }

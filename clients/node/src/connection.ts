@@ -1,7 +1,7 @@
 // A connection that opens on demand, and runs commands and the steps of the gateway's script.
 import { createHash } from "node:crypto";
 import type { Redis, RedisOptions } from "ioredis";
-import { gatewayTooOld, replyCode, RmbError } from "./errors.js";
+import { replyCode, RmbError } from "./errors.js";
 import { createRedis, ONE_ATTEMPT, opened } from "./redis.js";
 
 export type Word = string | number | Buffer;
@@ -84,7 +84,7 @@ export class Connection {
     const script = await this.command<Buffer | null>("get", "rmb:worker-script");
     if (!script) throw new Error("no gateway has used this database");
     const [firstLine] = script.toString().split("\n", 1);
-    if (!firstLine.includes("can cancel")) throw gatewayTooOld();
+    if (!firstLine.includes("can cancel")) throw new RmbError(501, "the gateway is too old for this library: upgrade it to 0.12.0");
     const sha = await this.command<Buffer>("script", "load", script);
     this.gateway.scriptSha = sha.toString();
     return this.gateway.scriptSha;

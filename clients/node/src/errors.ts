@@ -13,13 +13,6 @@ export class RmbError extends Error {
   }
 }
 
-/** How a gateway rejects an option of a message, or a kind of cancellation, that it does not know. */
-export const LACKS_FEATURE = /^malformed (request: (as an object, `one_way` must have|`json` is missing)|cancellation: give the request's `uid`, or its `ref` and `ret`$)/;
-
-export function gatewayTooOld(): RmbError {
-  return new RmbError(501, "the gateway is too old for this library: upgrade it to 0.12.0");
-}
-
 /** A handler throws this to give its caller a code and a message. Relays can read the message in format 1. */
 export class ServiceError extends Error {
   static {

@@ -14,7 +14,6 @@ use RmbPeer\Internal\Connection;
 use RmbPeer\Internal\Entry;
 use RmbPeer\Internal\Exchange;
 use RmbPeer\Internal\FileCopy;
-use RmbPeer\Internal\OldGateway;
 use RmbPeer\Internal\Query;
 use RmbPeer\Internal\RedisUrl;
 use RmbPeer\Internal\Socket;
@@ -141,9 +140,6 @@ final class Client implements Superseder, Tracker
             : $this->sendWithFile(new FileCopy($file, $exchange->outDirectory()), $site, $fields, $payload, $timeout);
         foreach ($responses as $response) {
             $error = Entry::error($response);
-            if (OldGateway::lacksFeature($error?->getMessage())) {
-                throw OldGateway::error();
-            }
             if ($error) {
                 $mayHaveRun = $error->mayHaveRun || isset($responses[1]);
                 throw new RmbError($error->getCode(), $error->getMessage(), $mayHaveRun, $error->uid);

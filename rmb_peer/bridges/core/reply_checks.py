@@ -10,6 +10,7 @@ from typing import Literal
 from rmb_peer.bridges.core.errors import BadRecord
 from rmb_peer.bridges.core.positions import Position, Step, VerifiedResponse, step
 from rmb_peer.bridges.core.requests import NUMBER_MAX, Reply
+from rmb_peer.protocol.releases import UPGRADE
 
 Action = Literal["read", "move", "restart"]
 """What follows a response: verify and store it; continue from the position that it names; or repeat the request."""
@@ -34,7 +35,7 @@ def action_for(reply: Reply, cursor: Position, peer: str, *, is_first: bool, sta
     if reply.moved:
         return "move" if is_first else "restart"  # later requests name a position that is not stored yet
     if not starts_at_all:
-        raise BadRecord(f"{peer} has ignored `start`: upgrade it to 0.10.0 or later")
+        raise BadRecord(f"{peer} has ignored `start`: {UPGRADE}")
     if is_first and reply.after > cursor.sequence:
         raise BadRecord(f"{peer} responded from sequence {reply.after}, not {cursor.sequence}")
     if not is_first and reply.through_time_ns and reply.after != cursor.sequence:

@@ -4,7 +4,6 @@ import logging
 import time
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 
 from rmb_peer.bridges.configuration.subscription import Subscription
@@ -40,10 +39,6 @@ BEHIND_S_MAX = 60.0
 
 _NAMED_MAX = 3
 _LOG = get_logger("bridge")
-
-
-class _Unsupported(Exception):
-    """The publisher does not list keys."""
 
 
 @dataclass
@@ -146,8 +141,7 @@ class KeyChecks:
         """Purge from the full copy of an object store what the source has replaced."""
         if is_whole_object_store(self.stream, progress.coverage.share):
             self._position = progress.position
-            with suppress(_Unsupported):
-                await self._compare(progress, needs_room=True)
+            await self._compare(progress, needs_room=True)
             self._is_due = True
 
     async def delete_kept(self, progress: Progress) -> int:
@@ -158,8 +152,7 @@ class KeyChecks:
         before = self.counts["keys repaired"]
         self._position = progress.position
         self._is_due = True
-        with suppress(_Unsupported):
-            await self._compare(progress, confirmed=self._orphans)
+        await self._compare(progress, confirmed=self._orphans)
         return self.counts["keys repaired"] - before
 
     async def compare_if_due(self, progress: Progress) -> None:
@@ -177,10 +170,6 @@ class KeyChecks:
         unsettled = self._unsettled
         try:
             await self._compare(progress)
-        except _Unsupported:
-            self.cannot_compare("its publisher needs an upgrade")
-            if is_object_stream(self.stream):  # or chunks would wait for a comparison
-                progress.gap = 0
         finally:
             self._next_s = time.monotonic() + PAUSE_S_MIN
         self._next_s += PAUSE_FACTOR * (time.monotonic() - began_s)
@@ -246,13 +235,13 @@ class KeyChecks:
             filters if is_object_stream(self.stream) or len(filters) == 1 else (self.subscription.subject,),
             self.stream,
             after=after,
-            bytes_max=1,  # a publisher that ignores `keys` responds with records
+            bytes_max=1,  # a mirror ignores `keys`, and responds with records
             keys=True,
             key_value=with_value,
         )
         reply = Reply.from_bytes(await self.ask(question.to_bytes()))
         if reply.keys is None:
-            raise _Unsupported
+            raise BadRecord("the publisher has not listed its keys")
         if reply.incarnation_ns != self._position.incarnation_ns or reply.keys.last < self._position.sequence:
             raise BadRecord("the source was recreated or restored during the comparison")
         response, signatures = reply.verified(question)

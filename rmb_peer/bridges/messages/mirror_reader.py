@@ -16,6 +16,7 @@ from rmb_peer.bridges.messages.request_pipeline import RequestPipeline
 from rmb_peer.bridges.messages.signing_work import in_thread_unless_small
 from rmb_peer.bridges.messages.stream_copy import StreamCopy
 from rmb_peer.direct.core.peers import peer_name
+from rmb_peer.protocol.releases import UPGRADE
 
 HOPS_MAX = 8
 """Longest healthy chain. Mirrors that have only each other left count beyond it, and so report an error."""
@@ -67,7 +68,7 @@ class MirrorReader:
                     await self._copy.move(named_position(reply, self._peer))
                 return
             if is_new or not reply.bookmark:
-                raise BadRecord(f"{self._peer} does not respond as a mirror: upgrade it to 0.10.0 or later")
+                raise BadRecord(f"{self._peer} does not respond as a mirror: {UPGRADE}")
             if through not in (None, reply.after):
                 return
             question = replace(question, bookmark=reply.bookmark)

@@ -61,7 +61,7 @@ EVERY_RELAY = bytes(ACCOUNT_BYTES)
 
 
 class Defaults(NamedTuple):
-    """The value of `--safe-defaults` that a primary of 0.10.0 or earlier has stored. Only such relays follow it."""
+    """The entry `defaults` in directories of up to 0.10.0: their `--safe-defaults`. Only `history` shows it."""
 
     is_safe: bool
 

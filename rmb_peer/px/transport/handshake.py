@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from rmb_peer.protocol.bounded_parser import BoundedParser
 from rmb_peer.protocol.pb import paxos_pb2 as pb
+from rmb_peer.protocol.releases import UPGRADE
 from rmb_peer.px.certs import Credentials, NotProven
 from rmb_peer.px.codec import Malformed
 from rmb_peer.px.core.entries import name_of
@@ -131,7 +132,7 @@ class Handshaker:
         they = name_of(card.member)
         we = name_of(self._card.member)
         if not card.removals:
-            raise NotProven(f"{they} runs a release that {we} does not work with: upgrade {they} to 0.10.0 or later")
+            raise NotProven(f"{they} runs an outdated release: {UPGRADE}")
         if card.cluster and ours.cluster and card.cluster != ours.cluster:
             raise NotProven(
                 f"{they} belongs to the cluster {card.cluster}, {we} to {ours.cluster}; "

@@ -6,8 +6,6 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from rmb_peer.runtime.configuration.retired import retired_flag
-
 _ONE_THING = frozenset(
     "--bucket --command --ending --file --for --group --key --kind --move-to --only --peer --requeue --revoke --site "  # noqa: SIM905
     "--source --store --stream --subject --tag --to --without".split()
@@ -18,7 +16,7 @@ _COMMAND_FIRST = "write the command first, and its flags and arguments after it:
 
 
 class SuggestingParser(ArgumentParser):
-    """A parser that suggests the closest subcommand for a mistyped one, and explains a retired flag.
+    """A parser that suggests the closest subcommand for a mistyped one.
 
     Attributes:
         commands: names of the subcommands that the program dispatches before it calls this parser.
@@ -37,8 +35,6 @@ class SuggestingParser(ArgumentParser):
         self._given = args or ()
         self._values = {}
         found, rest = super().parse_known_args(args, namespace)
-        if retired := retired_flag(rest):
-            self.error(retired)
         for complete in self.completions:
             complete(found)
         return found, rest

@@ -1,23 +1,21 @@
-"""The migration of settings files: the table of deleted settings and flags. A file is never rewritten. No I/O."""
+"""The migration of settings files: the table of deleted settings. A file is never rewritten. No I/O."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from rmb_peer.runtime.configuration.setting_values import setting_name
 
 
 class Retired(NamedTuple):
-    """A deleted setting or flag.
+    """A deleted setting.
 
     Attributes:
         behaviour: what happens now.
         step: what to do if you relied on another behaviour.
-        in_files: false for a flag that was no key of a settings file.
     """
 
     behaviour: str
     step: str
-    in_files: bool = True
 
 
 RETIRED = {
@@ -61,21 +59,6 @@ RETIRED = {
         "px always counts a line in a pipe as printed only once it has been read",
         "read the output while the member runs; it prints unread lines at its next start",
     ),
-    "skip-outdated": Retired(
-        "`dead retry --all` always skips outdated letters",
-        "retry such a letter by its id",
-        in_files=False,
-    ),
-    "engine": Retired(  # of `rmb-peer bao`
-        "there is only one implementation of BLAKE3",
-        "install the extra `s3`, which has it",
-        in_files=False,
-    ),
-    "report-problems": Retired(  # of `rmb-relay invite`
-        "the sites of a network report their problems by default",
-        "set `report-problems = false` at the site",
-        in_files=False,
-    ),
 }
 
 
@@ -88,19 +71,10 @@ def retired_warnings(document: Mapping[str, Any]) -> list[str]:
     """Return one warning for each key that `migrated` drops."""
     dropped: set[str] = set()
     kept = _without_retired(document, dropped)
-    warnings = [_text(f"{name} is ignored", name) for name in sorted(dropped)]
+    warnings = [_warning(name) for name in sorted(dropped)]
     if dropped and kept.get("allow") == []:  # `check-config` of 0.10.0 printed that beside these keys
         warnings[-1] += ". Unlike in 0.10.0, `allow = []` closes the site: delete that line too, if it should be open"
     return warnings
-
-
-def retired_flag(arguments: Iterable[str]) -> str | None:
-    """Return the error for the first retired flag among a command's unknown arguments."""
-    for flag in (word.partition("=")[0] for word in arguments if word.startswith("--")):
-        for name in (flag.removeprefix("--"), flag.removeprefix("--no-")):
-            if name in RETIRED and flag != "--no-trailing-slash":  # that one still exists
-                return _text(f"{flag} no longer exists", name)
-    return None
 
 
 def _without_retired(table: Mapping[str, Any], dropped: set[str]) -> dict[str, Any]:
@@ -109,7 +83,7 @@ def _without_retired(table: Mapping[str, Any], dropped: set[str]) -> dict[str, A
 
     kept: dict[str, Any] = {}
     for key, value in table.items():
-        if (name := setting_name(key)) in RETIRED and RETIRED[name].in_files:
+        if (name := setting_name(key)) in RETIRED:
             dropped.add(name)
         elif name == "serve":  # its keys are the flags of that command
             kept[key] = [*map(migrate, value)] if isinstance(value, list) else migrate(value)
@@ -118,6 +92,6 @@ def _without_retired(table: Mapping[str, Any], dropped: set[str]) -> dict[str, A
     return kept
 
 
-def _text(heading: str, name: str) -> str:
+def _warning(name: str) -> str:
     retired = RETIRED[name]
-    return f"{heading}: {retired.behaviour}. Remove it; if you relied on the opposite, {retired.step}"
+    return f"{name} is ignored: {retired.behaviour}. Remove it; if you relied on the opposite, {retired.step}"

@@ -10,7 +10,7 @@ from rmb_peer.bridges.core.requests import NUMBER_MAX, Reply
 CURSOR = Position(5, 10)
 TOO_LARGE = f"twin 7 sent a sequence or incarnation above {NUMBER_MAX}"
 AHEAD = "twin 7 responded from sequence 11, not 10"
-OLD_RELEASE = "twin 7 has ignored `start`: upgrade it to 0.10.0 or later"
+OLD_RELEASE = "twin 7 has ignored `start`: upgrade to 0.11.0 or later"
 
 # The response's fields, whether it is the first, whether the start is `all`; the outcome.
 TABLE = {

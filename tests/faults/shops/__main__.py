@@ -36,7 +36,7 @@ def obstacle():
     if missing := missing_software() + [name for name in programs if not shutil.which(name, path=PATH)]:
         return f"cannot find {', '.join(missing)}: run .ci/toolchains, and install the extras test and test-frameworks"
     if subprocess.run(["git", "cat-file", "-e", OLDEST_PEER], cwd=ROOT, capture_output=True).returncode:
-        return f"the relay of 0.10.0 needs the commit {OLDEST_PEER}: use a full clone"
+        return f"the relay of 0.11.0 needs the commit {OLDEST_PEER}: use a full clone"
     return link.obstacle() or subprocess.run([*_ISOLATED, "true"], capture_output=True, text=True).stderr
 
 

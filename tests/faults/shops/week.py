@@ -178,7 +178,7 @@ class Week:
 
     def _upgrade(self):
         before = self.world.run("relay", "rmb-relay --version")
-        assert "0.10.0" in before, before
+        assert "0.11.0" in before, before
         with self._event("upgrade", "relay"):
             self.world.stop("relay", "relay")
             self._set_price()

@@ -156,7 +156,7 @@ async def test_the_log_names_the_remedy_for_what_cannot_be_removed(network):
     async def ignore_question(*_):
         return fetching.Batch(version=1)
 
-    fetching.held_requests = ignore_question  # as 0.10.0 does; a story has its own process
+    fetching.held_requests = ignore_question  # a faulty site; a story has its own process
     await go_back(office, file)
     await office.start()
     await deliver(office, "a3")

@@ -35,16 +35,16 @@ def test_false_differs_from_no_value(tmp_path, line, flags, expected):
 
 @pytest.mark.release
 @slow
-async def test_only_the_present_flag_counts_and_earlier_sites_are_always_asked_for_safe_values(host):
+async def test_only_the_present_flag_counts(host):
     one = await host("a")
     with pytest.raises(StartFailed, match="add --network"):
         await one.start("--safe-defaults")
     relay = await one.found("--no-safe-defaults")
-    assert not await is_once(relay) and (await relay.invite()).safe_defaults
-    await relay.live.writer.add(Defaults(False))  # as a relay of 0.10.0 does
+    assert not await is_once(relay)
+    await relay.live.writer.add(Defaults(False))  # as 0.10.0 has stored it
     await one.stop()
     relay = await one.found()
-    assert await is_once(relay) and (await relay.invite()).safe_defaults
+    assert await is_once(relay)
     assert "turned safe defaults off" in (await relay.command("history"))[1]
 
 

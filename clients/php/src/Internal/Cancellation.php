@@ -74,9 +74,6 @@ final class Cancellation
 
     private static function finalResult(array $result): CancelResult
     {
-        if (OldGateway::lacksFeature($result['detail'])) {
-            throw OldGateway::error();
-        }
         $site = isset($result['site']) ? (string) $result['site'] : null;
         $mayHaveRun = $result['may_have_run'] ?? true; // a gateway before 0.11.0 omits it
         return match ($result['outcome']) {

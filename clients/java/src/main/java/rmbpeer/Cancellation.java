@@ -111,9 +111,6 @@ final class Cancellation extends Polling<List<CancelResult>> {
   }
 
   private static CancelResult finalResult(CancelResult result) {
-    if (OldGateway.lacksFeature(result.detail())) {
-      throw OldGateway.error();
-    }
     return switch (result.outcome()) {
       case "invalid" -> throw new RmbException(400, result.detail(), false);
       case "sent" -> new CancelResult(result.uid(), result.site(), "unconfirmed", SILENT);

@@ -143,9 +143,6 @@ public final class RmbClient implements AutoCloseable {
     var responses = sendRemembered(site, command, payload, options);
     for (var response : responses) {
       RmbException error = Outcome.from(response).error();
-      if (error != null && OldGateway.lacksFeature(error.getMessage())) {
-        throw OldGateway.error();
-      }
       if (error != null) {
         boolean mayHaveRun = error.mayHaveRun() || responses.size() > 1;
         throw new RmbException(error.code(), error.getMessage(), mayHaveRun, error.uid());

@@ -86,7 +86,8 @@ final class Script {
     }
     String firstLine = new String(source, UTF_8).split("\n", 2)[0];
     if (!firstLine.contains("can cancel")) {
-      throw OldGateway.error();
+      String message = "the gateway is too old for this library: upgrade it to 0.12.0";
+      throw new RmbException(RmbException.GATEWAY_TOO_OLD, message, false);
     }
     Object sha = link.run(Command.SCRIPT, "LOAD", source);
     loadedSha = sha;
