@@ -13,7 +13,7 @@ from redis.exceptions import NoScriptError
 from relay.mailboxes.base import PAGE_BYTES_MAX, PAGE_ENTRIES_MAX, StorageUsage, StoredEnvelope
 from relay.mailboxes.layout import Layout
 from relay.mailboxes.scripts import CHECK, FIELD, SET_SUMS, SETTLE, WALK, read_id
-from relay.store.client import Store, is_cluster, routed_of, says_no
+from relay.store.client import Store, is_cluster, says_no
 from relay.store.keys import (
     STORED,
     mailbox_field,
@@ -124,11 +124,7 @@ class Upkeep:
                 cursor, keys = await self._client.scan(cursor, count=SCAN_KEYS)
                 yield keys
             return
-        if (routed := routed_of(self._client)) is None:  # redis-py's own cluster client
-            async for key in self._client.scan_iter(count=SCAN_KEYS):
-                yield [key]
-            return
-        for node in await routed.topology.primaries():
+        for node in await self._client.routed.topology.primaries():
             async for keys in self._keys_of_shard(node):
                 yield keys
 

@@ -1,27 +1,28 @@
 """The relay's client for a Redis cluster: redis-py's methods and reply formats, on top of a `RoutedClient`.
 
-redis-py's own cluster transport shares its connection limit among all servers, and asks any of them for the slot map or
-a script. One server that hangs would delay every command. Here it carries only administrative commands, such as INFO.
+redis-py's own cluster transport is never used. It shares its connection limit among all servers, and asks any of them
+for the slot map or a script. One server that hangs would delay every command.
 """
 
 import asyncio
 import random
 import secrets
-import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from itertools import groupby
 from typing import Any, Self
 from weakref import WeakKeyDictionary
 
 from redis import exceptions
-from redis.asyncio import Connection, Redis
+from redis.asyncio import Redis
 from redis.asyncio.cluster import ClusterNode, RedisCluster
 from redis.commands.core import AsyncCoreCommands
 
 from rmb_peer.protocol.backoff import Backoff
 from rmb_peer.runtime.concurrency.tasks import TaskSet
+from rmb_peer.store.adapter import command_of, parsed
 from rmb_peer.store.address import Command, StoreAddress
 from rmb_peer.store.connection import ANSWER_S_MAX, pack
-from rmb_peer.store.library import CONNECTIONS_MAX, REPEAT_S_FIRST, REPEAT_S_MAX
+from rmb_peer.store.library import REPEAT_S_FIRST, REPEAT_S_MAX
 from rmb_peer.store.routed import RoutedClient
 from rmb_peer.store.slots import Node, slot_of
 from rmb_peer.store.topology import Topology
@@ -34,7 +35,7 @@ _ONE_KEY = frozenset(
 """Commands whose first argument is their only key. One that is missing here costs an extra round trip."""
 
 _ALL_KEYS = frozenset(("DEL", "UNLINK", "EXISTS"))
-_ANY_SERVER = frozenset(("TIME", "PUBLISH", "PING"))
+_ANY_SERVER = frozenset(("TIME", "PUBLISH", "PING", "INFO"))
 
 
 class Cluster(RedisCluster):
@@ -44,6 +45,12 @@ class Cluster(RedisCluster):
         routed: the transport.
         timeout_s: the timeout for one reply.
     """
+
+    # The cluster's versions of these need redis-py's slot map, and redis-py 5 lacks `publish`.
+    delete: Any = AsyncCoreCommands.delete
+    exists: Any = AsyncCoreCommands.exists
+    unlink: Any = AsyncCoreCommands.unlink
+    publish: Any = AsyncCoreCommands.publish
 
     def __init__(
         self,
@@ -60,19 +67,9 @@ class Cluster(RedisCluster):
             topology: another client's view of the cluster, to share it; that client must be closed last.
             timeout_s: the timeout for one reply.
             repeats: how often to retry a command after a connection failure. It may already have taken effect.
-            login: redis-py's options for credentials. The TLS context is that of the first seed.
+            login: redis-py's options for credentials.
         """
-        super().__init__(
-            startup_nodes=[ClusterNode(str(seed.host), seed.port) for seed in seeds],
-            max_connections=CONNECTIONS_MAX,
-            require_full_coverage=False,
-            protocol=2,
-            socket_timeout=timeout_s,
-            socket_connect_timeout=seeds[0].connect_s_max,
-            **login,
-        )
-        if seeds[0].tls is not None:
-            self._use_tls(seeds[0].tls)
+        super().__init__(startup_nodes=[ClusterNode(str(seed.host), seed.port) for seed in seeds], protocol=2, **login)
         self.timeout_s = timeout_s or ANSWER_S_MAX
         self.routed = RoutedClient(topology or Topology(seeds), answer_s_max=self.timeout_s)
         self._owns_topology = topology is None
@@ -82,24 +79,14 @@ class Cluster(RedisCluster):
         self._leaving: TaskSet[asyncio.Task[None]] = TaskSet()
         self.routed.topology.on_unavailable.append(self._close_subscribers)
 
-    def _use_tls(self, context: ssl.SSLContext) -> None:
-        """Give redis-py's own transport our TLS context. Its constructor accepts neither that nor all TLS options."""
-
-        class TlsConnection(Connection):
-            def _connection_arguments(self) -> Mapping[str, Any]:
-                return {**super()._connection_arguments(), "ssl": context}
-
-        self.connection_kwargs["connection_class"] = TlsConnection
-        for node in self.nodes_manager.startup_nodes.values():
-            node.connection_class = TlsConnection
+    async def initialize(self, *_: Any, **__: Any) -> Self:
+        """Do nothing, so that redis-py never connects."""
+        return self
 
     def register_script(self, script: Any) -> Any:
         registered: Any = super().register_script(script)
         self._loads[registered.sha] = ("SCRIPT", "LOAD", script)
         return registered
-
-    def publish(self, channel: Any, message: Any, **options: Any) -> Any:  # redis-py 5 lacks it
-        return self.execute_command("PUBLISH", channel, message, **options)
 
     def pipeline(self, transaction: Any = None, shard_hint: Any = None) -> Any:
         if transaction:
@@ -109,29 +96,22 @@ class Cluster(RedisCluster):
     async def execute_command(self, *args: Any, **kwargs: Any) -> Any:
         name = args[0]
         slot = _slot_of_command(args)
-        if name in self.command_flags and name not in _ANY_SERVER:  # redis-py's list of commands without keys
-            try:
-                return await super().execute_command(*args, **kwargs)
-            except (AttributeError, RuntimeError) as error:  # redis-py closes all connections when it loses one
-                raise exceptions.ConnectionError("the connection was closed during a call") from error
         if slot is not None:
             reply = await self._send(slot, args)
         elif name in _ANY_SERVER:
             reply = await self._send_to_any(args)
         elif name in _ALL_KEYS:
-            reply = sum([await self._send(slot_of(key), (name, key)) for key in args[1:]])
+            slots = groupby(sorted(args[1:], key=slot_of), slot_of)
+            reply = sum(await asyncio.gather(*(self._send(slot, (name, *keys)) for slot, keys in slots)))
         else:
-            reply = await self._send_unlisted((*name.split(), *args[1:]))
-        kwargs.pop("keys", None)
-        convert: Any = self.response_callbacks.get(name)
-        return reply if convert is None else convert(reply, **kwargs)
+            reply = await self._send_unlisted(command_of(args))
+        return parsed(self.response_callbacks, args, reply, kwargs)
 
     async def aclose(self) -> None:
         await self.routed.close()
         if self._owns_topology:
             await self.routed.topology.close()
         await asyncio.gather(*self._leaving)
-        await super().aclose()
 
     def close_when_unavailable(self, subscriber: Redis, node: Node) -> None:
         """Close a pub/sub client when its server fails. A server that hangs would just leave it silent."""

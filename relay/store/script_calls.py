@@ -1,10 +1,10 @@
 """Runs the relay's most frequent Lua scripts on Redis: those called for every batch of envelopes.
 
-They use rmb-peer's own pipelined connections, one for each server, which are much cheaper than redis-py's client. A
+They share one pipelined connection for each server, which is much cheaper than a pool with redis-py's interface. A
 call that may have run is never retried; that is left to the caller.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import cache
 from typing import Any, Protocol
 
@@ -93,31 +93,9 @@ def _without_last_key(script: KeyedScript) -> KeyedScript:
     return KeyedScript(f"KEYS[#KEYS] = nil {script.source}")
 
 
-class LibraryCalls(ScriptCalls):
-    """Runs Lua scripts through any redis-py client."""
-
-    def __init__(self, store: Store) -> None:
-        """Use `store` for all calls; the caller closes it."""
-        self._store: Any = store  # the plain and cluster clients have needlessly different types
-        self._scripts: dict[KeyedScript, Callable[..., Any]] = {}
-
-    async def run(
-        self, script: KeyedScript, keys: Sequence[str], arguments: Sequence[str | bytes | int], *, large: bool = False
-    ) -> Any:
-        run = self._scripts.get(script)
-        if run is None:
-            self._scripts[script] = run = self._store.register_script(script.source)
-        return await run(keys=keys, args=arguments)
-
-    async def close(self) -> None:
-        """Do nothing: the caller owns the Redis client."""
-
-
 def script_calls(store: Store) -> ScriptCalls:
     """Return an object that runs Lua scripts on the Redis server or cluster of the client `store`.
 
     That client must have automatic retries disabled.
     """
-    if isinstance(store, Cluster):
-        return RoutedCalls(store)
-    return ServerCalls(store) if isinstance(store, Redis) else LibraryCalls(store)
+    return ServerCalls(store) if isinstance(store, Redis) else RoutedCalls(store)

@@ -94,7 +94,7 @@ class Order:
         self._redis = store_client(address, wait_for_gateway)
         self._reads = StoreClient(address, answer_s_max=_WAIT_S + ANSWER_S_MAX)
         self._receipts = StoreClient(address, answer_s_max=_WAIT_S + ANSWER_S_MAX)
-        close_with(self, self._redis, self._reads, self._receipts)
+        close_with(self, (self._redis, self._reads, self._receipts))
         self._send_slots = asyncio.Semaphore(OPEN_MAX)
         self._unsent: list[bytes] = []
         self._pushing: asyncio.Task[None] | None = None

@@ -6,7 +6,7 @@ Commands in flight when a connection closes fail with `exceptions.ConnectionErro
 import asyncio
 import socket
 import weakref
-from collections.abc import Coroutine, Sequence
+from collections.abc import Coroutine, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -18,12 +18,18 @@ from rmb_peer.store.connection import ANSWER_S_MAX, Packed, StoreConnection, pac
 from rmb_peer.store.errors import name_script_calls
 from rmb_peer.store.script import Script, with_source
 
+CLOSED = "the client was closed"
+
 NEXT_ADDRESS_S = 0.25
 """Seconds after which the next address of a host name is tried as well (RFC 8305, section 5)."""
 
 
 class StoreClient:
-    """A Redis client that multiplexes any number of callers on one connection, keeping each caller's command order."""
+    """A Redis client that multiplexes any number of callers on one connection, keeping each caller's command order.
+
+    Attributes:
+        address: the server's address, for new connections.
+    """
 
     def __init__(self, address: StoreAddress, *, answer_s_max: float = ANSWER_S_MAX, skips_large: bool = False) -> None:
         """Create the client. It connects on first use.
@@ -33,7 +39,7 @@ class StoreClient:
             answer_s_max: the reply timeout, as in `StoreConnection`.
             skips_large: as in `StoreConnection`.
         """
-        self._address = address
+        self.address = address
         self._answer_s_max = answer_s_max
         self._skips_large = skips_large
         self._connection: StoreConnection | None = None
@@ -42,9 +48,9 @@ class StoreClient:
         self._draining: TaskSet[asyncio.Task[None]] = TaskSet()
 
     @property
-    def address(self) -> StoreAddress:
-        """The server's address."""
-        return self._address
+    def peers(self) -> set[str]:
+        """The server's IP address, while a TCP connection is open."""
+        return set() if self._connection is None else self._connection.peers
 
     async def call(self, command: Command, large: bool = False) -> Any:
         """Send a command and return its reply: bytes, an integer, `None` or a list of these.
@@ -120,11 +126,15 @@ class StoreClient:
         Raises:
             exceptions.RedisError: the first error, as in `call`.
         """
-        replies = await self.answers_of([pack(command) for command in commands])
+        replies = await self.call_each(commands)
         for reply in replies:
             if isinstance(reply, Exception):
                 raise reply
         return replies
+
+    async def call_each(self, commands: Sequence[Command]) -> list[Any]:
+        """Encode commands, and send them as `answers_of` does."""
+        return await self.answers_of([pack(command) for command in commands])
 
     async def answers_of(self, commands: Sequence[Packed]) -> list[Any]:
         """Send encoded commands as one contiguous pipeline and return all replies, including error replies.
@@ -173,7 +183,7 @@ class StoreClient:
         """
         while True:
             if self._closed:
-                raise exceptions.ConnectionError("the client was closed")
+                raise exceptions.ConnectionError(CLOSED)
             connection = self._connection
             if connection is not None and connection.ready:
                 return connection
@@ -187,7 +197,7 @@ class StoreClient:
             connecting = self._connecting
             await asyncio.wait((connecting,))
             if connecting.cancelled():  # by `close`; the caller was not cancelled
-                raise exceptions.ConnectionError("the client was closed")
+                raise exceptions.ConnectionError(CLOSED)
             connecting.result()
 
     async def _connect(self) -> None:
@@ -199,7 +209,7 @@ class StoreClient:
             self._connecting = None
 
     async def _connected(self) -> StoreConnection:
-        address = self._address
+        address = self.address
         watch = None
         if address.primary is not None or address.replicas:  # these modules import redis-py
             from rmb_peer.store.confirmed_connection import ConfirmedConnection
@@ -230,7 +240,7 @@ class StoreClient:
                 if place is not None:
                     check_role(replies[-1], place)
             if address.replicas and isinstance(connection, ConfirmedConnection):
-                await connection.require(self._address, place)
+                await connection.require(self.address, place)
         except TimeoutError:
             await connection.close()
             raise exceptions.TimeoutError("Timeout connecting to server") from None
@@ -243,12 +253,12 @@ class StoreClient:
         return connection
 
 
-def close_with(owner: object, *clients: StoreClient) -> None:
+def close_with(owner: object, clients: Iterable[StoreClient]) -> None:
     """Close the connections of `clients` when `owner` is garbage-collected. The event loop would keep them forever."""
     weakref.finalize(owner, _close_soon, clients).atexit = False
 
 
-def _close_soon(clients: Sequence[StoreClient]) -> None:
+def _close_soon(clients: Iterable[StoreClient]) -> None:
     for client in clients:
         if client._connection is not None and not client._connection.lost:
             client._connection.close_soon()

@@ -119,6 +119,7 @@ class StoreConnection(asyncio.Protocol):
         self._reader = Reader(protocolError=ValueError, replyError=self._error_of, notEnoughData=_INCOMPLETE)
         self._demoted: exceptions.RedisError | None = None
         self._refusal = ""
+        self._on_push: Callable[[Any], None] | None = None
         self._transport: asyncio.Transport | None = None
         self._ended = self._loop.create_future()
         self._capacity_waiter: asyncio.Future[None] | None = None
@@ -159,6 +160,18 @@ class StoreConnection(asyncio.Protocol):
             pieces += packed
         self._enqueue(pieces, waiting)
         return future
+
+    def listen(self, packed: Packed, on_push: Callable[[Any], None]) -> None:
+        """Send a command that subscribes, on an idle connection. `on_push` gets all replies, and at last an error."""
+        assert self._transport is not None and not self._pending
+        self._on_push = on_push
+        self._transport.writelines(packed)
+
+    @property
+    def peers(self) -> set[str]:
+        """The server's IP address, while a TCP connection is open."""
+        peer = None if self.lost or self._transport is None else self._transport.get_extra_info("peername")
+        return {peer[0]} if isinstance(peer, tuple) else set()
 
     @property
     def is_idle(self) -> bool:
@@ -224,7 +237,11 @@ class StoreConnection(asyncio.Protocol):
             reader.feed(data)
             while (reply := reader.gets()) is not _INCOMPLETE:
                 self._reply_bytes = 0
-                if not pending:  # "max number of clients reached" is sent unsolicited
+                if not pending:
+                    if self._on_push is not None:
+                        self._on_push(reply)
+                        continue
+                    # "max number of clients reached" is sent unsolicited
                     text = str(reply) if isinstance(reply, Exception) else "unsolicited reply"
                     self._fail(text)
                     return
@@ -375,6 +392,8 @@ class StoreConnection(asyncio.Protocol):
         for future, *_ in self._pending:
             if future is not None and not future.done():
                 future.set_exception(new_error(error))  # one each: raising extends its traceback
+        if self._on_push is not None:
+            self._on_push(new_error(error))
         self._pending.clear()
         self._unsent.clear()
         self._unsent_bytes = 0

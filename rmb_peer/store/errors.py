@@ -109,20 +109,10 @@ def error_of(text: str) -> "exceptions.RedisError":
 
 
 def _with_class(error: "exceptions.RedisError") -> "exceptions.RedisError":
-    reply = str(error).rpartition(" of pipeline caused error: ")[2].strip("(',\")")  # a pipeline prints a tuple
-    code, _, text = reply.partition(" ")
+    code, _, text = str(error).partition(" ")
     if type(error) is not exceptions.ResponseError or code not in _CLUSTER_CLASSES:
         return error
     return cast(exceptions.RedisError, getattr(exceptions, _CLUSTER_CLASSES[code])(text))
-
-
-def unwrapped(error: "exceptions.RedisError") -> "exceptions.RedisError":
-    """Convert an error from inside a Lua script to the matching redis-py exception.
-
-    This removes the prefix that older Redis versions add to such errors. It also corrects the classes of redis-py 5.
-    """
-    found = _IN_SCRIPT.search(str(error))  # a pipeline prepends "Command # 1 (…) of pipeline caused error: "
-    return _with_class(error) if found is None else error_of(str(error)[found.end() :])
 
 
 def name_command(error: BaseException, command: str) -> None:

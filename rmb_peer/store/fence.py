@@ -5,14 +5,13 @@ else. A successor acquires the lease and then closes the connections that have a
 either fails the check, or was named in time to be closed. Closing it also discards its blocked and unread commands.
 """
 
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
 
-from rmb_peer.store import exceptions
-from rmb_peer.store.errors import FENCED, StoreCause, error_of, store_cause
+from rmb_peer.store.errors import FENCED
 
 if TYPE_CHECKING:
-    from redis.asyncio import Redis
+    from rmb_peer.store.adapter import RedisAdapter
 
 _CHECK = f"""
 if redis.call('GET', KEYS[1]) ~= ARGV[1] then return redis.error_reply('{FENCED} this process has lost its lease') end
@@ -51,25 +50,13 @@ class Fence:
         """The command that a new connection sends after it has taken its name and selected its database."""
         return "EVAL", _CHECK, 2, self.key, state_key(self.key), self.token
 
-    def apply(self, redis: "Redis") -> "Redis":
+    def apply(self, redis: "RedisAdapter") -> "RedisAdapter":
         """Put a client that has not connected yet behind the fence, and return it.
 
         This also covers every `StoreClient` on `StoreAddress.of(redis)`. After the term, their commands fail with
         `exceptions.ConnectionError`.
         """
-        redis.connection_pool.connection_kwargs.update(client_name=self.client_name, redis_connect_func=self._greet)
+        address = redis.store.address
+        hello = (*address.hello, ("CLIENT", "SETNAME", self.client_name), self.check)
+        redis.store.address = replace(address, hello=hello)
         return redis
-
-    @staticmethod
-    def of(connection: Any) -> "Fence | None":
-        """Return the fence of a redis-py connection, if it has one."""
-        owner = getattr(connection.redis_connect_func, "__self__", None)
-        return owner if isinstance(owner, Fence) else None
-
-    async def _greet(self, connection: Any) -> None:
-        await connection.on_connect()
-        await connection.send_command(*self.check, check_health=False)
-        try:
-            await connection.read_response()
-        except exceptions.ResponseError as error:
-            raise (error_of(str(error)) if store_cause(error) is StoreCause.FENCED_OUT else error) from None

@@ -1,53 +1,20 @@
-"""Mixins for redis-py connections that find out why a server has closed a new connection.
+"""A mixin for redis-py's blocking connections that finds out why a server has closed a new connection.
 
 Such a server sends an error first, but redis-py loses it if one of the handshake's writes fails. A second connection
 that writes only once always gets to read it.
 """
 
-import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from redis import exceptions
-from redis.asyncio.connection import AbstractConnection
 from redis.connection import AbstractConnection as BlockingConnection
 
-from rmb_peer.store.errors import StoreCause, is_refusal, name_command, store_cause
-
-ANSWER_S_MAX = 1.0
-"""Timeout of the second connection. A server that rejects it responds at once."""
-
-
-class Refusal(AbstractConnection):
-    """For asyncio connections."""
-
-    async def on_connect_check_health(self, check_health: bool = True) -> None:
-        """Do the handshake. If the server rejects the connection, raise its error."""
-        try:
-            await super().on_connect_check_health(check_health)
-        except exceptions.ConnectionError as error:
-            if store_cause(error) is StoreCause.CUT:
-                with _only_refusals():
-                    await self._ask_again()
-            raise
-        except exceptions.ResponseError as error:
-            name_command(error, "the handshake (HELLO, CLIENT SETNAME or SELECT)")
-            raise
-
-    async def _ask_again(self) -> None:
-        await self.disconnect(nowait=True)
-        try:
-            async with asyncio.timeout(ANSWER_S_MAX):
-                await self._connect()  # type: ignore[no-untyped-call]
-                self._parser.on_connect(self)  # type: ignore[no-untyped-call]
-                await self.send_command("PING", check_health=False)
-                await self.read_response()
-        finally:
-            await self.disconnect(nowait=True)  # it has had no handshake
+from rmb_peer.store.errors import StoreCause, is_refusal, store_cause
 
 
 class BlockingRefusal(BlockingConnection):
-    """For blocking connections, which have a timeout of their own."""
+    """A connection whose handshake raises the error with which the server has rejected it."""
 
     def on_connect_check_health(self, check_health: bool = True) -> None:
         """Do the handshake. If the server rejects the connection, raise its error."""

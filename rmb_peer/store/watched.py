@@ -1,10 +1,9 @@
-"""redis-py connection classes that connect to the current primary and are cut when it is replaced; see `watch`."""
+"""Blocking redis-py connections that go to the current primary and are cut when it is replaced; see `watch`."""
 
 from functools import cache
 from typing import Any
 
-from redis import Connection as BlockingConnection
-from redis.asyncio import Connection
+from redis import Connection
 
 from rmb_peer.store.sentinel_choice import Place
 from rmb_peer.store.url import Primary
@@ -12,25 +11,6 @@ from rmb_peer.store.watch import check_role, watch_of
 
 
 class _Watched(Connection):
-    primary: Primary
-    _place: Place | None = None
-
-    async def _connect(self) -> None:
-        watch = watch_of(self.primary)
-        if watch is not None and (place := await watch.resolve()) is not None:
-            self.host, self.port = self._place = place
-        await super()._connect()  # type: ignore[no-untyped-call]
-        if watch is not None and self._writer is not None:
-            watch.add_transport(self._writer.transport, self._place)
-
-    async def on_connect_check_health(self, check_health: bool = True) -> None:
-        await super().on_connect_check_health(check_health)
-        if self._place is not None:
-            await self.send_command("HELLO", check_health=False)
-            check_role(await self.read_response(), self._place)
-
-
-class _WatchedBlocking(BlockingConnection):
     primary: Primary
     _place: Place | None = None
 
@@ -52,6 +32,5 @@ class _WatchedBlocking(BlockingConnection):
 
 @cache
 def watched(kind: type, primary: Primary) -> type:
-    """Return a subclass of a redis-py TCP or TLS connection class, asyncio or blocking, that follows `primary`."""
-    mixin = _Watched if issubclass(kind, Connection) else _WatchedBlocking
-    return type(kind.__name__, (mixin, kind), {"primary": primary})
+    """Return a subclass of a redis-py TCP or TLS connection class that follows `primary`."""
+    return type(kind.__name__, (_Watched, kind), {"primary": primary})

@@ -102,7 +102,7 @@ async def test_refusals_at_the_door_are_those_of_redis_py(tmp_path: Path, url: s
         if "99" not in url:
             await admin.config_set("requirepass", "right")
         place = url.format(f"127.0.0.1:{server.port}")
-        theirs: Any = open_redis(place, protocol=2)
+        theirs: Any = Redis.from_url(place, protocol=2)
         with pytest.raises(exceptions.RedisError) as expected:
             await theirs.get("key")
         await theirs.aclose()
@@ -168,7 +168,7 @@ async def test_a_connection_cut_in_the_middle_of_answers() -> None:
 async def test_nobody_there_fails_in_the_words_of_redis_py() -> None:
     """Whoever reads the log sees the same sentence as from the other client."""
     url = f"redis://127.0.0.1:{CLOSED}"
-    theirs: Any = open_redis(url)
+    theirs: Any = Redis.from_url(url)
     with pytest.raises(exceptions.ConnectionError) as expected:
         await theirs.ping()
     async with client_of(url) as client:

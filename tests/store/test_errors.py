@@ -4,7 +4,7 @@ import pytest
 from redis import exceptions
 
 from rmb_peer.queues.database.large_values import GONE
-from rmb_peer.store.errors import StoreCause, error_of, reason_of, store_cause, unwrapped
+from rmb_peer.store.errors import StoreCause, error_of, reason_of, store_cause
 
 IN_SCRIPT = "ERR Error running script (call to f_f89c47): @user_script:38: "
 """What Redis 6.2 puts before an error that ends a script."""
@@ -24,17 +24,10 @@ IN_SCRIPT = "ERR Error running script (call to f_f89c47): @user_script:38: "
     ],
 )
 def test_an_error_in_a_script_is_the_error_itself(answer: str, kind: type[Exception], text: str) -> None:
-    """Both clients see the same one, whatever the version of the server."""
-    theirs = exceptions.ResponseError(answer.removeprefix("ERR ")) if answer.startswith("ERR") else error_of(answer)
-    for error in (error_of(answer), unwrapped(theirs)):
-        assert type(error) is kind
-        assert str(error).startswith(text)
-
-
-def test_an_error_in_a_pipeline() -> None:
-    """The library puts the command before it."""
-    error = exceptions.ResponseError(f"Command # 2 (EVALSHA ab 1 k) of pipeline caused error: {IN_SCRIPT}-OOM full")
-    assert isinstance(unwrapped(error), exceptions.OutOfMemoryError)
+    """It is the same, whatever the version of the server."""
+    error = error_of(answer)
+    assert type(error) is kind
+    assert str(error).startswith(text)
 
 
 def test_a_login_that_fails_says_what_to_change() -> None:

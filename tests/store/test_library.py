@@ -1,4 +1,4 @@
-"""Clients of redis-py: a failover, and URLs that they cannot use."""
+"""Clients with redis-py's interface: a failover, cancellation, and URLs that they cannot use."""
 
 import asyncio
 from functools import partial
@@ -10,8 +10,8 @@ from redis import exceptions
 
 from rmb_peer.store.library import open_redis, open_synchronous_redis
 from tests.support.ports import CLOSED
-from tests.support.services import valkey
-from tests.support.waiting import PATIENCE_S
+from tests.support.services import emptied, valkey
+from tests.support.waiting import PATIENCE_S, until
 
 
 async def test_a_demoted_server_is_left(tmp_path: Path) -> None:
@@ -62,12 +62,11 @@ def test_a_url_that_cannot_be_used_is_not_repeated(url: str, open_client: Any) -
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("single", [False, True])
 @pytest.mark.parametrize("end", ["cancel", "close", "cancel the closing"])
-async def test_nothing_stays_open_whenever_the_end_comes(store_of_worker: str, end: str, single: bool) -> None:
+async def test_nothing_stays_open_whenever_the_end_comes(store_of_worker: str, end: str) -> None:
     """At each turn of the event loop, from before the connection until the answer. No cancellation is lost."""
     for turns in range(40):
-        client: Any = open_redis(store_of_worker, single_connection_client=single, repeats=1, socket_timeout=60)
+        client: Any = open_redis(store_of_worker, client_name="ending", repeats=1, socket_timeout=60)
         task = asyncio.create_task(client.ping())
         if end == "cancel the closing":
             await task
@@ -79,18 +78,45 @@ async def test_nothing_stays_open_whenever_the_end_comes(store_of_worker: str, e
         if end != "cancel the closing":
             await client.aclose()
         await asyncio.gather(task, return_exceptions=True)
-        pool = client.connection_pool
-        assert not any(one.is_connected for one in (*pool._available_connections, *pool._in_use_connections)), turns
         assert task.cancelled() == cancelled, (turns, task)
-        assert client.connection is None, turns
+        with open_synchronous_redis(store_of_worker, answer_s_max=PATIENCE_S) as admin:
+            await until(lambda: all(one["name"] != "ending" for one in admin.client_list()))
 
 
-async def test_a_timeout_while_closing_is_no_error(tmp_path):
-    async def stalled():
-        raise exceptions.TimeoutError("Timed out closing connection after 5")
+async def test_a_cancelled_pop_takes_nothing_and_delays_nothing(store_of_worker: str) -> None:
+    async with emptied(store_of_worker) as admin, open_redis(store_of_worker) as client:
 
-    async with valkey(tmp_path, port=0) as (server, _):
-        client = open_redis(server.url)
-        await client.ping()
-        await client.connection_pool.retire(stalled())
-        assert not any(connection.is_connected for connection in client.connection_pool._made)
+        async def blocked() -> int:
+            return (await client.info("clients"))["blocked_clients"]
+
+        async def is_unblocked() -> bool:
+            return not await blocked()
+
+        pop = asyncio.create_task(client.blpop(["list"]))
+        await until(blocked)
+        pop.cancel()
+        await until(is_unblocked)
+        await admin.rpush("list", "x")
+        assert await client.lrange("list", 0, -1) == [b"x"]
+
+
+async def test_a_transaction_with_a_rejected_command_has_no_effect(store_of_worker: str) -> None:
+    async with emptied(store_of_worker), open_redis(store_of_worker) as client:
+        with pytest.raises(exceptions.ResponseError, match="wrong number of arguments"):
+            await client.pipeline().set("key", 1).execute_command("GET").execute()
+        assert await client.pipeline().get("key").hset("hash", "a", 1).hgetall("hash").execute() == [
+            None,
+            1,
+            {b"a": b"1"},
+        ]
+
+
+async def test_closing_a_client_ends_its_subscriptions(store_of_worker: str) -> None:
+    async with open_redis(store_of_worker) as client:
+        news = client.pubsub()
+        await news.subscribe("one", "two")
+        assert [(await news.get_message(timeout=None))["channel"] for _ in range(2)] == [b"one", b"two"]
+        assert await news.get_message(timeout=0) is None
+    for call in (news.get_message(timeout=None), news.get_message(timeout=None), client.pubsub().subscribe("one")):
+        with pytest.raises(exceptions.ConnectionError):
+            await call
