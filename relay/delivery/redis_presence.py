@@ -388,7 +388,7 @@ class RedisPresence:
                     backoff.reset()
                     if news is None:
                         continue
-                    if news["type"] == "subscribe":  # redis-py reports this after every reconnect
+                    if news["type"] == "subscribe":  # notifications before it were missed
                         level = logging.WARNING
                         self._subscribed.set()
                         self._check_soon.set()

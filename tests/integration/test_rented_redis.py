@@ -252,14 +252,13 @@ async def test_a_gateway_ends_with_one_line_if_one_call_is_always_rejected(tmp_p
 
 @pytest.mark.parametrize(
     ("plan", "rejected", "named"),
-    [(Plan(not_in_scripts=("TIME",)), b"", "TIME"), (Plan(), b"HELLO", "HELLO"), (Plan(), b"SET", "SET")],
+    [(Plan(not_in_scripts=("TIME",)), b"", "TIME"), (Plan(), b"CLIENT", "CLIENT"), (Plan(), b"SET", "SET")],
 )
 async def test_a_relay_that_cannot_start_names_the_rejected_command(tmp_path, plan, rejected, named):
     async with rented(tmp_path / "relay", plan) as provider:
         provider.error_for = lambda words: "ERR not in your plan" if words[0] == rejected else None
-        relay = Program(
-            "relay", "--listen", f"127.0.0.1:{server_port()}", "--redis", provider.url, "--data", str(tmp_path)
-        )
+        url = f"{provider.url}?client_name=relay"
+        relay = Program("relay", "--listen", f"127.0.0.1:{server_port()}", "--redis", url, "--data", str(tmp_path))
         await relay.start()
         assert await relay.ended() == 1
     assert "Traceback" not in str(relay.events)

@@ -29,7 +29,7 @@ async def end_tasks(tasks: Iterable["asyncio.Task[Any]"]) -> None:
     """Cancel tasks, repeatedly if necessary, and wait until they have ended.
 
     A single cancellation can be lost: before Python 3.12, `asyncio.wait_for` swallows a cancellation that arrives just
-    as the awaited operation completes, and redis-py uses `wait_for` for every write.
+    as the awaited operation completes.
     """
     left = {task for task in tasks if not task.done()}
     while left:
