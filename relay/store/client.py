@@ -14,7 +14,6 @@ from urllib.parse import unquote, urlsplit
 from weakref import WeakKeyDictionary
 
 from redis.asyncio import Redis
-from redis.asyncio.cluster import RedisCluster
 from redis.exceptions import (
     AskError,
     ClusterDownError,
@@ -37,7 +36,7 @@ from rmb_peer.store.slots import Node, slot_of
 from rmb_peer.store.topology import SILENT_S, Topology
 from rmb_peer.store.url import normal_url
 
-Store = Redis | RedisCluster
+Store = Redis | Cluster
 
 
 STORE_ERRORS = (RedisError, RedisClusterException, OSError)
@@ -76,16 +75,16 @@ def says_no(error: BaseException) -> bool:
 
 def is_cluster(store: Store) -> bool:
     """Return whether the client is connected to a Redis cluster."""
-    return isinstance(store, RedisCluster)
+    return isinstance(store, Cluster)
 
 
 def routed_of(store: Store) -> RoutedClient | None:
-    """Return the transport of a cluster client that `connect` created, otherwise `None`."""
+    """Return the transport of a cluster client, otherwise `None`."""
     return store.routed if isinstance(store, Cluster) else None
 
 
 def topology_of(store: Store) -> Topology | None:
-    """Return the servers and slots of a cluster client that `connect` created, otherwise `None`."""
+    """Return the servers and slots of a cluster client, otherwise `None`."""
     return store.routed.topology if isinstance(store, Cluster) else None
 
 

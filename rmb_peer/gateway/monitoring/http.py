@@ -65,7 +65,7 @@ async def listening(
 
     async def call(*words: str) -> Any:
         async with aclosing(open_redis(redis_url)) as redis:
-            return await redis.execute_command(*words)  # type: ignore[no-untyped-call]
+            return await redis.execute_command(*words)
 
     host, port = parse_http_address(address)
     access = await open_access(token_file, call, STATUS_TOKEN, (RedisError, OSError))

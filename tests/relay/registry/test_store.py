@@ -256,7 +256,7 @@ async def test_watch_goes_on_when_the_store_began_anew(
 
 
 async def test_a_cancelled_watch_ends(store: RegistryStore) -> None:
-    """Whenever a watch is cancelled, also while it sends, it ends (CPython issue 86296)."""
+    """Whenever a watch is cancelled, also while it sends, it ends."""
     for turns in range(60):
         listener = Listener(store)
         for _ in range(turns):
