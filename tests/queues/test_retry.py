@@ -13,9 +13,7 @@ from rmb_peer.queues import keys
 from rmb_peer.queues.codec.messages import incoming_request
 from rmb_peer.queues.leasing.janitor import Janitor
 from rmb_peer.queues.leasing.lease_upkeep import publish_script
-from rmb_peer.sdk import RetryLater, Service
 from tests.queues.test_worker_script import outlast, step
-from tests.sdk.test_service import serving
 from tests.support.requests import answered
 from tests.support.services import valkey
 
@@ -132,17 +130,3 @@ async def test_mistakes_are_explained_and_lose_nothing(redis):
         with pytest.raises(ResponseError, match=r"use retry|retry needs"):
             await step(redis, "w", "retry", *arguments)
     assert await step(redis, "w", "next", 600) == held
-
-
-async def test_the_sdk_says_that_an_older_gateway_cannot_retry(tmp_path):
-    async with valkey(tmp_path, port=0) as (server, redis):
-        await redis.set(keys.WORKER_SCRIPT, 'local VERSION = "0123456789abcdef"')
-        await redis.lpush("msgbus.x", request())
-        service = Service(server.url)
-
-        @service.command("x")
-        async def handle(_):
-            raise RetryLater("no database")
-
-        async with serving(service):
-            assert "no database (not retried: upgrade" in (await answered(redis))["err"]["message"]

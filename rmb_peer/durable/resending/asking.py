@@ -76,8 +76,6 @@ class Asking:
         """Ask a sender, and return whether that has settled any of the uids."""
         if not uids or (ack := await self._exchange.request(twin, Resend(uids=uids))) is None:
             return False
-        if not ack.HasField("resend"):
-            return await self._settle(twin, dict.fromkeys(uids, Resend.UNSUPPORTED))
         return await self._settle(twin, dict(zip(uids, ack.resend.outcomes, strict=False)))
 
     async def _next_part(self, twin: int) -> dict[str, bytes]:

@@ -20,7 +20,7 @@ LEFT = {
     "TOLD": "whose error the sending program may have read, so it may have sent them again",
     "UNFIT": "with a letter that its operator must check",
     "DENIED": "not resent, because a deny rule there forbids it",
-    "UNSUPPORTED": "not resent, because its gateway is older than 0.11.0",
+    "UNSUPPORTED": "not resent, because its gateway is older than 0.11.0",  # only in stored outcomes
     "DEPARTED": "not resent, because the site was removed or is no longer shared",
 }
 """The same for those that leave the decision to the sender's operator."""

@@ -41,9 +41,6 @@ NEVER_RELEASED_TEXT = "the scheduled message expired before a worker could take 
 OPERATOR_TEXT = "the receiver's operator cancelled the"
 """The texts by which `durable/endings.py` and `durable/receiving/reports.py` recognise these two errors."""
 
-CAN_RETRY = "can retry"
-"""Words in the first line of `keys.WORKER_SCRIPT`, if the gateway lets workers give requests back."""
-
 _NAME = re.compile(
     re.escape(LEASE_PREFIX) + r"(?P<worker>[A-Za-z0-9_.-]{1,64}):(?P<slot>[A-Za-z0-9_.-]{1,16}):(?P<command>.+)", re.S
 )
