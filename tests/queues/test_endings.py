@@ -4,12 +4,11 @@ import json
 import re
 import time
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 from rmb_peer import queues
-from rmb_peer.commands.bulk.declining import cancel_retries, cancel_untaken
+from rmb_peer.commands.bulk.declining import cancel_received
 from rmb_peer.queues import keys
 from rmb_peer.queues.dead.departed import DepartedRequests
 from rmb_peer.queues.leasing.lease_upkeep import publish_script
@@ -74,13 +73,7 @@ class Case(Lab):
         await OwedSearch(self.hub.store).untaken({self.name: "work"}, remove=True)
 
     async def decline(self):
-        everything = SimpleNamespace(has_command=bool, has_site=bool)
-        self.hub._inspect(
-            lambda store: (
-                cancel_untaken(store, self.uid)
-                or any(cancel_retries(store, everything, False, scheduled=one, uid=self.uid) for one in (False, True))
-            )
-        )
+        self.hub._inspect(lambda store: cancel_received(store, self.uid))
 
     async def states(self):
         stored = self.hub._inspect(lambda store: [*walk(store, State.LISTED, State.LEASED, State.OVERDUE, *LATER)])

@@ -17,7 +17,7 @@ from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 from rmb_peer.commands import dead
-from rmb_peer.commands.bulk.declining import cancel_retries
+from rmb_peer.commands.bulk.declining import cancel_received
 from rmb_peer.commands.shared.store import with_store
 from rmb_peer.durable import wire
 from rmb_peer.durable.accepting.intake import Offer
@@ -250,8 +250,7 @@ class Site:
         return found[0]
 
     async def cancel_scheduled(self, uid):
-        everything = SimpleNamespace(has_command=bool, has_site=bool)
-        count = self._inspect(lambda store: cancel_retries(store, everything, False, scheduled=True, uid=uid))
+        count = self._inspect(lambda store: cancel_received(store, uid))
         await self.take_input()
         return bool(count)
 

@@ -11,7 +11,7 @@ from rmb_peer.queues.received.reading import take_out, walk
 
 
 def cancel_retries(
-    store: StoreReader, selection: Selection, is_dry_run: bool, *, scheduled: bool = False, uid: str | None = None
+    store: StoreReader, selection: Selection, is_dry_run: bool, *, scheduled: bool = False
 ) -> Counter[int]:
     """Replace each selected retry, or `scheduled` message, by an error for its caller. Return the numbers by sender."""
     counts = Counter[int]()
@@ -25,16 +25,16 @@ def cancel_retries(
         seen.add(hash(one.value))
         source, end = cancellation(one.entry, now_s)
         twin = twin_of(source)
-        if end.reply_list and uid in (None, end.uid) and selection.has_site(str(twin)):
+        if end.reply_list and selection.has_site(str(twin)):
             counts[twin] += is_dry_run or take_out(store, one, end.reply_list, end.answer, is_declined=True)
     return +counts
 
 
-def cancel_untaken(store: StoreReader, uid: str) -> bool:
-    """Replace the request with this uid by an error for its caller. Return whether it was in a service's list."""
-    for one in walk(store, State.LISTED):
-        if (head := one.head) and head.uid == uid:
-            _, end = cancellation(one.entry, int(store.now_s()), "request")
-            if end.reply_list:
+def cancel_received(store: StoreReader, uid: str) -> bool:
+    """Replace the request with this uid by an error for its caller. Return whether it was waiting."""
+    for one in walk(store, *LATER, State.LISTED):
+        if uid.encode() in one.value:
+            _, end = cancellation(one.entry, int(store.now_s()), "retry" if one.member else "request")
+            if end.uid == uid and end.reply_list:
                 return take_out(store, one, end.reply_list, end.answer, is_declined=True)
     return False
