@@ -27,7 +27,7 @@ from tests.support.certificates import authority_pem, issue
 from tests.support.ipv6 import hosts_without_ipv6 as hosts_without_ipv6
 from tests.support.ipv6 import needs_ipv6
 from tests.support.programs import Program, running
-from tests.support.requests import answered, entry
+from tests.support.requests import answered, compact, entry
 from tests.support.scripted_http import OK, ScriptedHttp, scripted_http, sends
 from tests.support.waiting import NEVER_S, PATIENCE_S
 
@@ -59,7 +59,7 @@ async def offered(
 async def push(
     redis: Redis, method: str = "GET", target: str = "/", headers: Headers = (), body: bytes = b"", **fields: Any
 ) -> None:
-    await redis.lpush("msgbus.x", entry(encode_request(HttpRequest(method, target, headers, body)), **fields))
+    await redis.lpush("msgbus.x", compact(entry(encode_request(HttpRequest(method, target, headers, body)), **fields)))
 
 
 async def fetch(redis: Redis, *request: Any, **fields: Any) -> HttpResponse:
@@ -257,7 +257,9 @@ async def test_one_twin_may_use_all_workers_and_blocks_no_other(
 
     server.scripts = [hold] * workers
     request = encode_request(HttpRequest("POST", "/"))
-    await redis.lpush("msgbus.x", *(entry(request, ref=f"u{n}", src=f"7:s{n}") for n in range(workers + waiting)))
+    await redis.lpush(
+        "msgbus.x", *(compact(entry(request, ref=f"u{n}", src=f"7:s{n}")) for n in range(workers + waiting))
+    )
     async with offered(redis_url, server.url, workers=workers):
         try:
             for _ in range(workers):

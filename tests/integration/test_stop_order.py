@@ -6,7 +6,6 @@ import os
 import signal
 from contextlib import AsyncExitStack
 
-import orjson
 import pytest
 from redis.exceptions import ResponseError
 
@@ -17,7 +16,7 @@ from rmb_peer.sdk import Service, leasing
 from rmb_peer.store.library import open_redis
 from tests.support.gateways import request_json, response_json
 from tests.support.programs import GatewayProgram, RelayProgram, new_secret
-from tests.support.requests import answered, entry
+from tests.support.requests import answered, compact, entry
 from tests.support.services import valkey
 from tests.support.waiting import PATIENCE_S, until
 
@@ -87,7 +86,7 @@ async def test_a_service_begins_nothing_until_the_next_start(tmp_path):
         service = Service(server.url)
         service.add("x", lambda _: 1)
         await let_workers_finish(redis)
-        await redis.lpush(QUEUE, *(orjson.dumps(orjson.loads(entry(ref=ref))) for ref in "abc"))  # as compact as ours
+        await redis.lpush(QUEUE, *(compact(entry(ref=ref)) for ref in "abc"))
         serving = asyncio.create_task(service.serve())
         try:
             await until(has_reacted)

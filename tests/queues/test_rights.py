@@ -137,7 +137,8 @@ async def test_a_service_that_may_not_read_the_script(store: tuple[str, Any], ah
     async with serving(service):
         await until(lambda: admin.exists(place, keys.LOCAL_REPLIES))
     assert await admin.exists(place)
-    assert {one["object"] for one in await admin.acl_log()} == {keys.WORKER_SCRIPT}
+    denied = {one["object"] for one in await admin.acl_log()}
+    assert denied == ({keys.WORKER_SCRIPT} if place == keys.OVERDUE else set())  # a retry does not read it
     await admin.acl_log_reset()
 
 

@@ -23,6 +23,11 @@ def entry(payload: bytes = b"", **fields: Any) -> bytes:
     return json.dumps(made | fields).encode()
 
 
+def compact(request: bytes) -> bytes:
+    """Without spaces, as gateways write it. Only then do scripts know its sender."""
+    return json.dumps(json.loads(request), separators=(",", ":")).encode()
+
+
 async def answered(redis: Redis, patience_s: int = 60) -> dict[str, Any]:
     """The oldest answer, waiting for it."""
     popped = await redis.brpop(["msgbus.system.reply"], patience_s)

@@ -7,7 +7,6 @@ from itertools import count
 
 import pytest
 from aiohttp import ClientSession, web
-from redis.asyncio import Redis
 
 from relay.directory.store import DirectoryStore
 from relay.monitoring.metrics import Metrics
@@ -22,6 +21,7 @@ from rmb_peer.protocol.directory.entry import Entry, digest_of
 from rmb_peer.protocol.directory.facts import Membership, Relay, Removal, Retirement, Site, Suspension
 from rmb_peer.registry.credentials import Credentials
 from rmb_peer.registry.urls import RegistryUrl
+from rmb_peer.store.library import open_redis
 from tests.support.directory import NETWORK, entry, key_of
 from tests.support.hosted_registry import Listener, record, serve, signer
 from tests.support.waiting import until
@@ -82,7 +82,7 @@ class Served:
 
 @pytest.fixture
 async def s(store_of_worker):
-    async with Redis.from_url(store_of_worker) as redis:
+    async with open_redis(store_of_worker) as redis:
         await redis.flushall()
         served = Served(redis)
         await served.join("lisbon")

@@ -6,7 +6,6 @@ from itertools import count
 
 import orjson
 import pytest
-from redis.asyncio import Redis
 
 from relay.directory import store as store_module
 from relay.directory.store import DirectoryStore
@@ -18,6 +17,7 @@ from relay.store import keys
 from rmb_peer.protocol.directory.entry import Entry
 from rmb_peer.protocol.directory.facts import Membership, Removal, Site
 from rmb_peer.protocol.directory.state import Directory
+from rmb_peer.store.library import open_redis
 from tests.relay.registry.test_feed import Bench
 from tests.support.directory import TWINS, entry, key_of, random_fact
 from tests.support.hosted_registry import Listener
@@ -39,7 +39,7 @@ class NetworkBench(Bench):
 
 @pytest.fixture
 async def b(store_of_worker):
-    async with Redis.from_url(store_of_worker) as redis:
+    async with open_redis(store_of_worker) as redis:
         await redis.flushall()
         bench = NetworkBench(redis)
         await bench.write(1)

@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager
 
 import pytest
 from aiohttp import ClientSession, TCPConnector, web
-from redis.asyncio import Redis
 
 from relay.limits.client_address import LOOPBACK
 from relay.registry import feed as feed_module
@@ -21,6 +20,7 @@ from rmb_peer.protocol.address import Address
 from rmb_peer.registry.errors import RegistryUnavailable
 from rmb_peer.registry.relay_hosted import RelayHostedRegistry
 from rmb_peer.runtime.concurrency.tasks import end_tasks
+from rmb_peer.store.library import open_redis
 from tests.support.hosted_registry import Listener, record, serve, signer
 from tests.support.waiting import NEVER_S, until
 
@@ -67,7 +67,7 @@ class Bench:
 
 @pytest.fixture
 async def b(store_of_worker):
-    async with Redis.from_url(store_of_worker) as redis:
+    async with open_redis(store_of_worker) as redis:
         await redis.flushall()
         bench = Bench(redis)
         await bench.write(1)

@@ -3,7 +3,6 @@
 import time
 
 import pytest
-from redis.asyncio import Redis
 
 from relay.routing_rules import Refusal
 from relay.signin import membership
@@ -11,11 +10,12 @@ from relay.signin.admission import Admission, AdmissionRule
 from relay.signin.invitations import InvitationRecord, Invitations
 from relay.signin.membership import AdmissionControl
 from relay.store.keys import TICKET_CHANGES, TICKET_HOLDERS, TICKET_LOG
+from rmb_peer.store.library import open_redis
 
 
 @pytest.fixture
 async def redis(store_of_worker):
-    async with Redis.from_url(store_of_worker) as client:
+    async with open_redis(store_of_worker) as client:
         await client.flushall()
         await Invitations(client, time.time).add("ticket", InvitationRecord("ann", 0, None))
         yield client
