@@ -2,7 +2,6 @@ package rmb
 
 import (
 	"context"
-	"encoding/json"
 	"regexp"
 	"sync"
 )
@@ -131,7 +130,7 @@ func (i *inbox) read(ctx context.Context) error {
 
 func (i *inbox) deliver(entry string) {
 	var one response
-	if err := json.Unmarshal([]byte(entry), &one); err != nil {
+	if err := parseEntry(entry, &one); err != nil {
 		one.Err = &ServiceError{codeFailed, "cannot decode the response: " + err.Error()}
 	}
 	i.mutex.Lock()

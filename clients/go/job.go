@@ -2,7 +2,6 @@ package rmb
 
 import (
 	"context"
-	"encoding/json"
 	"time"
 )
 
@@ -20,7 +19,7 @@ type job struct {
 
 func (w *worker) start(running context.Context, entry string) *job {
 	j := &job{Request: Request{Attempt: 1, began: time.Now()}, done: make(chan struct{})}
-	err := json.Unmarshal([]byte(entry), j)
+	err := parseEntry(entry, j)
 	j.File = j.Attached.Path
 	if j.Caller == "" {
 		j.Caller = j.Source

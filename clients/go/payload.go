@@ -3,6 +3,7 @@ package rmb
 import (
 	"encoding/base64"
 	"encoding/json"
+	"strings"
 )
 
 // Payload is the content of a request or a result.
@@ -30,6 +31,14 @@ func (p Payload) Decode(target any) error {
 // String returns the payload as text.
 func (p Payload) String() string {
 	return string(p.Data)
+}
+
+// parseEntry decodes a list entry. A gateway's last field, `json`, only repeats the payload, and is skipped.
+func parseEntry(entry string, target any) error {
+	if at := strings.Index(entry, `,"json":`); at >= 0 && strings.HasPrefix(entry, `{"ver":1,"ref":`) {
+		entry = entry[:at] + "}"
+	}
+	return json.Unmarshal([]byte(entry), target)
 }
 
 // message is a request or a response for one of the gateway's lists.

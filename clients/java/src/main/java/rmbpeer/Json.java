@@ -1,5 +1,6 @@
 package rmbpeer;
 
+import static java.nio.charset.StandardCharsets.ISO_8859_1;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.time.LocalDateTime;
@@ -23,6 +24,7 @@ import org.json.JSONTokener;
 /** Works around the gaps of org.json. */
 final class Json {
   static final String NOT_JSON = "the payload is not JSON: use text() or bytes()";
+  private static final String DAT = ",\"dat\":\"";
   private static final List<Class<?>> SCALARS = List.of(
       String.class, Number.class, Boolean.class, Character.class, Enum.class, UUID.class,
       TemporalAccessor.class, TemporalAmount.class);
@@ -44,11 +46,20 @@ final class Json {
     }
   }
 
-  /** Parses a list entry without {@code json}, its last key: org.json rejects some valid values. */
+  /**
+   * Parses a list entry without {@code json}, its last key: org.json rejects some valid values. A
+   * gateway's {@code dat} is copied, since org.json would read it character by character.
+   */
   static JSONObject envelope(byte[] entry) {
-    String text = new String(entry, UTF_8);
-    int end = text.indexOf(",\"json\":");
-    return new JSONObject(end < 0 ? text : text.substring(0, end) + "}");
+    String bytes = new String(entry, ISO_8859_1); // so that its indices are those of the entry
+    int jsonAt = bytes.indexOf(",\"json\":");
+    int end = jsonAt < 0 ? entry.length : jsonAt;
+    int datAt = bytes.startsWith("{\"ver\":1,\"ref\":") ? bytes.indexOf(DAT) : -1;
+    int first = datAt < 0 || datAt > end ? end : datAt + DAT.length();
+    int last = first == end ? end : Math.max(first, bytes.indexOf('"', first));
+    var object = new JSONObject(new String(entry, 0, first, UTF_8)
+        + new String(entry, last, end - last, UTF_8) + (jsonAt < 0 ? "" : "}"));
+    return first == last ? object : object.put("dat", bytes.substring(first, last).replace("\\", ""));
   }
 
   /** Parses one value. By itself, org.json accepts bare words and ignores what follows a value. */
