@@ -11,6 +11,7 @@ from nacl.signing import SigningKey
 from rmb_peer.bridges.configuration.bucket_settings import BucketPublication as Publication
 from rmb_peer.bridges.configuration.bucket_settings import BucketSubscription
 from rmb_peer.bridges.core.object_requests import BYTES
+from rmb_peer.bridges.objects.hashed_contents import HashedContents
 from rmb_peer.bridges.objects.publisher import Publisher
 from rmb_peer.bridges.objects.publisher_db import PublishedBucket, open_published
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
@@ -69,7 +70,13 @@ class Side:
         database = open_published(self.folder)
         known = PublishedBucket(database, bucket)
         publisher = Publisher(
-            self.store, known, self.folder / "hashing", poll_s, ByteRateLimiter(), Publication(bucket, **settings)
+            self.store,
+            known,
+            self.folder / "hashing",
+            poll_s,
+            ByteRateLimiter(),
+            HashedContents(),
+            Publication(bucket, **settings),
         )
         self.server.offers = {**self.server.offers, bucket: Offer(publisher, readers)}
         async with _running(publisher.run()):

@@ -6,6 +6,7 @@ from contextlib import suppress
 
 import pytest
 
+from rmb_peer.bridges.objects.hashed_contents import HashedContents
 from rmb_peer.bridges.objects.publisher import Publisher
 from rmb_peer.bridges.objects.publisher_db import HashedObject, PublishedBucket, open_published
 from rmb_peer.bridges.objects.rate_limit import ByteRateLimiter
@@ -50,7 +51,7 @@ async def test_a_bucket_that_stays_as_it_is_costs_its_listing(tmp_path):
     bucket.note([HashedObject(key, version, b"r" * 32) for key, version in objects.items()])
     bucket.note_sidecars(bucket.without_sidecar(0, len(objects)))
     store = Store(objects)
-    publisher = Publisher(store, bucket, tmp_path, 0.01, ByteRateLimiter())
+    publisher = Publisher(store, bucket, tmp_path, 0.01, ByteRateLimiter(), HashedContents())
     running = asyncio.create_task(publisher.run())
     await until(lambda: store.asked["pages"] >= 20)
     assert set(store.asked) == {"pages", "date"}
