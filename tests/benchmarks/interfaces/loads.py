@@ -29,7 +29,7 @@ from tests.workers.toolchains import QUICK_JVM
 BACKLOG = 2000
 
 
-async def _client(rig: Rig, url: str | None = None) -> Client:
+async def new_client(rig: Rig, url: str | None = None) -> Client:
     return await rig.stack.enter_async_context(Client(url or rig.network.caller_url))
 
 
@@ -37,14 +37,14 @@ async def _start_service(rig: Rig, role: str) -> None:
     await rig.program(role, rig.network.receiver_url)
 
 
-async def _serve(rig: Rig, command: str, *flags: object) -> None:
+async def serve(rig: Rig, command: str, *flags: object) -> None:
     await rig.start(PEER, "serve", command, "--config", rig.network.receiver, *flags)
 
 
 async def _start_worker(rig: Rig, command: str) -> None:
     match command.split(".")[1:]:
         case ["cat", workers]:
-            await _serve(rig, command, "--workers", workers, "--", "cat")
+            await serve(rig, command, "--workers", workers, "--", "cat")
         case ["tunnels"]:
             table = f'[[serve]]\ncommand = "{command}"\nprogram = ["cat"]\nworkers = 8\nallow = ["*"]\n'
             file = rig.network.receiver / "gateway.toml"
@@ -86,13 +86,13 @@ async def _call(client: Client, command: str, value: object) -> None:
 
 async def calls(rig: Rig, value: object, at_once: int, command: str = "bench.echo") -> int:
     await rig.once(_start_worker, command)
-    client = await rig.once(_client)
+    client = await rig.once(new_client)
     return await _all(at_once, lambda: _call(client, command, value))
 
 
 async def calls_of_many_commands(rig: Rig, value: bytes) -> int:
     await rig.once(_start_service, "many_commands")
-    client = await rig.once(_client)
+    client = await rig.once(new_client)
     await asyncio.gather(*(_call(client, f"bench.many.{number}", value) for number in range(COMMANDS)))
     return COMMANDS
 
@@ -112,28 +112,28 @@ async def sync_calls(rig: Rig, value: bytes, threads: int) -> int:
     return 10 * await _all(threads, lambda: asyncio.wrap_future(pool.submit(ten)))
 
 
-async def _content(_: Rig, size: int) -> bytes:
+async def new_content(_: Rig, size: int) -> bytes:
     return with_digest(os.urandom(size))
 
 
-async def _file(rig: Rig, size: int) -> Path:
+async def new_file(rig: Rig, size: int) -> Path:
     path = rig.folder / str(size)
-    path.write_bytes(await rig.once(_content, size))
+    path.write_bytes(await rig.once(new_content, size))
     return path
 
 
 async def sends(rig: Rig, size: int, at_once: int, as_file: bool = False) -> int:
     """Durable messages, until their sender knows that they have finished."""
     await rig.once(_start_service, "service")
-    client = await rig.once(_client)
-    value, file = (b"", await rig.once(_file, size)) if as_file else (await rig.once(_content, size), None)
+    client = await rig.once(new_client)
+    value, file = (b"", await rig.once(new_file, size)) if as_file else (await rig.once(new_content, size), None)
     return await _all(at_once, lambda: client.send(RECEIVER, "bench.check", value, file=file, wait="finished"))
 
 
 async def _topic(rig: Rig, subscription: str | None):
-    name, far = f"{rig.folder.name}-{subscription}", await rig.once(_client, rig.network.receiver_url)
+    name, far = f"{rig.folder.name}-{subscription}", await rig.once(new_client, rig.network.receiver_url)
     reader = await rig.stack.enter_async_context(far.topic(name, subscription=subscription))
-    writer = await rig.stack.enter_async_context((await rig.once(_client)).topic(name))
+    writer = await rig.stack.enter_async_context((await rig.once(new_client)).topic(name))
     return writer, [aiter(writer), aiter(reader)]
 
 
@@ -167,10 +167,10 @@ async def _web(rig: Rig) -> int:
 async def _tunnel(rig: Rig, way: str) -> int:
     target, port = f"127.0.0.1:{await rig.once(_web)}", server_port()
     if way == "forward":
-        await _serve(rig, "bench.tcp", "--tcp", target)
+        await serve(rig, "bench.tcp", "--tcp", target)
         await rig.start(PEER, way, "--config", rig.network.caller, port, RECEIVER, "bench.tcp")
     else:
-        await _serve(rig, "bench.http", "--http", f"http://{target}")
+        await serve(rig, "bench.http", "--http", f"http://{target}")
         await rig.start(PEER, way, "--config", rig.network.caller, "--listen", port, "--to", f"{RECEIVER}/bench.http")
     await listening(port)
     return port
@@ -243,7 +243,7 @@ async def call_with_login(rig: Rig) -> int:
 
 
 async def _backlog(rig: Rig) -> None:
-    client = await rig.once(_client)
+    client = await rig.once(new_client)
     orders = (client.send(RECEIVER, "bench.nobody", n, key=f"order-{n}", wait="delivered") for n in range(BACKLOG))
     await asyncio.gather(*orders)
 

@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from tests.benchmarks.interfaces import bridges, loads
+from tests.benchmarks.interfaces import bridges, loads, orders
 from tests.benchmarks.interfaces.programs import COMMANDS
 
 SMALL, MEDIUM, LARGE = (os.urandom(size) for size in (100, 60_000, 8 * 2**20))
@@ -161,6 +161,39 @@ def _backlog() -> Iterator[Row]:
     )
 
 
+def _folders() -> Iterator[Row]:
+    for label, size, count in (("1 of 3 kB", 3001, 1), ("100 of 47 kB", 47_111, 100), ("1 of 23 MB", 23_000_007, 1)):
+        shell = [(f"send --file to --store, {label}", orders.stored, size, count, "shell")] * (count == 1)
+        yield from _beside(
+            (f"file to a handler, {label}", loads.sends, size, count, True),
+            (f"file to --store, {label}", orders.stored, size, count, "library"),
+            (f"watch to --store, {label}", orders.stored, size, count, "watch"),
+            *shell,
+        )
+
+
+def _open_orders() -> Iterator[Row]:
+    yield from _beside(
+        ("Client, single", loads.calls, SMALL, 1),
+        *((f"Client.where, {count:,} open", orders.open_orders, count, "library") for count in (7, 1900)),
+    )
+    yield from _beside(
+        ("Python with redis-py", loads.python, "import redis"),
+        *((f"where --state open, {count:,}", orders.open_orders, count, "shell") for count in (7, 1900)),
+    )
+
+
+def _cancelling() -> Iterator[Row]:
+    for count in (1, 300):
+        yield from _beside(
+            (f"send until delivered, {count}", orders.sent, count),
+            (f"Client.cancel, {count}", orders.cancelled, count, "plain"),
+            (f"Client.cancel in order, {count}", orders.cancelled, count, "in order"),
+            *[("cancel --in-order, 1", orders.cancelled, count, "shell")] * (count == 1),
+            prepared=True,
+        )
+
+
 def _distant() -> Iterator[Row]:
     yield from _beside(
         ("raw lists, single", loads.raw_lists, SMALL, 1),
@@ -180,5 +213,8 @@ def _distant() -> Iterator[Row]:
     yield from _beside(("send, 16 of 1 kB", loads.sends, 1000, 16), ("file, 16 of 1 kB", loads.sends, 1000, 16, True))
 
 
-_GROUPS = (_calls, _unusual, _files, _libraries, _topics, _connections, _nats, _s3, _commands, _backlog, _distant)
+_GROUPS = (
+    *(_calls, _unusual, _files, _folders, _libraries, _topics, _connections, _nats, _s3),
+    *(_commands, _backlog, _open_orders, _cancelling, _distant),
+)
 GROUPS = {group.__name__.removeprefix("_"): list(group()) for group in _GROUPS}
