@@ -59,7 +59,8 @@ final class Json {
     int last = first == end ? end : Math.max(first, bytes.indexOf('"', first));
     var object = new JSONObject(new String(entry, 0, first, UTF_8)
         + new String(entry, last, end - last, UTF_8) + (jsonAt < 0 ? "" : "}"));
-    return first == last ? object : object.put("dat", bytes.substring(first, last).replace("\\", ""));
+    String dat = bytes.substring(first, last).replace("\\", ""); // PHP escapes each slash
+    return dat.isEmpty() ? object : object.put("dat", dat);
   }
 
   /** Parses one value. By itself, org.json accepts bare words and ignores what follows a value. */
